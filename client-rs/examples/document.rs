@@ -28,8 +28,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("{:?}", milk.get::<Todo>().await?);
 
     // An index changes the cost of a query, never its rows.
-    docs.create_index("due", IndexSpec { collection: "todos".into(), paths: vec!["due".parse()?], across: false })
-        .await?;
+    docs.create_index(
+        "due",
+        IndexSpec { collection: "todos".into(), paths: vec!["due".parse()?], across: false },
+    )
+    .await?;
     let mut open = todos.find().eq("done", false).order("due").limit(20).rows();
     while let Some(row) = open.next().await {
         println!("open: {}", row?.document::<Todo>()?.title);

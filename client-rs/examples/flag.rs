@@ -6,7 +6,8 @@ use shoal_client::{Client, Error};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
-    let url = std::env::var("SHOAL_URL").map_err(|_| Error::Config { reason: "set SHOAL_URL".into() })?;
+    let url =
+        std::env::var("SHOAL_URL").map_err(|_| Error::Config { reason: "set SHOAL_URL".into() })?;
     let client = Client::connect(&url).await?;
     let dark = client.keyspace("app").await?.collection("settings")?.flag("ada:dark-mode")?;
     dark.enable().await?;

@@ -16,7 +16,8 @@ struct Profile {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
-    let url = std::env::var("SHOAL_URL").map_err(|_| Error::Config { reason: "set SHOAL_URL".into() })?;
+    let url =
+        std::env::var("SHOAL_URL").map_err(|_| Error::Config { reason: "set SHOAL_URL".into() })?;
     let client = Client::connect(&url).await?;
 
     let profile = client.keyspace("app").await?.collection("users")?.register("ada")?;

@@ -147,7 +147,10 @@ impl Error {
 
     /// Creates the error for an operation that may have happened. `last` is the result of its last attempt.
     #[cfg(feature = "quic")]
-    pub(crate) fn unknown(operation: Option<&BoundOperation>, last: &impl std::fmt::Display) -> Self {
+    pub(crate) fn unknown(
+        operation: Option<&BoundOperation>,
+        last: &impl std::fmt::Display,
+    ) -> Self {
         let reason = last.to_string().trim_start_matches("unknown outcome: ").into();
         Self::Unknown { operation: operation.cloned().map(Box::new), reason }
     }
@@ -260,7 +263,11 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
 
 #[cfg(feature = "quic")]
 fn reasons(actions: &[RefusedAction]) -> String {
-    actions.iter().map(|action| format!("{}: {}", action.address, action.unmet)).collect::<Vec<_>>().join("; ")
+    actions
+        .iter()
+        .map(|action| format!("{}: {}", action.address, action.unmet))
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 fn names(types: &[TypeTag]) -> String {
@@ -275,7 +282,9 @@ mod tests {
 
     /// Returns the codes in a source file: the single words after `=>`.
     fn codes_in(source: &str) -> BTreeSet<&str> {
-        let texts = source.lines().filter_map(|line| line.trim().split_once("=> \"")?.1.strip_suffix("\","));
+        let texts = source
+            .lines()
+            .filter_map(|line| line.trim().split_once("=> \"")?.1.strip_suffix("\","));
         texts.filter(|text| !text.contains(' ')).collect()
     }
 

@@ -41,13 +41,14 @@ pub use shoal_protocol::access::{CallerInfo, Credential, Grant, LimitsChange, Te
 pub use shoal_protocol::address::{Address, KeyspaceName};
 pub use shoal_protocol::causality::EncodedContext;
 pub use shoal_protocol::client::{
-    Cursor, KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, MemberStatus, MemberView,
-    NodeEndpoint, QuorumMode, Routes, Status, Written,
+    Cursor, KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, MemberStatus,
+    MemberView, NodeEndpoint, QuorumMode, Routes, Status, Written,
 };
 pub use shoal_protocol::conditional::{Change, Condition, Done, IdempotencyKey, Unmet, Version};
 pub use shoal_protocol::error::{Quota, RequestError, Resource};
 pub use shoal_protocol::group::{
-    Group, GroupChange, GroupMember, GroupRefusal, Invitation, InvitationId, InvitationSecret, Membership, Memberships,
+    Group, GroupChange, GroupMember, GroupRefusal, Invitation, InvitationId, InvitationSecret,
+    Membership, Memberships,
 };
 pub use shoal_protocol::id::ReplicationClass;
 #[cfg(feature = "quic")]
@@ -67,10 +68,10 @@ pub use shoal_protocol::transaction::{ActionKind, ActionResult};
 pub use client::signing;
 #[cfg(feature = "quic")]
 pub use client::{
-    Action, Aggregates, BackupPosition, Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count,
-    Counter, Current, Document, Entry, Filter, Flag, Key, Keyspace, Lease, Lock, Map, Page, PartitionChanges,
-    PartitionReader, Patch, Register, Row, Rows, Scan, Select, SelectedRow, Set, Snapshot, Subtree, Transaction,
-    Versioned, Watch, WatchFrom,
+    Action, Aggregates, BackupPosition, Batch, BatchResponse, Builder, Client, Collection,
+    CollectionList, Count, Counter, Current, Document, Entry, Filter, Flag, Key, Keyspace, Lease,
+    Lock, Map, Page, PartitionChanges, PartitionReader, Patch, Register, Row, Rows, Scan, Select,
+    SelectedRow, Set, Snapshot, Subtree, Transaction, Versioned, Watch, WatchFrom,
 };
 pub use error::Error;
 #[cfg(feature = "quic")]

@@ -50,11 +50,15 @@ impl Lifetime {
             View::Register { values } => until(latest_expiry(values)),
             View::Map(fields) => {
                 let differing = fields.iter().filter_map(|(name, views)| {
-                    Self::inside(views.last()?, outer).unless(outer).map(|lifetime| (name.clone(), lifetime))
+                    Self::inside(views.last()?, outer)
+                        .unless(outer)
+                        .map(|lifetime| (name.clone(), lifetime))
                 });
                 Self { expires_at: outer, fields: differing.collect() }
             }
-            View::Conflict(views) => views.last().map_or(until(outer), |shown| Self::inside(shown, outer)),
+            View::Conflict(views) => {
+                views.last().map_or(until(outer), |shown| Self::inside(shown, outer))
+            }
             View::Absent | View::Flag(_) | View::Set(_) | View::Counter(_) => until(outer),
         }
     }
@@ -74,9 +78,14 @@ impl Lifetime {
 ///
 /// # Errors
 /// `BadRequest` if the document ends earlier.
-pub fn check_within(document: Option<DocumentLifetime>, wanted: WallTime) -> Result<(), RequestError> {
+pub fn check_within(
+    document: Option<DocumentLifetime>,
+    wanted: WallTime,
+) -> Result<(), RequestError> {
     if document.and_then(|document| document.expires_at).is_some_and(|end| end < wanted) {
-        let reason = "the document expires before these fields would; put the whole document to prolong it".into();
+        let reason =
+            "the document expires before these fields would; put the whole document to prolong it"
+                .into();
         return Err(RequestError::BadRequest { reason });
     }
     Ok(())

@@ -72,7 +72,11 @@ impl CollectionListing {
                 break;
             }
             // The copy keeps the name from holding the whole page in memory.
-            let first = || CollectionSize { name: Bytes::copy_from_slice(&row.collection), keys: 0, bytes: 0 };
+            let first = || CollectionSize {
+                name: Bytes::copy_from_slice(&row.collection),
+                keys: 0,
+                bytes: 0,
+            };
             let size = self.unfinished.get_or_insert_with(first);
             // The sums of a stored position may be forged.
             size.keys = size.keys.saturating_add(1);
@@ -105,7 +109,13 @@ mod tests {
             context: None,
         };
         let rows = collections.iter().map(row).collect();
-        Page { rows, cursor: cursor.map(Into::into), complete: true, horizon: Day::NONE, ..Page::default() }
+        Page {
+            rows,
+            cursor: cursor.map(Into::into),
+            complete: true,
+            horizon: Day::NONE,
+            ..Page::default()
+        }
     }
 
     fn size(name: &'static str, keys: u64) -> CollectionSize {
@@ -122,7 +132,8 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_stops_before_the_collection_beyond_its_limit_and_leaves_a_partition_beyond_its_prefix() {
+    fn a_listing_stops_before_the_collection_beyond_its_limit_and_leaves_a_partition_beyond_its_prefix()
+     {
         let mut listing = CollectionListing::new("a".into());
         assert_eq!(listing.on_response(page(&["a1", "a2"], None), 1), [size("a1", 1)]);
         assert_eq!(listing.next_scan(), Some((0, Scan::cursor_before(&"a2".into()))));

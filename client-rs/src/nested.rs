@@ -57,10 +57,13 @@ pub fn only(mut views: Vec<View>, wanted: TypeTag) -> Result<Option<View>, Error
 pub fn typed_at(view: View, path: &Path, wanted: TypeTag) -> Result<Option<View>, Error> {
     let views = views_at(view, path)?;
     if let [View::Register { values }] = &views[..]
-        && let Some(value) = values.last().filter(|_| !path.is_empty() && wanted != TypeTag::Register)
+        && let Some(value) =
+            values.last().filter(|_| !path.is_empty() && wanted != TypeTag::Register)
     {
         let set = || Some(View::Set(BTreeSet::from_iter(value.elements()?).into_iter().collect()));
-        if let Some(view) = value.integer().map(View::Counter).or_else(set).filter(|view| tag(view) == Some(wanted)) {
+        if let Some(view) =
+            value.integer().map(View::Counter).or_else(set).filter(|view| tag(view) == Some(wanted))
+        {
             return Ok(Some(view));
         }
     }
@@ -84,7 +87,11 @@ fn flatten(view: View) -> Vec<View> {
     match view {
         View::Absent => Vec::new(),
         View::Conflict(views) => views,
-        one @ (View::Register { .. } | View::Flag(_) | View::Set(_) | View::Counter(_) | View::Map(_)) => vec![one],
+        one @ (View::Register { .. }
+        | View::Flag(_)
+        | View::Set(_)
+        | View::Counter(_)
+        | View::Map(_)) => vec![one],
     }
 }
 
@@ -104,7 +111,10 @@ mod tests {
         let wrapped = wrap(&path, Operation::Enable);
         let Operation::MapUpdate { field, operation } = wrapped else { panic!("not wrapped") };
         assert_eq!(field, "a");
-        assert_eq!(*operation, Operation::MapUpdate { field: "b".into(), operation: Box::new(Operation::Enable) });
+        assert_eq!(
+            *operation,
+            Operation::MapUpdate { field: "b".into(), operation: Box::new(Operation::Enable) }
+        );
         let inner = View::Map(SortedMap::from([("b".into(), vec![View::Flag(true)])]));
         let view = View::Map(SortedMap::from([("a".into(), vec![inner])]));
         assert_eq!(views_at(view.clone(), &path).unwrap(), [View::Flag(true)]);
@@ -125,7 +135,10 @@ mod tests {
         let counter = || View::Counter(1);
         let wrong = views_at(counter(), &vec!["a".into()]).unwrap_err();
         assert_eq!(wrong.code(), "wrong_type");
-        assert_eq!(only(vec![View::Flag(true), counter()], TypeTag::Flag).unwrap_err().code(), "type_conflict");
+        assert_eq!(
+            only(vec![View::Flag(true), counter()], TypeTag::Flag).unwrap_err().code(),
+            "type_conflict"
+        );
         assert_eq!(only(vec![counter()], TypeTag::Counter).unwrap(), Some(counter()));
         assert_eq!(only(vec![], TypeTag::Counter).unwrap(), None);
     }

@@ -17,7 +17,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{ClientConfig, Connection, Endpoint, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{
+    ClientConfig, Connection, Endpoint, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
+};
 use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;
 use tokio::net::UdpSocket;
@@ -43,7 +45,9 @@ struct Endpoints {
 impl QuicDial {
     /// Creates a dialer that trusts only the cluster with this CA hash.
     pub(crate) fn new(ca: CaPin) -> Result<Self, Error> {
-        let wrong = |error: &dyn std::fmt::Display| Error::Config { reason: format!("cannot set up TLS: {error}") };
+        let wrong = |error: &dyn std::fmt::Display| Error::Config {
+            reason: format!("cannot set up TLS: {error}"),
+        };
         let provider = provider();
         let mut tls = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -78,12 +82,16 @@ impl QuicDial {
     }
 
     async fn dial_at(&self, address: &str) -> Result<Stream, DialError> {
-        let unreachable = |reason: String| DialError::Unreachable { address: address.into(), reason };
-        let resolved = tokio::net::lookup_host(address).await.map_err(|error| unreachable(error.to_string()))?;
+        let unreachable =
+            |reason: String| DialError::Unreachable { address: address.into(), reason };
+        let resolved = tokio::net::lookup_host(address)
+            .await
+            .map_err(|error| unreachable(error.to_string()))?;
         let mut addresses = resolved.collect::<Vec<_>>().into_iter();
 
         let mut last = unreachable("the name does not resolve to an address".into());
-        let mut attempts: FuturesUnordered<_> = addresses.next().map(|to| self.connect(to)).into_iter().collect();
+        let mut attempts: FuturesUnordered<_> =
+            addresses.next().map(|to| self.connect(to)).into_iter().collect();
         loop {
             tokio::select! {
                 Some(end) = attempts.next() => match end {
@@ -107,7 +115,8 @@ impl QuicDial {
 
     async fn stream(&self, connection: Connection) -> Result<Stream, String> {
         let (writer, reader) = connection.open_bi().await.map_err(|error| error.to_string())?;
-        let endpoint = self.endpoint(connection.remote_address()).map_err(|error| error.to_string())?;
+        let endpoint =
+            self.endpoint(connection.remote_address()).map_err(|error| error.to_string())?;
         let path = MonitoredPath::start(connection, endpoint, self.config.clone());
         Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(path) })
     }
@@ -145,8 +154,11 @@ pub async fn close_all_connections() {
 /// Completes when the machine at `to` reports that no process listens on the port. QUIC's own socket does not
 /// get that report, because it is not connected.
 async fn refusal(to: SocketAddr) {
-    let any: SocketAddr =
-        if to.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
+    let any: SocketAddr = if to.is_ipv4() {
+        (Ipv4Addr::UNSPECIFIED, 0).into()
+    } else {
+        (Ipv6Addr::UNSPECIFIED, 0).into()
+    };
     let is_refused = async {
         let socket = UdpSocket::bind(any).await?;
         socket.connect(to).await?;
@@ -174,7 +186,9 @@ fn is_untrusted(reason: &str) -> bool {
 /// Returns the TLS provider: ring with TLS 1.3, AES-128 first, as nodes prefer it.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
 

@@ -44,7 +44,9 @@ mod tests {
     #[test]
     fn pauses_double_up_to_a_bound_and_differ() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        for (failures, whole) in [(1, BACKOFF_BASE), (2, BACKOFF_BASE * 2), (3, BACKOFF_BASE * 4), (40, BACKOFF_MAX)] {
+        for (failures, whole) in
+            [(1, BACKOFF_BASE), (2, BACKOFF_BASE * 2), (3, BACKOFF_BASE * 4), (40, BACKOFF_MAX)]
+        {
             let drawn: Vec<Duration> = (0..50).map(|_| backoff(failures, &mut rng)).collect();
             assert!(drawn.iter().all(|d| (whole / 2..=whole).contains(d)), "{failures}: {drawn:?}");
             assert!(drawn.iter().any(|d| *d != drawn[0]));

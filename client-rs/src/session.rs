@@ -217,7 +217,9 @@ impl Session {
     /// Names the region to which the next operations will be sent. A stored session does not keep it.
     pub fn set_region(&mut self, name: &str) {
         // FNV-1a from 0, which is thus the hash of the empty name. Stored totals contain it.
-        self.region = name.bytes().fold(0_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        self.region = name
+            .bytes()
+            .fold(0_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     }
 
     /// Notes that an object was read: later operations on its place get a higher hlc than everything in it.
@@ -231,7 +233,8 @@ impl Session {
         if hlc > self.hlc && !hlc.is_implausible(now.wall) {
             self.ahead.note(place, hlc);
         }
-        hlc <= self.hlc || hlc <= self.ahead.at(place) && !self.ahead.at(place).is_implausible(now.wall)
+        hlc <= self.hlc
+            || hlc <= self.ahead.at(place) && !self.ahead.at(place).is_implausible(now.wall)
     }
 
     /// Binds an operation. Register values without an expiry get the keyspace's.
@@ -254,14 +257,20 @@ impl Session {
     ///
     /// # Errors
     /// See `BindError`. No dot was used.
-    pub fn bind_at(&mut self, wall: WallTime, hlc: Hlc, intent: &Intent<'_>) -> Result<BoundOperation, BindError> {
+    pub fn bind_at(
+        &mut self,
+        wall: WallTime,
+        hlc: Hlc,
+        intent: &Intent<'_>,
+    ) -> Result<BoundOperation, BindError> {
         let Intent { place, spec, operation, observed, w, quorum, level } = *intent;
         if self.is_over(wall) {
             return Err(BindError::SessionOver);
         }
         let mut operation = operation.clone();
         spec.prepare(&mut operation, wall).map_err(BindError::Refused)?;
-        let counting = operation.binds_counters() || observed.object.resets_more_than(&operation, 0);
+        let counting =
+            operation.binds_counters() || observed.object.resets_more_than(&operation, 0);
         if counting && self.counting.contains(place) {
             return Err(BindError::EarlierOpen);
         }
@@ -272,15 +281,20 @@ impl Session {
         }
         let dot = Dot { actor: self.grant.actor, n: self.last_dot + operation.dots_count() };
         let prev = self.chain.prev(place, self.last_dot + 1);
-        let delta =
-            object::bind_with_totals(&operation, &Mint { dot, prev, hlc, total: None }, &observed.object, &totals)
-                .map_err(|error| BindError::Invalid { reason: error.to_string() })?;
+        let delta = object::bind_with_totals(
+            &operation,
+            &Mint { dot, prev, hlc, total: None },
+            &observed.object,
+            &totals,
+        )
+        .map_err(|error| BindError::Invalid { reason: error.to_string() })?;
 
         self.last_dot = dot.n;
         self.chain.set(place, dot.n);
         let patch = (operation.dots_count() > 1).then_some(dot.n);
         for ((path, _), totals) in added.iter().zip(totals) {
-            let region = if patch.is_some() { self.region } else { self.totals.of(place, path).region };
+            let region =
+                if patch.is_some() { self.region } else { self.totals.of(place, path).region };
             self.totals.set(place, path, Running { totals, patch, region });
         }
         if counting {
@@ -291,7 +305,17 @@ impl Session {
         let has_read = matches!(operation, Operation::Patch(_)) && !contexts.is_empty();
         let place = place.clone();
         let delta = delta.encode();
-        Ok(BoundOperation { grant: self.grant, place, dot, delta, contexts, w, quorum, has_read, level })
+        Ok(BoundOperation {
+            grant: self.grant,
+            place,
+            dot,
+            delta,
+            contexts,
+            w,
+            quorum,
+            has_read,
+            level,
+        })
     }
 
     /// Closes a bound operation, and returns the verdict to report. An operation that was already closed is
@@ -332,7 +356,9 @@ impl Session {
             return Err(BindError::SessionOver);
         }
         let total = running.totals.plus(by);
-        total.ok_or_else(|| BindError::Invalid { reason: "the running total of the counter exceeds 2^64".into() })
+        total.ok_or_else(|| BindError::Invalid {
+            reason: "the running total of the counter exceeds 2^64".into(),
+        })
     }
 
     /// Removes a refused operation from the total and from the chain of previous dots.

@@ -26,24 +26,34 @@ impl FromStr for ClusterUrl {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong = |reason: &str| Error::Config { reason: format!("invalid Shoal URL `{text}`: {reason}") };
-        let rest = text.strip_prefix("shoal://").ok_or_else(|| wrong("it must begin with shoal://"))?;
-        let (hosts, query) = rest
-            .split_once('?')
-            .ok_or_else(|| wrong("?ca=sha256:... is missing; `shoal connect-info` prints the whole URL"))?;
+        let wrong = |reason: &str| Error::Config {
+            reason: format!("invalid Shoal URL `{text}`: {reason}"),
+        };
+        let rest =
+            text.strip_prefix("shoal://").ok_or_else(|| wrong("it must begin with shoal://"))?;
+        let (hosts, query) = rest.split_once('?').ok_or_else(|| {
+            wrong("?ca=sha256:... is missing; `shoal connect-info` prints the whole URL")
+        })?;
         let hosts = hosts.strip_suffix('/').unwrap_or(hosts);
         if hosts.contains(['/', '@', '#']) {
             return Err(wrong("only hosts are allowed between shoal:// and /?"));
         }
-        let addresses = hosts.split(',').map(|host| address(host).ok_or_else(|| wrong("a host is invalid")));
+        let addresses =
+            hosts.split(',').map(|host| address(host).ok_or_else(|| wrong("a host is invalid")));
         let mut ca = None;
         for setting in query.split('&') {
             match setting.split_once('=') {
                 Some(("ca", pin)) if ca.is_none() => ca = Some(pin.parse()?),
-                _ => return Err(wrong("the only setting is ca=sha256:..., and it may appear only once")),
+                _ => {
+                    return Err(wrong(
+                        "the only setting is ca=sha256:..., and it may appear only once",
+                    ));
+                }
             }
         }
-        let ca = ca.ok_or_else(|| wrong("?ca=sha256:... is missing; `shoal connect-info` prints the whole URL"))?;
+        let ca = ca.ok_or_else(|| {
+            wrong("?ca=sha256:... is missing; `shoal connect-info` prints the whole URL")
+        })?;
         Ok(Self { addresses: addresses.collect::<Result<_, _>>()?, ca })
     }
 }
@@ -58,7 +68,9 @@ impl FromStr for CaPin {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong = || Error::Config { reason: format!("invalid CA pin `{text}`: expected sha256: and 64 hex digits") };
+        let wrong = || Error::Config {
+            reason: format!("invalid CA pin `{text}`: expected sha256: and 64 hex digits"),
+        };
         let hex = text.strip_prefix("sha256:").ok_or_else(wrong)?;
         if hex.len() != 64 || !hex.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return Err(wrong());
@@ -81,11 +93,15 @@ impl fmt::Display for CaPin {
 /// Returns `host:port`, with the default port if there is none. An IPv6 address must be in brackets.
 fn address(host: &str) -> Option<String> {
     let (name, port) = match host.rsplit_once(':') {
-        Some((name, port)) if !port.ends_with(']') => (name, port.parse().ok().filter(|port| *port != 0)?),
+        Some((name, port)) if !port.ends_with(']') => {
+            (name, port.parse().ok().filter(|port| *port != 0)?)
+        }
         _ => (host, PORT_DEFAULT),
     };
     let bracketed = name.starts_with('[') && name.ends_with(']');
-    let allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c) || (bracketed && ":[]%".contains(c));
+    let allowed = |c: char| {
+        c.is_ascii_alphanumeric() || "-._".contains(c) || (bracketed && ":[]%".contains(c))
+    };
     (!name.is_empty() && name.chars().all(allowed)).then(|| format!("{name}:{port}"))
 }
 
@@ -100,7 +116,8 @@ mod tests {
 
     #[test]
     fn several_hosts_ports_and_families() {
-        let url: ClusterUrl = format!("shoal://a,b:7401,[::1]:9,[fe80::1]/?ca={PIN}").parse().unwrap();
+        let url: ClusterUrl =
+            format!("shoal://a,b:7401,[::1]:9,[fe80::1]/?ca={PIN}").parse().unwrap();
         assert_eq!(url.addresses, ["a:7400", "b:7401", "[::1]:9", "[fe80::1]:7400"]);
         assert_eq!(url.ca.to_string(), PIN);
         assert_eq!(url.to_string().parse::<ClusterUrl>().unwrap(), url);

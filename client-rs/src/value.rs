@@ -74,9 +74,9 @@ pub fn decode<T: DeserializeOwned>(value: &Value) -> Result<T, Error> {
             let text = str::from_utf8(&value.bytes).map_err(wrong)?;
             serde_json::from_value(serde_json::Value::String(text.into())).map_err(wrong)
         }
-        other @ (ContentType::Bytes | ContentType::Other(_)) => {
-            Err(Error::Value { reason: format!("a value of type {other} can only be read as bytes") })
-        }
+        other @ (ContentType::Bytes | ContentType::Other(_)) => Err(Error::Value {
+            reason: format!("a value of type {other} can only be read as bytes"),
+        }),
     }
 }
 
@@ -101,12 +101,17 @@ pub fn plain(view: &View) -> Option<Document> {
 fn in_json(view: &View) -> View {
     let each = |views: &[View]| views.iter().map(in_json).collect();
     let converted = |value: &Value| {
-        let decoded = (value.content_type != ContentType::Json).then(|| json(&decode::<serde_json::Value>(value)?));
+        let decoded = (value.content_type != ContentType::Json)
+            .then(|| json(&decode::<serde_json::Value>(value)?));
         decoded.and_then(Result::ok).unwrap_or_else(|| value.clone())
     };
     match view {
-        View::Register { values } => View::Register { values: values.iter().map(converted).collect() },
-        View::Map(fields) => View::Map(fields.iter().map(|(name, views)| (name.clone(), each(views))).collect()),
+        View::Register { values } => {
+            View::Register { values: values.iter().map(converted).collect() }
+        }
+        View::Map(fields) => {
+            View::Map(fields.iter().map(|(name, views)| (name.clone(), each(views))).collect())
+        }
         View::Conflict(views) => View::Conflict(each(views)),
         View::Absent | View::Flag(_) | View::Set(_) | View::Counter(_) => view.clone(),
     }
@@ -207,9 +212,16 @@ mod tests {
 
     #[test]
     fn a_document_reads_fields_in_text_and_message_pack() {
-        let field = |name: &str, value| (name.to_owned(), vec![View::Register { values: vec![value] }]);
-        let map = View::Map([field("name", text("Ada").unwrap()), field("tags", message_pack(&[1]).unwrap())].into());
-        assert_eq!(decode_document(&map).unwrap(), Some(Profile { name: "Ada".into(), tags: vec![1] }));
+        let field =
+            |name: &str, value| (name.to_owned(), vec![View::Register { values: vec![value] }]);
+        let map = View::Map(
+            [field("name", text("Ada").unwrap()), field("tags", message_pack(&[1]).unwrap())]
+                .into(),
+        );
+        assert_eq!(
+            decode_document(&map).unwrap(),
+            Some(Profile { name: "Ada".into(), tags: vec![1] })
+        );
     }
 
     #[test]

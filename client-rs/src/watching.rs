@@ -113,10 +113,12 @@ impl Watching {
     pub fn on_response(&mut self, response: ClientResponse) -> Option<Vec<WatchEvent>> {
         let mut events = Vec::new();
         let stage = match (&self.stage, response) {
-            (Stage::Beginning { wants_rows }, ClientResponse::Changes(changes)) => match changes.cursor? {
-                cursor if *wants_rows => Stage::Listing { cursor, page: None },
-                cursor => Stage::Following { cursor },
-            },
+            (Stage::Beginning { wants_rows }, ClientResponse::Changes(changes)) => {
+                match changes.cursor? {
+                    cursor if *wants_rows => Stage::Listing { cursor, page: None },
+                    cursor => Stage::Following { cursor },
+                }
+            }
             (Stage::Following { .. }, ClientResponse::Changes(changes)) => {
                 events.extend(changes.rows.into_iter().map(WatchEvent::Changed));
                 if let Some(cursor) = changes.cursor {
@@ -137,7 +139,8 @@ impl Watching {
                 let object = Object::decode(&got.object).ok()?;
                 if !object.is_tombstone_in(self.place.keyspace) && !object.has_only_ledger() {
                     let Place { collection, key, .. } = self.place.clone();
-                    let row = Row { collection, key, object: got.object, context: Some(got.context) };
+                    let row =
+                        Row { collection, key, object: got.object, context: Some(got.context) };
                     events.push(WatchEvent::Changed(row));
                 }
                 Stage::Following { cursor: cursor.clone() }
@@ -170,7 +173,12 @@ mod tests {
     }
 
     fn changes(rows: Vec<Row>, cursor: Option<&'static str>) -> ClientResponse {
-        ClientResponse::Changes(Changes { rows, cursor: cursor.map(Into::into), horizon: Day::NONE, has_more: false })
+        ClientResponse::Changes(Changes {
+            rows,
+            cursor: cursor.map(Into::into),
+            horizon: Day::NONE,
+            has_more: false,
+        })
     }
 
     fn page(rows: Vec<Row>, cursor: Option<&'static str>, complete: bool) -> ClientResponse {
@@ -188,15 +196,23 @@ mod tests {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: Bytes::new() };
         let mut watching = Watching::new(place, true);
         assert_eq!(watching.on_response(changes(vec![], Some("before"))), Some(vec![]));
-        assert_eq!(watching.on_response(page(vec![row("a")], None, false)), None, "rows may be missing");
+        assert_eq!(
+            watching.on_response(page(vec![row("a")], None, false)),
+            None,
+            "rows may be missing"
+        );
         assert_eq!(
             watching.on_response(page(vec![row("a")], Some("a"), true)),
             Some(vec![WatchEvent::Changed(row("a"))])
         );
-        assert!(matches!(watching.request(), DataRequest::Scan(scan) if scan.cursor == Some("a".into())));
+        assert!(
+            matches!(watching.request(), DataRequest::Scan(scan) if scan.cursor == Some("a".into()))
+        );
         let last = vec![WatchEvent::Changed(row("b")), WatchEvent::CaughtUp];
         assert_eq!(watching.on_response(page(vec![row("b")], None, true)), Some(last));
-        assert!(matches!(watching.request(), DataRequest::Watch(watch) if watch.cursor == Some("before".into())));
+        assert!(
+            matches!(watching.request(), DataRequest::Watch(watch) if watch.cursor == Some("before".into()))
+        );
         assert!(watching.is_waiting());
     }
 
@@ -208,6 +224,9 @@ mod tests {
         assert_eq!(watching.on_response(changes(vec![], None)), Some(vec![WatchEvent::Restarted]));
         assert!(matches!(watching.request(), DataRequest::Watch(watch) if watch.cursor.is_none()));
         assert_eq!(watching.on_response(changes(vec![], Some("2"))), Some(vec![]));
-        assert_eq!(watching.on_response(page(vec![], None, true)), Some(vec![WatchEvent::CaughtUp]));
+        assert_eq!(
+            watching.on_response(page(vec![], None, true)),
+            Some(vec![WatchEvent::CaughtUp])
+        );
     }
 }

@@ -23,13 +23,22 @@ pub enum NextForm {
 
 /// Returns the next form of a write whose attempts have ended with `why`; `None` if that is its result.
 /// `date_after` is `Session::date_after`. It must return false for a write that is `Rebound` already.
-pub fn next_form(intent: &Intent<'_>, why: &GiveUp, date_after: impl FnOnce(Hlc) -> bool) -> Option<NextForm> {
-    let is_dated_later = match Fallback::after(why.response.as_ref()?, intent.operation, why.may_have_happened)? {
-        Fallback::KeepDate => return Some(NextForm::Repeated),
-        Fallback::DateAfter(hlc) => date_after(hlc),
-        Fallback::WithoutSession => false,
-    };
-    Some(if is_dated_later { NextForm::Rebound } else { NextForm::WithoutSession(Box::new(fallback(intent))) })
+pub fn next_form(
+    intent: &Intent<'_>,
+    why: &GiveUp,
+    date_after: impl FnOnce(Hlc) -> bool,
+) -> Option<NextForm> {
+    let is_dated_later =
+        match Fallback::after(why.response.as_ref()?, intent.operation, why.may_have_happened)? {
+            Fallback::KeepDate => return Some(NextForm::Repeated),
+            Fallback::DateAfter(hlc) => date_after(hlc),
+            Fallback::WithoutSession => false,
+        };
+    Some(if is_dated_later {
+        NextForm::Rebound
+    } else {
+        NextForm::WithoutSession(Box::new(fallback(intent)))
+    })
 }
 
 /// Creates the request for an operation that a node must mint.

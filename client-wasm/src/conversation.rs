@@ -49,8 +49,13 @@ impl Conversation {
     #[must_use]
     pub fn hello(session: Option<SessionGrant>, access_token: Option<String>) -> Bytes {
         let software = concat!("shoal-client-wasm/", env!("CARGO_PKG_VERSION")).to_owned();
-        let hello =
-            ClientHello { versions: PROTOCOL_VERSIONS, session, access_token, software, features: Features::OWN };
+        let hello = ClientHello {
+            versions: PROTOCOL_VERSIONS,
+            session,
+            access_token,
+            software,
+            features: Features::OWN,
+        };
         frame(FrameKind::Hello, RequestId(0), |out| codec::encode_to(&hello, out))
     }
 
@@ -75,10 +80,16 @@ impl Conversation {
                     Heard::Welcome(codec::decode(&frame.body).map_err(|_| ConversationError)?)
                 }
                 FrameKind::Response if self.is_welcome => {
-                    let response = decode_response::<Reply>(&frame.body).map_err(|_| ConversationError)?;
-                    Heard::Response { request: frame.request, response: response.map(ClientResponse::from) }
+                    let response =
+                        decode_response::<Reply>(&frame.body).map_err(|_| ConversationError)?;
+                    Heard::Response {
+                        request: frame.request,
+                        response: response.map(ClientResponse::from),
+                    }
                 }
-                FrameKind::Goodbye => Heard::Goodbye(codec::decode(&frame.body).map_err(|_| ConversationError)?),
+                FrameKind::Goodbye => {
+                    Heard::Goodbye(codec::decode(&frame.body).map_err(|_| ConversationError)?)
+                }
                 FrameKind::Hello
                 | FrameKind::Welcome
                 | FrameKind::Request
@@ -174,20 +185,33 @@ mod tests {
     #[test]
     fn messages_that_arrive_in_pieces_are_read_completely_and_in_order() {
         let refusal = Err(RequestError::DiskFull);
-        let mut bytes = frame(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome(), out)).to_vec();
+        let mut bytes =
+            frame(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome(), out))
+                .to_vec();
         let response: &Result<ClientResponse, RequestError> = &refusal;
-        bytes.extend(frame(FrameKind::Response, RequestId(7), |out| codec::encode_to(response, out)));
+        bytes.extend(frame(FrameKind::Response, RequestId(7), |out| {
+            codec::encode_to(response, out)
+        }));
         let mut conversation = Conversation::default();
-        let heard: Vec<Heard> = bytes.iter().flat_map(|byte| conversation.received(&[*byte]).unwrap()).collect();
-        assert_eq!(heard, [Heard::Welcome(welcome()), Heard::Response { request: RequestId(7), response: refusal }]);
+        let heard: Vec<Heard> =
+            bytes.iter().flat_map(|byte| conversation.received(&[*byte]).unwrap()).collect();
+        assert_eq!(
+            heard,
+            [
+                Heard::Welcome(welcome()),
+                Heard::Response { request: RequestId(7), response: refusal }
+            ]
+        );
     }
 
     #[test]
     fn a_response_before_the_welcome_and_a_second_welcome_end_the_conversation() {
         let response: &Result<ClientResponse, RequestError> = &Err(RequestError::DiskFull);
-        let response = frame(FrameKind::Response, RequestId(7), |out| codec::encode_to(response, out));
+        let response =
+            frame(FrameKind::Response, RequestId(7), |out| codec::encode_to(response, out));
         assert!(Conversation::default().received(&response).is_err());
-        let welcome = frame(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome(), out));
+        let welcome =
+            frame(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome(), out));
         let mut conversation = Conversation::default();
         assert!(conversation.received(&welcome).is_ok());
         assert!(conversation.received(&welcome).is_err());

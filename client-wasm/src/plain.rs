@@ -55,10 +55,14 @@ pub fn operation(mut operation: &Operation, mut path: Vec<String>, out: &mut Pla
 
 fn argument(operation: &Operation, out: &mut Plain) {
     match operation {
-        Operation::Put { value: of } | Operation::Replace { value: of } | Operation::AddSibling { value: of } => {
+        Operation::Put { value: of }
+        | Operation::Replace { value: of }
+        | Operation::AddSibling { value: of } => {
             value(of, out);
         }
-        Operation::SetAdd { element: of } | Operation::SetRemove { element: of } => element(of, out),
+        Operation::SetAdd { element: of } | Operation::SetRemove { element: of } => {
+            element(of, out)
+        }
         Operation::CounterAdd { by } => element(&Element::Int(*by), out),
         Operation::Delete
         | Operation::Enable
@@ -123,10 +127,14 @@ mod tests {
 
     #[test]
     fn the_argument_of_an_operation_is_written_with_its_type() {
-        let field = |operation| Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) };
+        let field =
+            |operation| Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) };
         for (operation, expected) in [
             (Operation::Put { value: Value::json("1") }, r#"["put",{"json":"1"}]"#),
-            (field(Operation::SetAdd { element: Element::Text("\n\x1f".into()) }), r#"["setAdd","\u000a\u001f","f"]"#),
+            (
+                field(Operation::SetAdd { element: Element::Text("\n\x1f".into()) }),
+                r#"["setAdd","\u000a\u001f","f"]"#,
+            ),
             (Operation::CounterAdd { by: -3 }, r#"["add",{"int":"-3"}]"#),
             (Operation::Delete, r#"["delete",null]"#),
         ] {

@@ -297,7 +297,9 @@ impl Replica {
             Input::Disconnected => self.disconnected(),
             Input::Response { request, response } => self.on_response(now, request, response, out),
             Input::Told(told) => self.told(told, out),
-            Input::CaughtUp { collection, cursor, gone } => self.caught_up(collection, cursor, gone, out),
+            Input::CaughtUp { collection, cursor, gone } => {
+                self.caught_up(collection, cursor, gone, out)
+            }
             Input::WatchEnded(collection) => self.held.ended(&collection, now.instant),
             Input::WatchForbidden(collection) => self.forbidden(&collection, out),
             Input::Deferred(request) => self.delivery.defer(now.instant, request),
@@ -324,7 +326,11 @@ impl Replica {
     /// Returns when the host has to send `Input::Tick`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let deadlines = [self.delivery.next_deadline(), self.journal.next_deadline(), self.held.next_deadline()];
+        let deadlines = [
+            self.delivery.next_deadline(),
+            self.journal.next_deadline(),
+            self.held.next_deadline(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 }

@@ -16,8 +16,9 @@ use bytes::{Bytes, BytesMut};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, EncodedContext};
 use shoal_protocol::client::{
-    ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, Got, KeyspaceInfo, KeyspaceKind,
-    KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Page, Row, Scan, ScanScope, SessionGrant, Welcome, Write, Written,
+    ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, Got, KeyspaceInfo,
+    KeyspaceKind, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Page, Row, Scan, ScanScope,
+    SessionGrant, Welcome, Write, Written,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -69,7 +70,8 @@ impl Sandbox {
     pub fn open(&mut self) -> u32 {
         self.opened_count += 1;
         let frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
-        let connection = Connection { frames, session: None, watches: Vec::new(), out: BytesMut::new() };
+        let connection =
+            Connection { frames, session: None, watches: Vec::new(), out: BytesMut::new() };
         self.connections.insert(self.opened_count, connection);
         self.opened_count
     }
@@ -127,15 +129,24 @@ impl Sandbox {
 
     /// Returns the bytes to send on a connection.
     pub fn take(&mut self, connection: u32) -> Bytes {
-        self.connections.get_mut(&connection).map(|open| open.out.split().freeze()).unwrap_or_default()
+        self.connections
+            .get_mut(&connection)
+            .map(|open| open.out.split().freeze())
+            .unwrap_or_default()
     }
 
     /// Responds to every open watch with "no changes", as a node does when the waiting time is over.
     pub fn lapse(&mut self) {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
-            let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
+            let watches =
+                self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
             for (request, watch) in watches.into_iter().flatten() {
-                let changes = Changes { rows: Vec::new(), cursor: watch.cursor, horizon: Day::NONE, has_more: false };
+                let changes = Changes {
+                    rows: Vec::new(),
+                    cursor: watch.cursor,
+                    horizon: Day::NONE,
+                    has_more: false,
+                };
                 self.respond(connection, request, Ok(ClientResponse::Changes(changes)));
             }
         }
@@ -152,14 +163,18 @@ impl Sandbox {
 
     fn grant(&self, connection: u32, wall: WallTime) -> SessionGrant {
         let last_day = Day::of(wall).plus(Actor::BIND_DAYS).0;
-        SessionGrant { actor: Actor::session(last_day, u64::from(connection)), mac: [0; 16], lag_days: 0 }
+        SessionGrant {
+            actor: Actor::session(last_day, u64::from(connection)),
+            mac: [0; 16],
+            lag_days: 0,
+        }
     }
 
     fn on_request(&mut self, connection: u32, id: RequestId, call: ClientCall, wall: WallTime) {
         let response = match call.request {
-            ClientRequest::Data(DataRequest::Propose(_)) => {
-                Err(RequestError::BadRequest { reason: "the sandbox has no consistent keyspaces".into() })
-            }
+            ClientRequest::Data(DataRequest::Propose(_)) => Err(RequestError::BadRequest {
+                reason: "the sandbox has no consistent keyspaces".into(),
+            }),
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
                 Ok(ClientResponse::Keyspace(self.keyspace(name)))
             }
@@ -190,12 +205,21 @@ impl Sandbox {
                         && is_between(&place.key, from.as_ref(), to.as_ref())
                 };
                 let rows = self.objects.keys().filter(is_in).map(|place| self.row(place)).collect();
-                Ok(ClientResponse::Page(Page { rows, complete: true, horizon: Day::NONE, ..Page::default() }))
+                Ok(ClientResponse::Page(Page {
+                    rows,
+                    complete: true,
+                    horizon: Day::NONE,
+                    ..Page::default()
+                }))
             }
             ClientRequest::Data(DataRequest::Watch(watch)) => {
                 // The sandbox has no timers, so a short deadline is over at once.
-                let lapsed =
-                    Changes { rows: Vec::new(), cursor: watch.cursor.clone(), horizon: Day::NONE, has_more: false };
+                let lapsed = Changes {
+                    rows: Vec::new(),
+                    cursor: watch.cursor.clone(),
+                    horizon: Day::NONE,
+                    has_more: false,
+                };
                 let lapsed = (call.deadline_ms <= crate::tab::DEADLINE_MS).then_some(lapsed);
                 let Some(changes) = self.changes(&watch).or(lapsed) else {
                     if let Some(open) = self.connections.get_mut(&connection) {
@@ -214,8 +238,12 @@ impl Sandbox {
                 | DataRequest::Step(_),
             )
             | ClientRequest::Transaction(_) => Err(RequestError::Unsupported),
-            ClientRequest::Batch(batch) if batch.is_empty() => Ok(ClientResponse::Batch(Vec::new())),
-            ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_) | DataRequest::Scan(_))
+            ClientRequest::Batch(batch) if batch.is_empty() => {
+                Ok(ClientResponse::Batch(Vec::new()))
+            }
+            ClientRequest::Data(
+                DataRequest::Operate(_) | DataRequest::OperateOnCopy(_) | DataRequest::Scan(_),
+            )
             | ClientRequest::Batch(_)
             | ClientRequest::Keyspace(_)
             | ClientRequest::Cluster(_)
@@ -227,9 +255,16 @@ impl Sandbox {
         self.respond(connection, id, response);
     }
 
-    fn respond(&mut self, connection: u32, request: RequestId, response: Result<ClientResponse, RequestError>) {
+    fn respond(
+        &mut self,
+        connection: u32,
+        request: RequestId,
+        response: Result<ClientResponse, RequestError>,
+    ) {
         if let Some(open) = self.connections.get_mut(&connection) {
-            write_frame(&mut open.out, FrameKind::Response, request, |out| codec::encode_to(&response, out));
+            write_frame(&mut open.out, FrameKind::Response, request, |out| {
+                codec::encode_to(&response, out)
+            });
         }
     }
 
@@ -241,19 +276,34 @@ impl Sandbox {
             class: ReplicationClass::new(1, 0, 0),
             ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(conflict))
         };
-        self.keyspaces.entry(name.clone()).or_insert(KeyspaceInfo { id, name, spec, area: None }).clone()
+        self.keyspaces
+            .entry(name.clone())
+            .or_insert(KeyspaceInfo { id, name, spec, area: None })
+            .clone()
     }
 
-    fn write(&mut self, connection: u32, write: &Write, wall: WallTime) -> Result<Written, RequestError> {
+    fn write(
+        &mut self,
+        connection: u32,
+        write: &Write,
+        wall: WallTime,
+    ) -> Result<Written, RequestError> {
         let wrong = |reason: String| RequestError::BadRequest { reason };
         let session = self.connections.get(&connection).and_then(|open| open.session);
         let session = session.ok_or_else(|| wrong("the connection has no session yet".into()))?;
-        let delta = Object::decode_shared(&write.delta).map_err(|error| wrong(error.to_string()))?;
+        let delta =
+            Object::decode_shared(&write.delta).map_err(|error| wrong(error.to_string()))?;
         let mut presented = Context::default();
         for context in &write.contexts {
-            presented.join(&context.open(&self.keys, &write.place).map_err(|error| wrong(error.to_string()))?);
+            presented.join(
+                &context
+                    .open(&self.keys, &write.place)
+                    .map_err(|error| wrong(error.to_string()))?,
+            );
         }
-        delta.authored_by(session.actor, &presented, Day::NONE).map_err(|error| wrong(error.to_string()))?;
+        delta
+            .authored_by(session.actor, &presented, Day::NONE)
+            .map_err(|error| wrong(error.to_string()))?;
         let held = self.objects.entry(write.place.clone()).or_default();
         if !floors_known(held, &delta, Day::NONE) {
             return Err(wrong("the delta resets additions that this node has never seen".into()));
@@ -261,7 +311,8 @@ impl Sandbox {
         if held.is_revived_by(&delta) {
             return Err(RequestError::CounterChanged);
         }
-        validate_concurrent(held, &delta, &Limits::default(), wall, write.has_read).map_err(RequestError::from)?;
+        validate_concurrent(held, &delta, &Limits::default(), wall, write.has_read)
+            .map_err(RequestError::from)?;
         held.merge_into(&delta);
         self.feed.push(write.place.clone());
         self.respond_to_watches();
@@ -280,10 +331,13 @@ impl Sandbox {
     /// Responds to the watches that wait for a change that has now come.
     fn respond_to_watches(&mut self) {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
-            let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
+            let watches =
+                self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
             for (request, watch) in watches.into_iter().flatten() {
                 match self.changes(&watch) {
-                    Some(changes) => self.respond(connection, request, Ok(ClientResponse::Changes(changes))),
+                    Some(changes) => {
+                        self.respond(connection, request, Ok(ClientResponse::Changes(changes)))
+                    }
                     None => {
                         if let Some(open) = self.connections.get_mut(&connection) {
                             open.watches.push((request, watch));
@@ -298,27 +352,52 @@ impl Sandbox {
     fn changes(&self, Watch { place, cursor, from: least, to, .. }: &Watch) -> Option<Changes> {
         let here = Some(Bytes::copy_from_slice(&(self.feed.len() as u64).to_be_bytes()));
         let Some(cursor) = cursor else {
-            return Some(Changes { rows: Vec::new(), cursor: here, horizon: Day::NONE, has_more: false });
+            return Some(Changes {
+                rows: Vec::new(),
+                cursor: here,
+                horizon: Day::NONE,
+                has_more: false,
+            });
         };
-        let from = cursor[..].try_into().map(u64::from_be_bytes).ok().and_then(|from| usize::try_from(from).ok());
+        let from = cursor[..]
+            .try_into()
+            .map(u64::from_be_bytes)
+            .ok()
+            .and_then(|from| usize::try_from(from).ok());
         let Some(behind) = from.and_then(|from| self.feed.get(from..)) else {
-            return Some(Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE, has_more: false });
+            return Some(Changes {
+                rows: Vec::new(),
+                cursor: None,
+                horizon: Day::NONE,
+                has_more: false,
+            });
         };
         let is_in = |changed: &&Place| {
-            let is_there = changed.keyspace == place.keyspace && changed.collection == place.collection;
+            let is_there =
+                changed.keyspace == place.keyspace && changed.collection == place.collection;
             is_there
                 && (place.key.is_empty() || changed.key == place.key)
                 && is_between(&changed.key, least.as_ref(), to.as_ref())
         };
         let changed: BTreeSet<&Place> = behind.iter().filter(is_in).collect();
         let rows: Vec<Row> = changed.into_iter().map(|place| self.row(place)).collect();
-        (!rows.is_empty()).then_some(Changes { rows, cursor: here, horizon: Day::NONE, has_more: false })
+        (!rows.is_empty()).then_some(Changes {
+            rows,
+            cursor: here,
+            horizon: Day::NONE,
+            has_more: false,
+        })
     }
 
     fn row(&self, place: &Place) -> Row {
         let object = self.objects.get(place).cloned().unwrap_or_default();
         let context = Some(EncodedContext::seal(&self.keys, place, object.context()));
-        Row { collection: place.collection.clone(), key: place.key.clone(), object: object.encode(), context }
+        Row {
+            collection: place.collection.clone(),
+            key: place.key.clone(),
+            object: object.encode(),
+            context,
+        }
     }
 }
 
@@ -399,13 +478,22 @@ mod tests {
             rig.tabs.push((Tab::load(Vec::new(), None, 1, &mut Vec::new()).unwrap(), connection));
             rig.act(index, |tab, out| tab.opened(NOW, None, out));
             rig.act(index, |tab, out| tab.look_up(1, KeyspaceName::new("app").unwrap(), out));
-            rig.act(index, |tab, out| tab.handle(NOW, Input::Hold(collection.clone(), KeyRange::all()), out));
+            rig.act(index, |tab, out| {
+                tab.handle(NOW, Input::Hold(collection.clone(), KeyRange::all()), out)
+            });
         }
 
-        let place = Place { keyspace: KeyspaceId(1), collection: "list".into(), key: "milk".into() };
+        let place =
+            Place { keyspace: KeyspaceId(1), collection: "list".into(), key: "milk".into() };
         for (tab, by) in [(0, 2), (1, 3)] {
             let operation = Operation::CounterAdd { by };
-            let write = LocalWrite { id: WriteId(1), place: place.clone(), operation, basis: Basis::Now, level: None };
+            let write = LocalWrite {
+                id: WriteId(1),
+                place: place.clone(),
+                operation,
+                basis: Basis::Now,
+                level: None,
+            };
             rig.act(tab, |tab, out| tab.write(NOW, write, out));
         }
 

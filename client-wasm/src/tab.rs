@@ -23,7 +23,8 @@ use self::subscriptions::Subscription;
 pub use self::subscriptions::SubscriptionState;
 use crate::conversation::{BrowserRequest, Conversation, Heard, KeyspaceQuery};
 use crate::replica::{
-    Collection, Effect, Input, LocalWrite, Outcome, Reading, Replica, StoreError, StoredRecord, Told,
+    Collection, Effect, Input, LocalWrite, Outcome, Reading, Replica, StoreError, StoredRecord,
+    Told,
 };
 use crate::replica::{Witness, WriteId};
 
@@ -219,7 +220,10 @@ impl Tab {
         self.closed(now, out);
         self.has_token = access_token.is_some();
         self.conversation = Some(Conversation::default());
-        out.push(Action::Send(Conversation::hello(self.replica.session(self.replica.time(now.wall)), access_token)));
+        out.push(Action::Send(Conversation::hello(
+            self.replica.session(self.replica.time(now.wall)),
+            access_token,
+        )));
     }
 
     /// Ends the conversation, because the connection ended or could not be opened.
@@ -249,15 +253,20 @@ impl Tab {
                     self.handle(now, Input::Connected(welcome.session), out);
                 }
                 // The access token has expired. The next connection uses a new one and sends the request again.
-                Heard::Response { request, response: Err(error @ RequestError::Unauthenticated { .. }) }
-                    if self.has_token =>
-                {
+                Heard::Response {
+                    request,
+                    response: Err(error @ RequestError::Unauthenticated { .. }),
+                } if self.has_token => {
                     self.handle(now, Input::Deferred(request), out);
                     return self.hang_up(now, Some(error), out);
                 }
                 Heard::Response {
                     request,
-                    response: Err(error @ (RequestError::Forbidden { .. } | RequestError::Restricted { .. })),
+                    response:
+                        Err(
+                            error @ (RequestError::Forbidden { .. }
+                            | RequestError::Restricted { .. }),
+                        ),
                 } => {
                     self.queries_count += 1;
                     self.refusals.push((self.queries_count, request, error));
@@ -265,7 +274,8 @@ impl Tab {
                 }
                 Heard::Response { request, response } => self.route(now, request, response, out),
                 Heard::Goodbye(error) => {
-                    if matches!(error, RequestError::SessionExpired | RequestError::ForeignSession) {
+                    if matches!(error, RequestError::SessionExpired | RequestError::ForeignSession)
+                    {
                         self.handle(now, Input::SessionRefused, out);
                     }
                     return self.hang_up(now, Some(error), out);
@@ -297,7 +307,8 @@ impl Tab {
         let purpose = self.in_flight.iter().position(|(open, _)| *open == request);
         match purpose.map(|at| self.in_flight.swap_remove(at).1) {
             Some(RequestPurpose::Subscription(collection)) => {
-                if self.subscription(&collection).is_some_and(|open| open.request == Some(request)) {
+                if self.subscription(&collection).is_some_and(|open| open.request == Some(request))
+                {
                     self.on_subscription_response(now, &collection, response, out);
                 }
             }
@@ -323,7 +334,9 @@ impl Tab {
     pub fn write(&mut self, now: Now, write: LocalWrite, out: &mut Vec<Action>) {
         // If the browser's clock was set, or the device has slept, a node must tell the time again.
         let passed_ms = now.instant.since(self.welcomed_at.instant).as_millis() as u64;
-        if self.is_welcome && now.wall.0.abs_diff(self.welcomed_at.wall.0 + passed_ms) > CLOCK_STEP_MS_MAX {
+        if self.is_welcome
+            && now.wall.0.abs_diff(self.welcomed_at.wall.0 + passed_ms) > CLOCK_STEP_MS_MAX
+        {
             self.hang_up(now, None, out);
         }
         self.handle(now, Input::Write(write), out);
@@ -336,14 +349,20 @@ impl Tab {
 
     /// Looks up a keyspace. Afterwards it can be used without a connection, too.
     pub fn look_up(&mut self, query: QueryId, name: KeyspaceName, out: &mut Vec<Action>) {
-        self.send_request(RequestPurpose::Keyspace(query), BrowserRequest::Keyspace(KeyspaceQuery::Show { name }), out);
+        self.send_request(
+            RequestPurpose::Keyspace(query),
+            BrowserRequest::Keyspace(KeyspaceQuery::Show { name }),
+            out,
+        );
     }
 
     /// Looks up the name of a keyspace that the node does not know: the keyspace was dropped, or the node has
     /// not heard of it yet. Does nothing while such a request is open.
     fn look_for_successor(&mut self, id: KeyspaceId, out: &mut Vec<Action>) {
-        let is_requested =
-            self.in_flight.iter().any(|(_, purpose)| matches!(purpose, RequestPurpose::Successor(open) if *open == id));
+        let is_requested = self
+            .in_flight
+            .iter()
+            .any(|(_, purpose)| matches!(purpose, RequestPurpose::Successor(open) if *open == id));
         let known = self.replica.keyspaces().find(|info| info.id == id);
         if let Some(name) = known.map(|info| info.name.clone()).filter(|_| !is_requested) {
             self.send_request(
@@ -355,9 +374,20 @@ impl Tab {
     }
 
     /// Reads an object from the node. A later write to it replaces the state that was read.
-    pub fn fetch(&mut self, query: QueryId, place: Place, level: Option<Level>, out: &mut Vec<Action>) {
-        let get = Get { place: place.clone(), r: None, min_ctx: self.replica.own_write(&place), level };
-        self.send_request(RequestPurpose::Object(query, place), BrowserRequest::Data(DataRequest::Get(get)), out);
+    pub fn fetch(
+        &mut self,
+        query: QueryId,
+        place: Place,
+        level: Option<Level>,
+        out: &mut Vec<Action>,
+    ) {
+        let get =
+            Get { place: place.clone(), r: None, min_ctx: self.replica.own_write(&place), level };
+        self.send_request(
+            RequestPurpose::Object(query, place),
+            BrowserRequest::Data(DataRequest::Get(get)),
+            out,
+        );
     }
 
     /// Gives one input to the replica, and turns its effects into actions.
@@ -379,8 +409,12 @@ impl Tab {
                     out.push(Action::Changed(place));
                 }
                 Effect::PageChanged(start) => out.push(Action::PageChanged(start)),
-                Effect::CollectionChanged(collection) => out.push(Action::CollectionChanged(collection)),
-                Effect::Resolved { write, outcome } => out.push(Action::Resolved { write, outcome }),
+                Effect::CollectionChanged(collection) => {
+                    out.push(Action::CollectionChanged(collection))
+                }
+                Effect::Resolved { write, outcome } => {
+                    out.push(Action::Resolved { write, outcome })
+                }
             }
         }
     }
@@ -428,7 +462,13 @@ impl Tab {
         Some(request)
     }
 
-    fn send(&mut self, request: RequestId, body: BrowserRequest, deadline_ms: u32, out: &mut Vec<Action>) {
+    fn send(
+        &mut self,
+        request: RequestId,
+        body: BrowserRequest,
+        deadline_ms: u32,
+        out: &mut Vec<Action>,
+    ) {
         if self.is_welcome {
             let body = self.withhold(request, body);
             out.push(Action::Send(Conversation::request(request, body, deadline_ms)));
@@ -455,7 +495,8 @@ impl Tab {
             }
             (RequestPurpose::Object(query, place), Ok(ClientResponse::Got(got))) => {
                 if Object::decode_shared(&got.object).is_err() {
-                    return out.push(Action::Responded { query, response: Err(QueryError::Senseless) });
+                    return out
+                        .push(Action::Responded { query, response: Err(QueryError::Senseless) });
                 }
                 let told = Told::one(&place, got.object, got.context, got.horizon);
                 self.handle(now, Input::Told(told), out);
@@ -480,7 +521,12 @@ impl Tab {
                 return;
             }
             // Any response will do for a ping. A failed look-up is repeated after the next `KeyspaceGone`.
-            (RequestPurpose::Subscription(_) | RequestPurpose::Successor(_) | RequestPurpose::Ping, _) => return,
+            (
+                RequestPurpose::Subscription(_)
+                | RequestPurpose::Successor(_)
+                | RequestPurpose::Ping,
+                _,
+            ) => return,
         };
 
         out.push(Action::Responded { query, response });

@@ -30,7 +30,8 @@ fn first_word(text: &str) -> &str {
 
 #[test]
 fn every_operation_is_sent_by_a_handle_and_has_a_preview() {
-    let names: BTreeSet<&str> = OperationKind::ALL.iter().filter_map(|kind| kind.browser_name()).collect();
+    let names: BTreeSet<&str> =
+        OperationKind::ALL.iter().filter_map(|kind| kind.browser_name()).collect();
     assert_eq!(members(PREVIEW, "const CHANGES"), names, "`CHANGES` in preview.js");
     for name in names.into_iter().filter(|name| *name != "patch") {
         assert!(HANDLES.contains(&format!("['{name}'")), "handles.js never sends `{name}`");
@@ -68,7 +69,10 @@ fn every_operation_of_a_handle_is_declared() {
         let handle = between(HANDLES, &format!("const {} = ", name.to_uppercase()), ";");
         for operation in between(handle, "operations: {", "}").split("],") {
             let method = first_word(operation.trim_start());
-            assert!(method.is_empty() || declared.contains(method), "`{interface}` lacks `{method}`");
+            assert!(
+                method.is_empty() || declared.contains(method),
+                "`{interface}` lacks `{method}`"
+            );
         }
     }
 }

@@ -12,7 +12,9 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::object::{Conflict, ContentType, Patch, View};
-use shoal_protocol::object::{Digest, DigestKey, Element, Mint, Object, Operation, Value, bind, merge, own_total};
+use shoal_protocol::object::{
+    Digest, DigestKey, Element, Mint, Object, Operation, Value, bind, merge, own_total,
+};
 use shoal_protocol::time::{Hlc, WallTime};
 
 /// Returns the sum of the digests of a group of histories.
@@ -30,7 +32,11 @@ pub fn sample(seed: u64, conflict: Conflict) -> (Object, String) {
     let values_count = if seed % 7 < 4 { SAMPLE_BASES_COUNT } else { SAMPLE_VALUES.len() as u64 };
     let mut object = merged(seed, &|below| {
         let bytes = SAMPLE_VALUES[below(values_count) as usize];
-        let content_type = if below(9) == 0 { ContentType::new("a/b").unwrap_or_default() } else { ContentType::Json };
+        let content_type = if below(9) == 0 {
+            ContentType::new("a/b").unwrap_or_default()
+        } else {
+            ContentType::Json
+        };
         let expires_at = Some(WallTime(below(20))).filter(|at| at.0 < SAMPLE_TIME.0 + 3);
         let value = Value { content_type, bytes: bytes.into(), expires_at };
         let number = below(u64::MAX) as i64 >> (8 * below(8));
@@ -72,11 +78,16 @@ fn json(view: &View) -> String {
         Element::Int(number) => number.to_string(),
         Element::Bytes(bytes) => format!("{:?}", &bytes[..]),
     };
-    let field = |(name, views): (&String, &Vec<View>)| format!("[{name:?},[{}]]", list(views, json));
+    let field =
+        |(name, views): (&String, &Vec<View>)| format!("[{name:?},[{}]]", list(views, json));
     match view {
         View::Absent => String::new(),
         View::Register { values } => {
-            format!("[\"register\",[{}],{}]", list(values, value), latest_expiry(values).unwrap_or_default().0)
+            format!(
+                "[\"register\",[{}],{}]",
+                list(values, value),
+                latest_expiry(values).unwrap_or_default().0
+            )
         }
         View::Flag(is_on) => format!("[\"flag\",{is_on}]"),
         View::Set(elements) => format!("[\"set\",[{}]]", list(elements, element)),
@@ -189,12 +200,18 @@ mod tests {
         let found: Vec<String> = (0..100).map(|number| format!("{:032x}", group(number))).collect();
         // The test runs in this package, or in tests/suite.
         let folders = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
-        let file = &folders.map(|root| root.join("client-wasm/src/traces.txt")).find(|file| file.exists()).unwrap();
+        let file = &folders
+            .map(|root| root.join("client-wasm/src/traces.txt"))
+            .find(|file| file.exists())
+            .unwrap();
         if std::env::var_os("ACCEPT_TRACES").is_some() {
             std::fs::write(file, found.join("\n") + "\n").unwrap();
         }
         let written = std::fs::read_to_string(file).unwrap();
-        assert!(found.iter().map(String::as_str).eq(written.lines()), "ACCEPT_TRACES=1 writes {file:?}");
+        assert!(
+            found.iter().map(String::as_str).eq(written.lines()),
+            "ACCEPT_TRACES=1 writes {file:?}"
+        );
         assert_eq!(BTreeSet::from_iter(&found).len(), 100);
     }
 }

@@ -27,8 +27,8 @@ use wasm_bindgen::prelude::*;
 use self::json::{list, members};
 use crate::plain::{self, Plain};
 use crate::replica::{
-    Basis, Collection, EntryId, Failure, Input, KeyRange, LocalWrite, Outcome, Reading, StoreError, StoredRecord,
-    Table, WriteError, WriteId,
+    Basis, Collection, EntryId, Failure, Input, KeyRange, LocalWrite, Outcome, Reading, StoreError,
+    StoredRecord, Table, WriteError, WriteId,
 };
 use crate::tab::{Action, QueryResult, SubscriptionState, Tab};
 
@@ -59,12 +59,14 @@ impl Engine {
     /// The store is damaged, or has another format. The error code tells which.
     #[wasm_bindgen(constructor)]
     pub fn new(records: Array, witness: Option<Uint8Array>) -> Result<Self, JsValue> {
-        let records =
-            (0..records.length()).map(|at| stored(&records.get(at).unchecked_into())).collect::<Option<Vec<_>>>();
+        let records = (0..records.length())
+            .map(|at| stored(&records.get(at).unchecked_into()))
+            .collect::<Option<Vec<_>>>();
         let records = records.ok_or_else(|| failed("store_damaged", "unknown table"))?;
         let witness = witness.and_then(|bytes| codec::decode(&bytes.to_vec()).ok());
         let mut loading = Vec::new();
-        let tab = Tab::load(records, witness, (Math::random() * 2f64.powi(53)) as u64, &mut loading);
+        let tab =
+            Tab::load(records, witness, (Math::random() * 2f64.powi(53)) as u64, &mut loading);
         tab.map(|tab| Self { tab, loading }).map_err(|error| {
             let code = match error {
                 StoreError::Newer { .. } => "store_newer",
@@ -137,7 +139,8 @@ impl Engine {
     #[wasm_bindgen(js_name = lookUp)]
     pub fn look_up(&mut self, query: f64, place: Array) -> Result<Array, JsValue> {
         let [name] = texts(&place);
-        let name = KeyspaceName::new(&name).map_err(|error| failed("bad_request", &error.to_string()))?;
+        let name =
+            KeyspaceName::new(&name).map_err(|error| failed("bad_request", &error.to_string()))?;
         Ok(self.act(|tab, _, out| tab.look_up(query as u64, name, out)))
     }
 
@@ -155,10 +158,19 @@ impl Engine {
     ///
     /// # Errors
     /// The keyspace was never looked up.
-    pub fn hold(&mut self, place: Array, from: Uint8Array, to: Uint8Array) -> Result<Array, JsValue> {
+    pub fn hold(
+        &mut self,
+        place: Array,
+        from: Uint8Array,
+        to: Uint8Array,
+    ) -> Result<Array, JsValue> {
         let collection = Collection::of(&self.place(&place)?);
         let range = KeyRange { from: from.to_vec().into(), to: to.to_vec().into() };
-        let input = if range.is_empty() { Input::Release(collection) } else { Input::Hold(collection, range) };
+        let input = if range.is_empty() {
+            Input::Release(collection)
+        } else {
+            Input::Hold(collection, range)
+        };
         Ok(self.act(|tab, now, out| tab.handle(now, input, out)))
     }
 
@@ -170,7 +182,13 @@ impl Engine {
     ///
     /// # Errors
     /// The operation is invalid, or the keyspace was never looked up.
-    pub fn write(&mut self, id: f64, place: Array, path: Array, change: Array) -> Result<Array, JsValue> {
+    pub fn write(
+        &mut self,
+        id: f64,
+        place: Array,
+        path: Array,
+        change: Array,
+    ) -> Result<Array, JsValue> {
         let level = level_in(&place);
         let place = self.place(&place)?;
         let is_lww = self.conflict(place.keyspace).is_lww();
@@ -189,7 +207,8 @@ impl Engine {
         }
         // A context is the beginning of an object. That of a reading without an object is empty, and has seen nothing.
         let context = Some(change.get(3)).filter(|context| !context.is_undefined());
-        let context = context.map(|head| Object::context_in(&Uint8Array::new(&head).to_vec()).unwrap_or_default());
+        let context = context
+            .map(|head| Object::context_in(&Uint8Array::new(&head).to_vec()).unwrap_or_default());
         let basis = if is_patch || form == "document" {
             Basis::Document(context)
         } else {
@@ -201,7 +220,9 @@ impl Engine {
 
     /// Makes a write that was given up again, as the write `id`.
     pub fn retry(&mut self, entry: u32, id: f64) -> Array {
-        self.act(|tab, now, out| tab.handle(now, Input::Retry(EntryId(entry.into()), WriteId(id as u64)), out))
+        self.act(|tab, now, out| {
+            tab.handle(now, Input::Retry(EntryId(entry.into()), WriteId(id as u64)), out)
+        })
     }
 
     /// Forgets a write that was given up.
@@ -237,18 +258,24 @@ impl Engine {
             }
         }
         let conflict = self.conflict(collection.keyspace) as u8;
-        let listed = replica.listed(&collection).map(|range| array(&[bytes(&range.from), bytes(&range.to)]));
+        let listed =
+            replica.listed(&collection).map(|range| array(&[bytes(&range.from), bytes(&range.to)]));
         Some(array(&[listed.into(), conflict.into(), pages.into(), keys.into()]))
     }
 
     /// Returns the known keyspaces as JSON, with `name`, `layout`, and `conflict` if that is `delete_wins`.
     #[must_use]
     pub fn keyspaces(&self) -> JsValue {
-        let keyspaces = list(self.tab.replica().keyspaces(), |KeyspaceInfo { name, spec, .. }, out| {
-            let layout = if spec.layout == KeyspaceLayout::Key { "key" } else { "collection" };
-            let conflict = if spec.conflict() == Conflict::DeleteWins { "delete_wins" } else { "" };
-            members(&[("name", name.as_str()), ("layout", layout), ("conflict", conflict)], out);
-        });
+        let keyspaces =
+            list(self.tab.replica().keyspaces(), |KeyspaceInfo { name, spec, .. }, out| {
+                let layout = if spec.layout == KeyspaceLayout::Key { "key" } else { "collection" };
+                let conflict =
+                    if spec.conflict() == Conflict::DeleteWins { "delete_wins" } else { "" };
+                members(
+                    &[("name", name.as_str()), ("layout", layout), ("conflict", conflict)],
+                    out,
+                );
+            });
         keyspaces.into()
     }
 
@@ -293,7 +320,8 @@ impl Engine {
     fn place(&self, place: &Array) -> Result<Place, JsValue> {
         let [keyspace, collection, key] = texts(place);
         let info = self.tab.replica().keyspaces().find(|info| info.name.as_str() == keyspace);
-        let info = info.ok_or_else(|| failed("unknown_keyspace", "this keyspace was never looked up"))?;
+        let info =
+            info.ok_or_else(|| failed("unknown_keyspace", "this keyspace was never looked up"))?;
         Ok(Place { keyspace: info.id, collection: collection.into(), key: key.into() })
     }
 
@@ -351,12 +379,19 @@ impl Engine {
             Action::Keep(witness) => array(&[text("keep"), bytes(&codec::encode(&witness))]),
             Action::Send(frame) => array(&[text("send"), bytes(&frame)]),
             Action::HangUp(None) => array(&[text("hangUp")]),
-            Action::HangUp(Some(why)) => array(&[text("hangUp"), text(why.code()), text(&why.to_string())]),
+            Action::HangUp(Some(why)) => {
+                array(&[text("hangUp"), text(why.code()), text(&why.to_string())])
+            }
             Action::Welcomed(node) => array(&[text("welcomed"), text(&node.to_string())]),
             Action::Changed(place) => {
                 let collection = utf8(&place.collection)?;
                 let key = utf8(&place.key)?;
-                array(&[text("changed"), text(self.name(place.keyspace)?), text(&collection), text(&key)])
+                array(&[
+                    text("changed"),
+                    text(self.name(place.keyspace)?),
+                    text(&collection),
+                    text(&key),
+                ])
             }
             Action::PageChanged(start) => {
                 let keyspace = self.name(start.keyspace)?;
@@ -376,10 +411,18 @@ impl Engine {
                     SubscriptionState::Live => ("live", String::new()),
                     SubscriptionState::Failed(why) => (why.code(), why.to_string()),
                 };
-                array(&[text("subscription"), text(keyspace), text(&name), text(code), text(&message)])
+                array(&[
+                    text("subscription"),
+                    text(keyspace),
+                    text(&name),
+                    text(code),
+                    text(&message),
+                ])
             }
             Action::CheckToken(number) => array(&[text("checkToken"), (number as f64).into()]),
-            Action::Delayed(why) => array(&[text("delayed"), text(why.code()), text(&why.to_string())]),
+            Action::Delayed(why) => {
+                array(&[text("delayed"), text(why.code()), text(&why.to_string())])
+            }
             Action::Resolved { write, outcome } => {
                 let (outcome, code, message) = match outcome {
                     Outcome::Durable => ("durable", "", String::new()),
@@ -389,7 +432,9 @@ impl Engine {
                         let (code, message) = failure(&why);
                         ("failed", code, message)
                     }
-                    Outcome::NotTaken(WriteError::Unmet(error)) => ("failed", error.code(), error.to_string()),
+                    Outcome::NotTaken(WriteError::Unmet(error)) => {
+                        ("failed", error.code(), error.to_string())
+                    }
                     Outcome::NotTaken(error) => ("failed", "not_taken", error.to_string()),
                 };
                 let id = JsValue::from(write.0 as f64);
@@ -398,7 +443,9 @@ impl Engine {
             Action::Responded { query, response } => {
                 let (code, response) = match response {
                     Ok(QueryResult::Keyspace) => ("", JsValue::UNDEFINED),
-                    Ok(QueryResult::Object(place, reading)) => ("", self.shown(place.keyspace, &reading).into()),
+                    Ok(QueryResult::Object(place, reading)) => {
+                        ("", self.shown(place.keyspace, &reading).into())
+                    }
                     Err(error) => (error.code(), text(&error.to_string())),
                 };
                 array(&[text("responded"), (query as f64).into(), text(code), response])
@@ -413,7 +460,9 @@ fn now() -> Now {
 
 /// Reads the level after a place: 1 is `local`, 2 `global`, and 3 `each`.
 fn level_in(place: &Array) -> Option<Level> {
-    [Level::Local, Level::Global, Level::Each].get((place.get(3).as_f64()? as usize).wrapping_sub(1)).copied()
+    [Level::Local, Level::Global, Level::Each]
+        .get((place.get(3).as_f64()? as usize).wrapping_sub(1))
+        .copied()
 }
 
 fn patch(given: &Array, is_whole: bool) -> Result<Operation, JsValue> {
@@ -425,7 +474,11 @@ fn patch(given: &Array, is_whole: bool) -> Result<Operation, JsValue> {
         for at in 0..path.length() {
             fields.push(path.get(at).as_string().unwrap_or_default());
         }
-        parts.push((fields, single(&part, true)?, part.get(4).as_f64().map(|at| WallTime(at as u64))));
+        parts.push((
+            fields,
+            single(&part, true)?,
+            part.get(4).as_f64().map(|at| WallTime(at as u64)),
+        ));
     }
     let patch = Patch::with_expiries(&parts, is_whole);
     patch.map(Operation::Patch).map_err(|error| failed("bad_request", &error.to_string()))
@@ -465,7 +518,10 @@ fn operation(what: &str, form: &str, given: JsValue, is_lww: bool) -> Option<Ope
         OperationKind::SetClear => Operation::SetClear,
         OperationKind::CounterAdd => Operation::CounterAdd { by: text().parse().ok()? },
         OperationKind::CounterReset => Operation::CounterReset,
-        OperationKind::AddSibling | OperationKind::MapUpdate | OperationKind::MapRemove | OperationKind::Patch => {
+        OperationKind::AddSibling
+        | OperationKind::MapUpdate
+        | OperationKind::MapRemove
+        | OperationKind::Patch => {
             return None;
         }
     })
@@ -474,9 +530,10 @@ fn operation(what: &str, form: &str, given: JsValue, is_lww: bool) -> Option<Ope
 fn failure(failure: &Failure) -> (&'static str, String) {
     match failure {
         Failure::Refused(error) => (error.code(), error.to_string()),
-        Failure::Uncertain => {
-            ("uncertain", "the write was sent, but its outcome is unknown; it is not sent again".into())
-        }
+        Failure::Uncertain => (
+            "uncertain",
+            "the write was sent, but its outcome is unknown; it is not sent again".into(),
+        ),
     }
 }
 
@@ -523,4 +580,5 @@ fn failed(code: &str, message: &str) -> JsValue {
 }
 
 /// The tables' names in JavaScript.
-const TABLES: [(&str, Table); 3] = [("state", Table::State), ("outbox", Table::Outbox), ("meta", Table::Meta)];
+const TABLES: [(&str, Table); 3] =
+    [("state", Table::State), ("outbox", Table::Outbox), ("meta", Table::Meta)];

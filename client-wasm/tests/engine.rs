@@ -11,7 +11,8 @@ use js_sys::{Array, Uint8Array};
 use shoal_client_wasm::web::Engine;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
-    ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, KeyspaceLayout, KeyspaceRequest,
+    ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo,
+    KeyspaceLayout, KeyspaceRequest,
 };
 use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec, SessionGrant, Welcome};
 use shoal_protocol::codec;
@@ -37,7 +38,8 @@ struct Page {
 impl Page {
     fn open(records: Vec<Array>, witness: Option<Vec<u8>>) -> Self {
         let bytes = witness.as_deref().map(Uint8Array::from);
-        let engine = Engine::new(records.iter().collect(), bytes).expect("a store that an engine wrote");
+        let engine =
+            Engine::new(records.iter().collect(), bytes).expect("a store that an engine wrote");
         Self { engine, records, witness, sent: Vec::new() }
     }
 
@@ -83,8 +85,11 @@ impl Page {
         let actions = self.engine.opened(JsValue::UNDEFINED);
         self.perform(actions);
         let hello: ClientHello = codec::decode(&self.sent.remove(0).body).unwrap();
-        let session =
-            hello.session.unwrap_or(SessionGrant { actor: Actor::session(u16::MAX, 1), mac: [1; 16], lag_days: 0 });
+        let session = hello.session.unwrap_or(SessionGrant {
+            actor: Actor::session(u16::MAX, 1),
+            mac: [1; 16],
+            lag_days: 0,
+        });
         let welcome = Welcome {
             version: 1,
             cluster: ClusterId(1),
@@ -106,7 +111,8 @@ impl Page {
 
     fn add(&mut self, key: &str, by: &str) {
         let change = texts(&["add", "int", by]);
-        let actions = self.engine.write(1.0, texts(&["app", "list", key]), texts(&["wanted"]), change);
+        let actions =
+            self.engine.write(1.0, texts(&["app", "list", key]), texts(&["wanted"]), change);
         self.perform(actions.unwrap());
     }
 }
@@ -120,7 +126,8 @@ fn page() -> Page {
     let (request, body) = page.request();
     let name = KeyspaceName::new("app").unwrap();
     assert_eq!(body, ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() }));
-    let spec = KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings));
+    let spec =
+        KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings));
     let info = KeyspaceInfo { id: KeyspaceId(1), name, spec, area: None };
     let response: Result<ClientResponse, RequestError> = Ok(ClientResponse::Keyspace(info));
     page.hear(FrameKind::Response, request, |out| codec::encode_to(&response, out));
@@ -143,7 +150,9 @@ fn code(error: JsValue) -> String {
 fn a_write_from_javascript_reaches_the_node_with_its_place() {
     let mut page = page();
     page.add("milk", "9223372036854775807");
-    let (_, ClientRequest::Data(DataRequest::Write(write))) = page.request() else { panic!("no write") };
+    let (_, ClientRequest::Data(DataRequest::Write(write))) = page.request() else {
+        panic!("no write")
+    };
     assert_eq!((&write.place.collection[..], &write.place.key[..]), (&b"list"[..], &b"milk"[..]));
     assert_eq!(page.engine.pending(), 1);
 }
@@ -152,7 +161,9 @@ fn a_write_from_javascript_reaches_the_node_with_its_place() {
 fn a_loaded_store_continues_its_session_and_sends_the_same_bytes() {
     let mut first = page();
     first.add("milk", "1");
-    let (_, ClientRequest::Data(DataRequest::Write(mut sent))) = first.request() else { panic!("no write") };
+    let (_, ClientRequest::Data(DataRequest::Write(mut sent))) = first.request() else {
+        panic!("no write")
+    };
     let mut second = Page::open(first.records, first.witness);
     assert_eq!(second.engine.pending(), 1);
     assert!(second.connect().is_some());
@@ -187,7 +198,10 @@ fn damaged_stores_and_unknown_operations_have_error_codes() {
     let mut page = page();
     let mut write = |keyspace, what| {
         let change = texts(&[what, "int", "1"]);
-        page.engine.write(1.0, texts(&[keyspace, "list", "milk"]), Array::new(), change).map(drop).map_err(code)
+        page.engine
+            .write(1.0, texts(&[keyspace, "list", "milk"]), Array::new(), change)
+            .map(drop)
+            .map_err(code)
     };
     assert_eq!(write("app", "subtract"), Err("bad_request".into()));
     assert_eq!(write("other", "add"), Err("unknown_keyspace".into()));

@@ -62,7 +62,11 @@ impl Broadcasts {
         self.remove(node);
         // If an older entry still had a description to deliver, the new entry delivers it.
         let is_described = is_described || old.is_some_and(|entry| entry.news.is_described);
-        self.insert(QueueEntry { sent_count: 0, sequence: self.next_sequence, news: News { node, is_described } });
+        self.insert(QueueEntry {
+            sent_count: 0,
+            sequence: self.next_sequence,
+            news: News { node, is_described },
+        });
         self.next_sequence += 1;
     }
 

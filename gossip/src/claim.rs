@@ -75,7 +75,8 @@ mod tests {
         (Liveness::Down, [">", ">", ">", "=>"]),
         (Liveness::Left, [">", ">", ">", ">"]),
     ];
-    const STATES: [Liveness; 4] = [Liveness::Alive, Liveness::Suspect, Liveness::Down, Liveness::Left];
+    const STATES: [Liveness; 4] =
+        [Liveness::Alive, Liveness::Suspect, Liveness::Down, Liveness::Left];
 
     #[test]
     fn every_pair_of_states_and_incarnations_is_decided_by_the_table() {
@@ -83,7 +84,11 @@ mod tests {
             for (new, counts) in STATES.into_iter().zip(row) {
                 for (heard, sign) in [(4, '<'), (5, '='), (6, '>')] {
                     let expected = counts.contains(sign);
-                    assert_eq!(overrides((old, 5), (new, heard)), expected, "{old:?} 5, heard {new:?} {heard}");
+                    assert_eq!(
+                        overrides((old, 5), (new, heard)),
+                        expected,
+                        "{old:?} 5, heard {new:?} {heard}"
+                    );
                 }
             }
         }
@@ -91,12 +96,16 @@ mod tests {
 
     #[test]
     fn of_two_different_claims_exactly_one_wins() {
-        let all: Vec<_> = STATES.into_iter().flat_map(|state| (0..4).map(move |inc| (state, inc))).collect();
+        let all: Vec<_> =
+            STATES.into_iter().flat_map(|state| (0..4).map(move |inc| (state, inc))).collect();
         for &a in &all {
             for &b in &all {
                 assert_eq!(overrides(a, b) ^ overrides(b, a), a != b, "{a:?} {b:?}");
                 for &c in &all {
-                    assert!(!(overrides(a, b) && overrides(b, c)) || overrides(a, c), "{a:?} {b:?} {c:?}");
+                    assert!(
+                        !(overrides(a, b) && overrides(b, c)) || overrides(a, c),
+                        "{a:?} {b:?} {c:?}"
+                    );
                 }
             }
         }

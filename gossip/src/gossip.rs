@@ -110,7 +110,9 @@ impl Gossip {
     pub fn handle(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Tick => self.tick(now, out),
-            Input::Packet { from, bytes } | Input::Message { from, bytes } => self.receive(now, from, &bytes, out),
+            Input::Packet { from, bytes } | Input::Message { from, bytes } => {
+                self.receive(now, from, &bytes, out)
+            }
             Input::Met(member) => self.met(now, member, out),
             Input::Lost(node) => self.lost(now, node, out),
             Input::PacketSize { to, bytes } => self.roster.set_packet_bytes(to, bytes),
@@ -214,8 +216,13 @@ impl Gossip {
 
         self.roster.spoke(from);
         self.hear(now, message.sender.into(), Way::Direct, out);
-        let theirs: Vec<_> = message.told.iter().map(|told| told.claim).chain([message.sender]).collect();
-        let way = if matches!(message.body, Body::Claims | Body::NewerClaims) { Way::PushPull } else { Way::Rumour };
+        let theirs: Vec<_> =
+            message.told.iter().map(|told| told.claim).chain([message.sender]).collect();
+        let way = if matches!(message.body, Body::Claims | Body::NewerClaims) {
+            Way::PushPull
+        } else {
+            Way::Rumour
+        };
         for told in message.told {
             self.hear(now, told, way, out);
         }
@@ -224,9 +231,11 @@ impl Gossip {
             Body::Ping { sequence } => self.send(from, &Body::Ack { sequence }, out),
             Body::Ack { sequence } => self.acked(now, from, sequence, out),
             Body::Nack { sequence } => self.probes.nack(from, sequence),
-            Body::PingRequest { sequence, target } => {
-                self.probe_for(now, ProbeRequest { origin: from, origin_sequence: sequence, target }, out)
-            }
+            Body::PingRequest { sequence, target } => self.probe_for(
+                now,
+                ProbeRequest { origin: from, origin_sequence: sequence, target },
+                out,
+            ),
             Body::PushPull { summary } => self.on_push_pull(from, summary, out),
             Body::Claims => self.respond(from, &theirs, out),
             Body::Want { nodes } => self.describe_to(from, &nodes, out),
@@ -239,9 +248,10 @@ impl Gossip {
         let dropped = &mut self.dropped;
         match why {
             Malformed::ForeignVersion { .. } => dropped.foreign_version += 1,
-            Malformed::Truncated | Malformed::TooLarge { .. } | Malformed::BadValue { .. } | Malformed::BadText => {
-                dropped.malformed += 1
-            }
+            Malformed::Truncated
+            | Malformed::TooLarge { .. }
+            | Malformed::BadValue { .. }
+            | Malformed::BadText => dropped.malformed += 1,
         }
     }
 
@@ -254,13 +264,16 @@ impl Gossip {
         let Self { broadcasts, roster, own, .. } = self;
         broadcasts.offer(limit, |news| {
             let (claim, description) = match roster.find(news.node) {
-                Some(record) => (record.claim, Some(&record.description).filter(|_| record.is_described())),
+                Some(record) => {
+                    (record.claim, Some(&record.description).filter(|_| record.is_described()))
+                }
                 None => (own.claim(), Some(own.description())),
             };
             // A member needs no news about itself, unless others doubt that it is alive. If `draft` has put the
             // claim at the beginning, it is not repeated either.
             let is_idle = news.node == to && (is_told_first || claim.state == Liveness::Alive);
-            let description = description.filter(|bytes| news.is_described && bytes.len() <= INLINE_BYTES_MAX);
+            let description =
+                description.filter(|bytes| news.is_described && bytes.len() <= INLINE_BYTES_MAX);
             if draft.is_full() {
                 Fit::Full
             } else if !is_idle && (draft.put(&claim, description) || draft.put(&claim, None)) {
@@ -305,7 +318,9 @@ impl Gossip {
     }
 
     fn spread_news(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(ticks) = self.config.ticks.as_ref().filter(|_| self.timers.news.is_some_and(|at| at <= now)) else {
+        let Some(ticks) =
+            self.config.ticks.as_ref().filter(|_| self.timers.news.is_some_and(|at| at <= now))
+        else {
             return;
         };
         self.timers.news = None;

@@ -53,7 +53,10 @@ mod tests {
         assert_eq!(health.scale(Duration::from_secs(1)), Duration::from_secs(1));
         health.worsen(5);
         health.worsen(5);
-        assert_eq!((health.score(), health.scale(Duration::from_secs(1))), (8, Duration::from_secs(9)));
+        assert_eq!(
+            (health.score(), health.scale(Duration::from_secs(1))),
+            (8, Duration::from_secs(9))
+        );
         health.improve();
         assert_eq!(health.score(), 7);
     }

@@ -24,7 +24,8 @@ impl Lateness {
     /// Counts an ack. `shortest_trip` stands for the member's distance.
     pub(crate) fn acked(&mut self, now: Instant, sequence: u32, shortest_trip: Option<Duration>) {
         let Some((_, sent)) = self.ping.take_if(|(open, _)| *open == sequence) else { return };
-        let is_late = now.since(sent) > shortest_trip.unwrap_or(TRIP_MAX).min(TRIP_MAX) + LATE_AFTER;
+        let is_late =
+            now.since(sent) > shortest_trip.unwrap_or(TRIP_MAX).min(TRIP_MAX) + LATE_AFTER;
         self.late_bits = (self.late_bits << 1) | u8::from(is_late);
         // Two thresholds keep the verdict from flapping.
         self.is_slow = self.late_bits.count_ones() >= if self.is_slow { 2 } else { 4 };

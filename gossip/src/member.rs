@@ -1,8 +1,8 @@
 //! Description and state of a member. The types are `protocol`'s.
 
 pub(crate) use shoal_protocol::member::{
-    ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, MemberCondition, Presence, STORES_COUNT_MAX,
-    TEXT_BYTES_MAX,
+    ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, MemberCondition, Presence,
+    STORES_COUNT_MAX, TEXT_BYTES_MAX,
 };
 pub use shoal_protocol::member::{Liveness, Member};
 

@@ -120,7 +120,9 @@ impl Draft {
         bytes.put_slice(&[VERSION, kind(body), state_byte(own.state)]);
         write_version(&mut bytes, own.version);
         match body {
-            Body::Ping { sequence } | Body::Ack { sequence } | Body::Nack { sequence } => bytes.put_u32(*sequence),
+            Body::Ping { sequence } | Body::Ack { sequence } | Body::Nack { sequence } => {
+                bytes.put_u32(*sequence)
+            }
             Body::PingRequest { sequence, target } => {
                 bytes.put_u32(*sequence);
                 bytes.put_u64(target.0);
@@ -142,7 +144,8 @@ impl Draft {
     pub(crate) fn put(&mut self, claim: &Claim, description: Option<&DescriptionBytes>) -> bool {
         let before = self.bytes.len();
         self.bytes.put_u64(claim.node.0);
-        self.bytes.put_u8(state_byte(claim.state) | if description.is_some() { DESCRIBED } else { 0 });
+        self.bytes
+            .put_u8(state_byte(claim.state) | if description.is_some() { DESCRIBED } else { 0 });
         write_version(&mut self.bytes, claim.version);
         if let Some(by) = claim.suspected_by {
             self.bytes.put_u64(by.0);
@@ -198,7 +201,9 @@ fn read_body(kind: u8, reader: &mut Reader<'_>) -> Result<Body, Malformed> {
             if count > WANT_COUNT_MAX {
                 return Err(Malformed::BadValue { value: count as u64 });
             }
-            Body::Want { nodes: (0..count).map(|_| reader.u64().map(NodeId)).collect::<Result<_, _>>()? }
+            Body::Want {
+                nodes: (0..count).map(|_| reader.u64().map(NodeId)).collect::<Result<_, _>>()?,
+            }
         }
         20 => Body::Described,
         value => return Err(Malformed::BadValue { value: value.into() }),

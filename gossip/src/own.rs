@@ -181,7 +181,8 @@ mod tests {
         for _ in 0..5 {
             told.extend([one.hear(&other.claim()), other.hear(&one.claim())]);
         }
-        let signs: Vec<_> = told.into_iter().filter(|echo| matches!(echo, Echo::Cloned { .. })).collect();
+        let signs: Vec<_> =
+            told.into_iter().filter(|echo| matches!(echo, Echo::Cloned { .. })).collect();
         assert_eq!(signs, [Echo::Cloned { boot_nonce: 2 }, Echo::Cloned { boot_nonce: 1 }]);
     }
 

@@ -102,7 +102,11 @@ impl Probes {
 
     /// Returns the next member to probe among the `live` ones. A finished round starts again in another
     /// order.
-    pub(crate) fn next(&mut self, rng: &mut ChaCha8Rng, live: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub(crate) fn next(
+        &mut self,
+        rng: &mut ChaCha8Rng,
+        live: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         while let Some(node) = self.first.pop_front() {
             if live(node) {
                 return Some(node);
@@ -134,10 +138,18 @@ impl Probes {
     }
 
     /// Begins a probe; returns its sequence number.
-    pub(crate) fn begin(&mut self, target: NodeId, begun: Instant, indirect_at: Instant, end: Instant) -> u32 {
+    pub(crate) fn begin(
+        &mut self,
+        target: NodeId,
+        begun: Instant,
+        indirect_at: Instant,
+        end: Instant,
+    ) -> u32 {
         let sequence = self.next_sequence();
-        self.own
-            .insert(sequence, Probe { target, begun, indirect_at: Some(indirect_at), end, helpers: BTreeMap::new() });
+        self.own.insert(
+            sequence,
+            Probe { target, begun, indirect_at: Some(indirect_at), end, helpers: BTreeMap::new() },
+        );
         sequence
     }
 
@@ -153,7 +165,8 @@ impl Probes {
 
     /// Ends the probe that an ack from this member belongs to.
     pub(crate) fn ack(&mut self, from: NodeId, sequence: u32) -> Acked {
-        let is_requested = |probe: &Probe| probe.target == from || probe.helpers.contains_key(&from);
+        let is_requested =
+            |probe: &Probe| probe.target == from || probe.helpers.contains_key(&from);
         if let Some(probe) = self.own.get(&sequence).filter(|probe| is_requested(probe)) {
             let begun = (probe.target == from).then_some(probe.begun);
             self.own.remove(&sequence);
@@ -170,7 +183,9 @@ impl Probes {
 
     /// Notes that a member that was asked to help is reachable.
     pub(crate) fn nack(&mut self, from: NodeId, sequence: u32) {
-        if let Some(is_there) = self.own.get_mut(&sequence).and_then(|probe| probe.helpers.get_mut(&from)) {
+        if let Some(is_there) =
+            self.own.get_mut(&sequence).and_then(|probe| probe.helpers.get_mut(&from))
+        {
             *is_there = true;
         }
     }
@@ -202,7 +217,8 @@ impl Probes {
     /// Returns the nacks that are due, each once, and drops expired probes made on behalf of others.
     pub(crate) fn due_nacks(&mut self, now: Instant) -> Vec<Relay> {
         self.relays.retain(|_, relay| relay.end > now);
-        let due = self.relays.values_mut().filter(|relay| relay.nack_at.is_some_and(|at| at <= now));
+        let due =
+            self.relays.values_mut().filter(|relay| relay.nack_at.is_some_and(|at| at <= now));
         due.map(|relay| {
             relay.nack_at = None;
             *relay
@@ -250,7 +266,8 @@ mod tests {
         let (mut probes, mut rng) = probes(20);
         probes.next(&mut rng, |_| true);
         probes.place = 20;
-        let mut round = || (0..20).filter_map(|_| probes.next(&mut rng, |_| true)).collect::<Vec<_>>();
+        let mut round =
+            || (0..20).filter_map(|_| probes.next(&mut rng, |_| true)).collect::<Vec<_>>();
         let one = round();
         let other = round();
         assert_eq!(one.iter().collect::<BTreeSet<_>>().len(), 20);
@@ -283,7 +300,8 @@ mod tests {
     #[test]
     fn only_the_target_and_the_indirect_probers_can_ack() {
         let (mut probes, _) = probes(0);
-        let mut begin = || probes.begin(NodeId(1), Instant(7), Instant(0) + SECOND / 2, Instant(0) + SECOND);
+        let mut begin =
+            || probes.begin(NodeId(1), Instant(7), Instant(0) + SECOND / 2, Instant(0) + SECOND);
         let responded = begin();
         let sequence = begin();
         assert!(matches!(probes.ack(NodeId(1), responded), Acked::Own(Some(Instant(7)))));
@@ -298,7 +316,8 @@ mod tests {
     #[test]
     fn a_round_trip_beyond_the_probe_timeout_is_measured() {
         let mut probes = Probes::new(0);
-        let sequence = probes.begin(NodeId(1), Instant(7), Instant(0) + SECOND / 2, Instant(0) + SECOND);
+        let sequence =
+            probes.begin(NodeId(1), Instant(7), Instant(0) + SECOND / 2, Instant(0) + SECOND);
         assert_eq!(probes.due_for_indirect(Instant(500_000)), [(sequence, NodeId(1))]);
         assert!(matches!(probes.ack(NodeId(1), sequence), Acked::Own(Some(Instant(7)))));
     }
@@ -330,7 +349,9 @@ mod tests {
         assert_eq!(count, RELAYS_COUNT_MAX);
         assert_eq!(probes.due_nacks(Instant(400_000)).len(), RELAYS_COUNT_MAX);
         assert!(probes.due_nacks(Instant(400_000)).is_empty());
-        assert!(matches!(probes.ack(NodeId(2), 1), Acked::Relayed(relay) if relay.origin_sequence == 5));
+        assert!(
+            matches!(probes.ack(NodeId(2), 1), Acked::Relayed(relay) if relay.origin_sequence == 5)
+        );
         assert!(matches!(probes.ack(NodeId(1), 2), Acked::Nothing));
         probes.due_nacks(Instant(1_000_000));
         assert_eq!(probes.next_deadline(), None);

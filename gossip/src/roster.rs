@@ -90,7 +90,12 @@ impl Roster {
     }
 
     /// Returns up to `count` random members for which `fits` holds.
-    pub(crate) fn choose(&self, rng: &mut ChaCha8Rng, count: usize, fits: impl Fn(&Claim) -> bool) -> Vec<NodeId> {
+    pub(crate) fn choose(
+        &self,
+        rng: &mut ChaCha8Rng,
+        count: usize,
+        fits: impl Fn(&Claim) -> bool,
+    ) -> Vec<NodeId> {
         let fitting = self.iter().map(|record| &record.claim).filter(|claim| fits(claim));
         let mut chosen = fitting.map(|claim| claim.node).collect();
         random::choose(rng, &mut chosen, count);
@@ -100,8 +105,8 @@ impl Roster {
     /// Returns whether a claim about an unknown member is only left over from a member that was forgotten.
     pub(crate) fn is_echo(&self, claim: &Claim) -> bool {
         self.forgotten.get(&claim.node).is_some_and(|known| {
-            let is_newer =
-                claim.version.boot_nonce != known.boot_nonce || claim.version.incarnation > known.incarnation;
+            let is_newer = claim.version.boot_nonce != known.boot_nonce
+                || claim.version.incarnation > known.incarnation;
             claim.state != Liveness::Alive || !is_newer
         })
     }
@@ -137,7 +142,9 @@ impl Roster {
     /// way for a real one.
     pub(crate) fn idle(&self) -> Option<NodeId> {
         let is_full = self.records.len() >= MEMBERS_COUNT_MAX;
-        let mut idle = self.iter().filter(|record| is_full && !record.has_spoken && !record.claim.state.is_live());
+        let mut idle = self
+            .iter()
+            .filter(|record| is_full && !record.has_spoken && !record.claim.state.is_live());
         idle.next().map(|record| record.claim.node)
     }
 
@@ -152,7 +159,9 @@ impl Roster {
     pub(crate) fn on_response(&mut self, node: NodeId, after: Duration) {
         let Some(record) = self.records.get_mut(&node) else { return };
         record.round_trip = Some(record.round_trip.map_or(after, |known| (known * 7 + after) / 8));
-        let shortest = record.shortest_trip.map_or(after, |known| after.min(known * 5 / 4 + SHORTEST_TRIP_RISE));
+        let shortest = record
+            .shortest_trip
+            .map_or(after, |known| after.min(known * 5 / 4 + SHORTEST_TRIP_RISE));
         record.shortest_trip = Some(shortest);
         match Distance::of(shortest) {
             Distance::NEAR => self.far.remove(&node),
@@ -162,7 +171,10 @@ impl Roster {
 
     /// Forgets a member that is down or left; returns false for any other.
     pub(crate) fn forget(&mut self, node: NodeId) -> bool {
-        let Some(record) = self.records.get(&node).filter(|record| !record.claim.state.is_live()) else { return false };
+        let Some(record) = self.records.get(&node).filter(|record| !record.claim.state.is_live())
+        else {
+            return false;
+        };
         if self.forgotten.len() >= MEMBERS_COUNT_MAX {
             self.forgotten.pop_first();
         }
@@ -189,7 +201,9 @@ impl Roster {
         let mut add = |claim: &Claim, is_described: bool| {
             let Version { incarnation, boot_nonce, digest } = claim.version;
             let state = claim.state as u64;
-            for number in [claim.node.0, state, incarnation, boot_nonce, digest, is_described.into()] {
+            for number in
+                [claim.node.0, state, incarnation, boot_nonce, digest, is_described.into()]
+            {
                 hash.update(&number.to_be_bytes());
             }
         };

@@ -82,22 +82,36 @@ pub fn feed(gossip: &mut Gossip, now: Instant, input: Input, out: &mut Vec<Effec
     gossip.handle(now, input, &mut outputs);
     for output in outputs {
         out.extend(match output {
-            Output::Packet { to, bytes } => {
-                Some(Effect::Send { to, is_probe: bytes[KIND_AT] == KIND_PING, bytes, is_stream: false })
+            Output::Packet { to, bytes } => Some(Effect::Send {
+                to,
+                is_probe: bytes[KIND_AT] == KIND_PING,
+                bytes,
+                is_stream: false,
+            }),
+            Output::Message { to, bytes } => {
+                Some(Effect::Send { to, bytes, is_stream: true, is_probe: false })
             }
-            Output::Message { to, bytes } => Some(Effect::Send { to, bytes, is_stream: true, is_probe: false }),
             Output::Up(node) => Some(Effect::Believe(node, Liveness::Alive)),
             Output::Suspect(node) => Some(Effect::Believe(node, Liveness::Suspect)),
             Output::Down(node) => Some(Effect::Believe(node, Liveness::Down)),
             Output::Left(node) => Some(Effect::Believe(node, Liveness::Left)),
-            Output::Changed(_) | Output::Forgotten(_) | Output::Cloned { .. } | Output::LeaveSpread => None,
+            Output::Changed(_)
+            | Output::Forgotten(_)
+            | Output::Cloned { .. }
+            | Output::LeaveSpread => None,
         });
     }
 }
 
 /// Creates a member list for the simulation.
 #[must_use]
-pub fn gossip(config: &GossipConfig, node: NodeId, boot_nonce: u64, now: Instant, seed: u64) -> Gossip {
+pub fn gossip(
+    config: &GossipConfig,
+    node: NodeId,
+    boot_nonce: u64,
+    now: Instant,
+    seed: u64,
+) -> Gossip {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&seed.to_be_bytes());
     bytes[8..16].copy_from_slice(&node.0.to_be_bytes());

@@ -25,7 +25,12 @@ pub(crate) struct Suspicion {
 
 impl Suspicion {
     /// Starts a suspicion raised by `by`, in a cluster of `members_count` live members.
-    pub(crate) fn new(config: &GossipConfig, members_count: usize, now: Instant, by: NodeId) -> Self {
+    pub(crate) fn new(
+        config: &GossipConfig,
+        members_count: usize,
+        now: Instant,
+        by: NodeId,
+    ) -> Self {
         let periods = config.suspicion.alpha * (members_count as f64).log10().max(1.0);
         let min = config.probe_period.mul_f64(periods);
         let max = if config.lifeguard.suspicion { min.mul_f64(config.suspicion.beta) } else { min };
@@ -72,8 +77,12 @@ mod tests {
             timeouts.push(seconds(&suspicion));
         }
         // min = 4 * log10(100) = 8 s, max = 48 s.
-        let expected = [48.0, 48.0 - 40.0 * 2f64.ln() / 4f64.ln(), 48.0 - 40.0 * 3f64.ln() / 4f64.ln(), 8.0];
-        assert!(timeouts.iter().zip(expected).all(|(got, want)| (got - want).abs() < 1e-5), "{timeouts:?}");
+        let expected =
+            [48.0, 48.0 - 40.0 * 2f64.ln() / 4f64.ln(), 48.0 - 40.0 * 3f64.ln() / 4f64.ln(), 8.0];
+        assert!(
+            timeouts.iter().zip(expected).all(|(got, want)| (got - want).abs() < 1e-5),
+            "{timeouts:?}"
+        );
     }
 
     #[test]

@@ -36,7 +36,13 @@ use usage::Usage;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Args {
     /// The workloads to run, in turn.
-    #[arg(long = "mix", value_enum, value_delimiter = ',', default_value = "put,get", value_name = "MIX,...")]
+    #[arg(
+        long = "mix",
+        value_enum,
+        value_delimiter = ',',
+        default_value = "put,get",
+        value_name = "MIX,..."
+    )]
     mixes: Vec<Mix>,
     /// A keyspace in which the last write wins (lww), or a consistent one. The benchmark writes keys `bench-...` there and leaves
     /// them.
@@ -108,7 +114,9 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         for client in &clients {
             keys.push(Rc::new(Keys::open(client, *mix, &args).await?));
         }
-        if !args.filled && !subjects.iter().any(|known: &Workload| known.mix.content() == mix.content()) {
+        if !args.filled
+            && !subjects.iter().any(|known: &Workload| known.mix.content() == mix.content())
+        {
             bar.set_message(format!("{}: writing the keys", mix.name()));
             keys[0].write_all(*mix, &args).await?;
         }
@@ -120,10 +128,16 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         for Workload { mix, keys, measured } in &mut subjects {
             let title = format!("round {} of {}, {}", round + 1, args.rounds, mix.name());
             let before = Usage::now(&nodes.pids, &nodes.clients).await?;
-            let phase = Phase::new(*mix, &args, &registers_count, std::mem::replace(measured, Measured::new()));
+            let phase = Phase::new(
+                *mix,
+                &args,
+                &registers_count,
+                std::mem::replace(measured, Measured::new()),
+            );
             let time;
             (*measured, time) = phase.run(keys, &bar, &title).await;
-            measured.end_round(time, &Usage::now(&nodes.pids, &nodes.clients).await?.since(&before));
+            measured
+                .end_round(time, &Usage::now(&nodes.pids, &nodes.clients).await?.since(&before));
         }
     }
 
@@ -157,9 +171,8 @@ fn pids(args: &Args) -> Result<Vec<u32>, Failure> {
 async fn node_clients(connect: &Connect) -> Result<Vec<Client>, Failure> {
     let Some(dev) = DevInfo::read(DEV_DIR_DEFAULT.as_ref())? else { return Ok(Vec::new()) };
     let ca = connect.url()?.ca;
-    let clients = dev
-        .nodes
-        .iter()
-        .map(async |node| Client::builder().unrouted().connect(&format!("shoal://{}/?ca={ca}", node.address)).await);
+    let clients = dev.nodes.iter().map(async |node| {
+        Client::builder().unrouted().connect(&format!("shoal://{}/?ca={ca}", node.address)).await
+    });
     Ok(try_join_all(clients).await?)
 }

@@ -28,7 +28,9 @@ use shoal_server::config::Settings;
 use shoal_server::tls::{ClusterCa, pins};
 use tokio::time::timeout;
 
-use self::config::{operator_of, operator_of_config_file, operator_of_environment, url_of_environment};
+use self::config::{
+    operator_of, operator_of_config_file, operator_of_environment, url_of_environment,
+};
 use self::session_file::{SessionFile, state_dir};
 use self::unknown_writes::Unknowns;
 use crate::terminal::environment::variable;
@@ -109,7 +111,8 @@ impl Connect {
     /// Replaces the addresses of `url` by that of `--via`, if it was given.
     pub(crate) fn apply_via(&self, mut url: ClusterUrl) -> Result<ClusterUrl, Failure> {
         if let Some(node) = &self.via {
-            url.addresses = format!("shoal://{node}/?ca={}", url.ca).parse::<ClusterUrl>()?.addresses;
+            url.addresses =
+                format!("shoal://{node}/?ca={}", url.ca).parse::<ClusterUrl>()?.addresses;
         }
         Ok(url)
     }
@@ -148,23 +151,32 @@ impl Connect {
 
     /// Connects until the timeout, because a node may be starting. The address of `--via` may also be a mistake, so the
     /// user is told early.
-    async fn reach(&self, builder: shoal_client::Builder, url: &ClusterUrl) -> Result<Client, Failure> {
+    async fn reach(
+        &self,
+        builder: shoal_client::Builder,
+        url: &ClusterUrl,
+    ) -> Result<Client, Failure> {
         let url = url.to_string();
         let mut connecting = pin!(builder.connect(&url));
         let Some(via) = &self.via else { return self.enter_region(connecting.await?).await };
         let known = Self { via: None, ..self.clone() }.url().map(|url| url.addresses.join(", "));
-        let check = known.map_or_else(|_| String::new(), |known| format!("; the cluster's URL names {known}"));
+        let check = known
+            .map_or_else(|_| String::new(), |known| format!("; the cluster's URL names {known}"));
 
         let connected = match timeout(VIA_PATIENCE, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
-                note(format_args!("note: no node responds at {via} yet, trying for {:?}{check}", self.timeout));
+                note(format_args!(
+                    "note: no node responds at {via} yet, trying for {:?}{check}",
+                    self.timeout
+                ));
                 connecting.await
             }
         };
         connected.map_err(|error| match error.code() {
-            "connect" => Failure::from(error)
-                .hint(format_args!("check the host and port of --via, and that the node runs{check}")),
+            "connect" => Failure::from(error).hint(format_args!(
+                "check the host and port of --via, and that the node runs{check}"
+            )),
             _ => error.into(),
         })
     }
@@ -180,7 +192,10 @@ impl Connect {
     }
 
     /// Runs `work` in the stored session.
-    pub(crate) async fn in_session<T, F>(&self, work: impl FnOnce(Client) -> F) -> Result<T, Failure>
+    pub(crate) async fn in_session<T, F>(
+        &self,
+        work: impl FnOnce(Client) -> F,
+    ) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Failure>>,
     {
@@ -220,10 +235,11 @@ impl Connect {
     /// Returns the credentials for a cluster from a configured node or from the `shoal dev` of this
     /// directory.
     pub(crate) fn operator(&self, url: &ClusterUrl) -> Result<Option<Operator>, Failure> {
-        let dev =
-            Some(DevInfo::secret_file(Path::new(DEV_DIR_DEFAULT))).filter(|file| self.url.is_none() && file.exists());
+        let dev = Some(DevInfo::secret_file(Path::new(DEV_DIR_DEFAULT)))
+            .filter(|file| self.url.is_none() && file.exists());
         let dev = operator_of(&Settings { secret_file: dev, ..Settings::default() })?;
-        let known = [self.operator.clone(), operator_of_environment()?, operator_of_config_file(), dev];
+        let known =
+            [self.operator.clone(), operator_of_environment()?, operator_of_config_file(), dev];
         for operator in known.into_iter().flatten() {
             if operator.token_for(url)?.is_some() {
                 return Ok(Some(operator));
@@ -234,12 +250,16 @@ impl Connect {
 
     fn builder(&self, url: &ClusterUrl) -> Result<shoal_client::Builder, Failure> {
         let builder = Client::builder().deadline(self.timeout).software(SOFTWARE);
-        let is_given = ["SHOAL_TOKEN", "SHOAL_TOKEN_FILE"].iter().any(|name| variable(name).is_some());
+        let is_given =
+            ["SHOAL_TOKEN", "SHOAL_TOKEN_FILE"].iter().any(|name| variable(name).is_some());
         let token = if is_given { None } else { self.operator_token(url)? };
         let builder = if let Some(token) = token { builder.access_token(token) } else { builder };
         let builder = if self.via.is_some() { builder.unrouted() } else { builder };
-        let builder =
-            if let Some(region) = &self.via_region { builder.region(region).failover(false) } else { builder };
+        let builder = if let Some(region) = &self.via_region {
+            builder.region(region).failover(false)
+        } else {
+            builder
+        };
         let builder = if let Some(level) = self.level { builder.level(level) } else { builder };
         Ok(if self.sessionless { builder.sessionless() } else { builder })
     }
@@ -318,7 +338,11 @@ impl DevInfo {
 
 /// Parses an address from the command line.
 pub(crate) fn address(text: &str) -> Result<Address, String> {
-    let remedy = if text.ends_with('/') { format!("; `shoal ls {text}` lists what is there") } else { String::new() };
+    let remedy = if text.ends_with('/') {
+        format!("; `shoal ls {text}` lists what is there")
+    } else {
+        String::new()
+    };
     Address::parse(text).map_err(|error| format!("{error}{remedy}"))
 }
 
@@ -369,8 +393,15 @@ mod tests {
         let other = secrets("cd");
         let timeout = Duration::from_secs(1);
         let operator = Some(Operator { secrets: own.clone(), ca: None });
-        let connect =
-            Connect { url: None, via: None, via_region: None, level: None, timeout, sessionless: false, operator };
+        let connect = Connect {
+            url: None,
+            via: None,
+            via_region: None,
+            level: None,
+            timeout,
+            sessionless: false,
+            operator,
+        };
         assert_eq!(connect.operator_token(&url(&own)).unwrap(), Some(own.first().operator_token()));
         assert_eq!(connect.operator_token(&url(&other)).unwrap(), None);
     }

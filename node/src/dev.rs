@@ -134,10 +134,17 @@ impl Args {
             ("--stores", self.stores.map(|stores| stores.to_string())),
             ("--processors", self.processors.map(|count| count.to_string())),
             ("--web-dir", self.web_dir.as_deref().map(path)),
-            ("--auth", Some(if self.auth == Auth::On || self.policy.is_some() { "on" } else { "off" }.to_owned())),
+            (
+                "--auth",
+                Some(
+                    if self.auth == Auth::On || self.policy.is_some() { "on" } else { "off" }
+                        .to_owned(),
+                ),
+            ),
             ("--web-origins", Some(DEVELOPERS_ORIGINS.to_owned())),
         ];
-        let given = settings.into_iter().filter_map(|(option, value)| Some([option.to_owned(), value?]));
+        let given =
+            settings.into_iter().filter_map(|(option, value)| Some([option.to_owned(), value?]));
         given.flatten().collect()
     }
 }
@@ -147,7 +154,10 @@ impl Dev {
     async fn start(&mut self, args: &Args) -> Result<DevInfo, Failure> {
         let token = self.nodes.directory.token();
         if let Some(file) = args.policy.clone() {
-            self.login = Some(DevLogin::listen(file, login::address(args.login_port, args.port_base), &token).await?);
+            self.login = Some(
+                DevLogin::listen(file, login::address(args.login_port, args.port_base), &token)
+                    .await?,
+            );
         }
         self.nodes.start_all().await?;
         let url = self.nodes.url()?;
@@ -163,7 +173,10 @@ impl Dev {
     }
 
     /// Carries out orders, and reports and restarts nodes that end, until a stop is ordered.
-    async fn watch(&mut self, mut stop: Pin<&mut impl Future<Output = std::io::Result<()>>>) -> Result<(), Failure> {
+    async fn watch(
+        &mut self,
+        mut stop: Pin<&mut impl Future<Output = std::io::Result<()>>>,
+    ) -> Result<(), Failure> {
         loop {
             if self.nodes.is_chaos_abandoned() {
                 if let Err(failure) = self.nodes.obey(&control::NodeOrder::Heal).await {
@@ -194,7 +207,12 @@ impl Dev {
     fn info(&self) -> Result<DevInfo, Failure> {
         let control = self.control.access().clone();
         let login = self.login.as_ref().map(DevLogin::origin);
-        Ok(DevInfo { url: self.nodes.url()?.to_string(), nodes: self.nodes.infos(), control, login })
+        Ok(DevInfo {
+            url: self.nodes.url()?.to_string(),
+            nodes: self.nodes.infos(),
+            control,
+            login,
+        })
     }
 
     /// Tells the other commands which nodes there are.
@@ -206,14 +224,17 @@ impl Dev {
 }
 
 fn restart(text: &str) -> Result<Restart, String> {
-    if text == "never" { Ok(Restart(None)) } else { crate::connection::seconds(text).map(Some).map(Restart) }
+    if text == "never" {
+        Ok(Restart(None))
+    } else {
+        crate::connection::seconds(text).map(Some).map(Restart)
+    }
 }
 
 /// The name of every development cluster.
 const CLUSTER_NAME: &str = "dev";
 /// Origins of web pages served from this machine, on any port.
-const DEVELOPERS_ORIGINS: &str =
-    "http://localhost:*,http://127.0.0.1:*,http://[::1]:*,https://localhost:*,https://127.0.0.1:*,https://[::1]:*";
+const DEVELOPERS_ORIGINS: &str = "http://localhost:*,http://127.0.0.1:*,http://[::1]:*,https://localhost:*,https://127.0.0.1:*,https://[::1]:*";
 /// Enough for one machine.
 const NODES_MAX: u16 = 32;
 const POLL_EVERY: Duration = Duration::from_millis(50);

@@ -178,7 +178,8 @@ enum Command {
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
     let command = terminal::paths::without_urls(Cli::command());
-    let arguments = help::without_unused(terminal::environment::without_empty(command)).try_get_matches();
+    let arguments =
+        help::without_unused(terminal::environment::without_empty(command)).try_get_matches();
     let cli = match arguments.and_then(|arguments| Cli::from_arg_matches(&arguments)) {
         Ok(cli) => cli,
         Err(error) => {
@@ -262,7 +263,9 @@ fn dispatch<'a>(
         Command::Repair(command) => Box::pin(cluster::repair::run(command, connect, out)),
         Command::Policy(command) => Box::pin(cluster::policy::run(command, connect, out)),
         Command::Token(command) => Box::pin(cluster::token::token(command, connect, out)),
-        Command::SigningKey(command) => Box::pin(cluster::token::signing_key(command, connect, out)),
+        Command::SigningKey(command) => {
+            Box::pin(cluster::token::signing_key(command, connect, out))
+        }
         Command::ConnectInfo(args) => Box::pin(cluster::status::connect_info(args, connect, out)),
         Command::Healthcheck(args) => Box::pin(cluster::status::healthcheck(args, connect, out)),
         Command::Bench(args) => Box::pin(bench::run(args, connect, out)),
@@ -295,7 +298,11 @@ mod tests {
 
     #[test]
     fn wrong_usage_has_exit_code_2() {
-        for wrong in [&["shoal", "frobnicate"][..], &["shoal", "get"], &["shoal", "get", "app/a/b", "--r", "0"]] {
+        for wrong in [
+            &["shoal", "frobnicate"][..],
+            &["shoal", "get"],
+            &["shoal", "get", "app/a/b", "--r", "0"],
+        ] {
             let error = Cli::try_parse_from(wrong).unwrap_err();
             assert_eq!(error.exit_code(), 2, "{wrong:?}");
         }
@@ -306,7 +313,8 @@ mod tests {
         let shoal = Cli::command();
         let writes = OperationKind::ALL.iter().filter_map(|kind| kind.command()).map(str::to_owned);
         for words in writes.chain(TypeTag::ALL.map(|tag| format!("{tag} get"))) {
-            let found = words.split(' ').try_fold(&shoal, |command, word| command.find_subcommand(word));
+            let found =
+                words.split(' ').try_fold(&shoal, |command, word| command.find_subcommand(word));
             assert!(found.is_some(), "`shoal {words}` is missing");
         }
     }

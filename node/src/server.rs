@@ -42,7 +42,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args) -> Result<(), Failure> {
-    let filter = EnvFilter::try_new(&args.log).map_err(|error| Failure::usage(format!("--log: {error}")))?;
+    let filter =
+        EnvFilter::try_new(&args.log).map_err(|error| Failure::usage(format!("--log: {error}")))?;
     begin(filter, args.log_format);
     for name in unknown_variables() {
         tracing::warn!(name, "ignored an unknown variable; check its spelling");
@@ -51,7 +52,9 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let is_auth_set = settings.auth.is_some();
     let mut config = settings.resolve()?;
     joining::fit(&mut config, is_auth_set).await?;
-    if let Some(network) = config.access.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
+    if let Some(network) =
+        config.access.trusted_proxies.iter().find(|network| network.prefix_len() == 0)
+    {
         tracing::warn!(
             %network,
             "every client counts as a trusted proxy: it may send tokens in plain text, and choose its \
@@ -119,7 +122,9 @@ async fn serve(
             renewal().await;
             match renewer.renew().await {
                 Ok(()) => tracing::info!("certificate reloaded; new connections use it"),
-                Err(error) => tracing::error!(%error, "cannot reload the certificate; the old one stays in use"),
+                Err(error) => {
+                    tracing::error!(%error, "cannot reload the certificate; the old one stays in use")
+                }
             }
         }
     };

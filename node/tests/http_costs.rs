@@ -28,7 +28,10 @@ struct Connection {
 
 impl Connection {
     fn open(node: SocketAddr) -> Self {
-        Self { stream: BufReader::new(TcpStream::connect(node).unwrap()), text: String::with_capacity(4 << 10) }
+        Self {
+            stream: BufReader::new(TcpStream::connect(node).unwrap()),
+            text: String::with_capacity(4 << 10),
+        }
     }
 
     fn send(&mut self, request: &str) {
@@ -54,7 +57,10 @@ impl Connection {
 
 fn request(line: &str, headers: &str, body: &Value) -> String {
     let body = body.to_string();
-    format!("{line} HTTP/1.1\r\nhost: localhost\r\n{headers}content-length: {}\r\n\r\n{body}", body.len())
+    format!(
+        "{line} HTTP/1.1\r\nhost: localhost\r\n{headers}content-length: {}\r\n\r\n{body}",
+        body.len()
+    )
 }
 
 fn call(node: SocketAddr, line: &str, body: &Value) -> Value {
@@ -85,10 +91,11 @@ async fn a_get_takes_80_allocations_at_most_and_a_small_write_does_not_pay_for_a
     call(node, "PUT /v1/keyspaces/app", &json!({ "conflict": "lww" }));
     call(node, "PUT /v1/data/app/users/ada", &json!("x".repeat(254)));
 
-    let get =
-        "GET /v1/data/app/users/ada HTTP/1.1\r\nhost: localhost\r\naccept: */*\r\nauthorization: Bearer a\r\n\r\n";
+    let get = "GET /v1/data/app/users/ada HTTP/1.1\r\nhost: localhost\r\naccept: */*\r\nauthorization: Bearer a\r\n\r\n";
     let mut connections = [node; 16].map(Connection::open);
-    let mut counts = (0..200).map(|_| allocations(&mut connections, get)).inspect(|count| println!("get: {count}"));
+    let mut counts = (0..200)
+        .map(|_| allocations(&mut connections, get))
+        .inspect(|count| println!("get: {count}"));
     assert!(counts.any(|count| count <= 80));
 
     let granted = call(node, "POST /v1/sessions", &json!({}));
@@ -97,7 +104,8 @@ async fn a_get_takes_80_allocations_at_most_and_a_small_write_does_not_pay_for_a
         call(node, "POST /v1/batch", &elements.collect());
         let line = format!("POST /v1/data/app/sets/{size}");
         let add = |number| {
-            let session = format!("shoal-session: {}:{number}\r\n", granted["session"].as_str().unwrap());
+            let session =
+                format!("shoal-session: {}:{number}\r\n", granted["session"].as_str().unwrap());
             allocations(
                 &mut [Connection::open(node)],
                 &request(&line, &session, &json!({ "set_add": size + number % 10 })),

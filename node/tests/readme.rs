@@ -29,13 +29,21 @@ fn the_commands_of_the_readme_print_what_it_shows() {
     }
     let steps = transcript(&readme);
     assert!(!steps.is_empty(), "the README has no transcript");
-    assert_eq!(steps.len(), readme.matches("$ shoal ").count(), "a command is outside of a `console` block");
+    assert_eq!(
+        steps.len(),
+        readme.matches("$ shoal ").count(),
+        "a command is outside of a `console` block"
+    );
 
     let _cluster = DevCluster::start(directory, &ports);
     for (command, expected) in steps {
         let output = shell(directory, &format!("exec 2>&1; {command}")).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
-        assert!(matches(&expected, &text), "$ {command}\n{text}\nbut the README shows:\n{}", expected.join("\n"));
+        assert!(
+            matches(&expected, &text),
+            "$ {command}\n{text}\nbut the README shows:\n{}",
+            expected.join("\n")
+        );
         assert_eq!(output.status.success(), !text.contains("error["), "$ {command}\n{text}");
     }
 }
@@ -65,7 +73,10 @@ fn transcript(readme: &str) -> Vec<(&str, Vec<&str>)> {
 
 fn matches(expected: &[&str], text: &str) -> bool {
     expected.len() == text.lines().count()
-        && expected.iter().zip(text.lines()).all(|(pattern, line)| matches_line(pattern, line.trim_end()))
+        && expected
+            .iter()
+            .zip(text.lines())
+            .all(|(pattern, line)| matches_line(pattern, line.trim_end()))
 }
 
 fn matches_line(pattern: &str, line: &str) -> bool {
@@ -88,7 +99,8 @@ struct DevCluster(Child);
 
 impl DevCluster {
     fn start(directory: &Path, ports: &Ports) -> Self {
-        let mut dev = shell(directory, &format!("exec shoal dev --json --port-base {}", ports.base));
+        let mut dev =
+            shell(directory, &format!("exec shoal dev --json --port-base {}", ports.base));
         let mut cluster = Self(dev.stdout(Stdio::piped()).spawn().unwrap());
         let greeting = BufReader::new(cluster.0.stdout.as_mut().unwrap()).lines().next();
         assert!(greeting.is_some(), "`shoal dev` has ended before it served");

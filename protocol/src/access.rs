@@ -137,7 +137,12 @@ impl Grant {
         let Some(keyspace) = &other.keyspace else {
             return self.keyspace.is_none() && self.right.includes(other.right);
         };
-        self.allows(Action { right: other.right, keyspace, collection: other.collection.as_deref(), key: other.keys() })
+        self.allows(Action {
+            right: other.right,
+            keyspace,
+            collection: other.collection.as_deref(),
+            key: other.keys(),
+        })
     }
 
     /// Returns the prefix of the keys that may be written; `None` stands for all keys.
@@ -151,10 +156,15 @@ impl Grant {
     pub fn allows(&self, Action { right, keyspace, collection, key }: Action<'_>) -> bool {
         let owned = self.keys().filter(|_| right != Right::Read);
         let is_exact = owned.is_some() || (self.is_exact && right.is_writing());
-        let reaches = |whole: &[u8], part: &[u8]| if is_exact { whole == part } else { is_within(whole, part) };
+        let reaches = |whole: &[u8], part: &[u8]| {
+            if is_exact { whole == part } else { is_within(whole, part) }
+        };
         self.right.limited_by(self.fields.is_some()).includes(right)
             && self.keyspace.as_ref().is_none_or(|name| name == keyspace)
-            && self.collection.as_ref().is_none_or(|whole| collection.is_some_and(|part| reaches(whole, part)))
+            && self
+                .collection
+                .as_ref()
+                .is_none_or(|whole| collection.is_some_and(|part| reaches(whole, part)))
             && owned.is_none_or(|prefix| key.is_some_and(|key| key.starts_with(prefix)))
     }
 }
@@ -193,19 +203,30 @@ impl FromStr for Grant {
         }
         let (part, keys) = split_option(part, KEYS_MARK);
         let keys = keys.map(|encoded| Bytes::from(decode_part(encoded)));
-        if keys.as_ref().is_some_and(|prefix| !right.is_writing() || !(1..=KEY_BYTES_MAX).contains(&prefix.len())) {
+        if keys.as_ref().is_some_and(|prefix| {
+            !right.is_writing() || !(1..=KEY_BYTES_MAX).contains(&prefix.len())
+        }) {
             return Err(wrong());
         }
-        let (keyspace, collection) = part.split_once('/').map_or((part, None), |(name, rest)| (name, Some(rest)));
+        let (keyspace, collection) =
+            part.split_once('/').map_or((part, None), |(name, rest)| (name, Some(rest)));
         let collection = collection.map(|encoded| Bytes::from(decode_part(encoded)));
         if keyspace == "*" && collection.is_none() && keys.is_none() && fields.is_none() {
             return Ok(Self::everywhere(right));
         }
-        if collection.as_ref().is_some_and(|name| !(1..=COLLECTION_BYTES_MAX).contains(&name.len())) {
+        if collection.as_ref().is_some_and(|name| !(1..=COLLECTION_BYTES_MAX).contains(&name.len()))
+        {
             return Err(wrong());
         }
         let keyspace = Some(KeyspaceName::new(keyspace).map_err(|_| wrong())?);
-        Ok(Self { right, keyspace, collection, keys, fields: fields.map(String::from), is_exact: false })
+        Ok(Self {
+            right,
+            keyspace,
+            collection,
+            keys,
+            fields: fields.map(String::from),
+            is_exact: false,
+        })
     }
 }
 
@@ -225,9 +246,16 @@ impl From<Grant> for String {
 
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.right.name(), self.keyspace.as_ref().map_or("*", KeyspaceName::as_str))?;
+        write!(
+            f,
+            "{}:{}",
+            self.right.name(),
+            self.keyspace.as_ref().map_or("*", KeyspaceName::as_str)
+        )?;
         // `/` separates the parts of an address, but not of a grant, so it does not need to be encoded.
-        self.collection.as_ref().map_or(Ok(()), |name| write!(f, "/{}", encode_part(name).replace("%2F", "/")))?;
+        self.collection
+            .as_ref()
+            .map_or(Ok(()), |name| write!(f, "/{}", encode_part(name).replace("%2F", "/")))?;
         self.keys().map_or(Ok(()), |prefix| write!(f, "{KEYS_MARK}{}", encode_part(prefix)))?;
         self.fields().map_or(Ok(()), |name| write!(f, "{FIELDS_MARK}{name}"))
     }
@@ -291,8 +319,11 @@ impl LimitsChange {
     /// `bad_request`: a value is out of range.
     pub fn applied_to(self, limits: TenantLimits) -> Result<TenantLimits, RequestError> {
         let weight = self.weight.unwrap_or(limits.weight);
-        if !(1..=Self::WEIGHT_MAX).contains(&weight) || [self.rate, self.watches, self.connections].contains(&Some(0)) {
-            let reason = format!("a weight must be 1 to {}, and a quota at least 1", Self::WEIGHT_MAX);
+        if !(1..=Self::WEIGHT_MAX).contains(&weight)
+            || [self.rate, self.watches, self.connections].contains(&Some(0))
+        {
+            let reason =
+                format!("a weight must be 1 to {}, and a quota at least 1", Self::WEIGHT_MAX);
             return Err(RequestError::BadRequest { reason });
         }
 
@@ -331,19 +362,26 @@ impl Credential {
             Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 })
         };
         if self.name.is_empty() || self.grants.is_empty() {
-            return Err(RequestError::BadRequest { reason: "a credential needs a name and a grant".into() });
+            return Err(RequestError::BadRequest {
+                reason: "a credential needs a name and a grant".into(),
+            });
         }
         if self.grants.iter().any(|grant| grant.fields.is_some()) {
-            return Err(RequestError::BadRequest { reason: "only the grants of a policy can have `fields=`".into() });
+            return Err(RequestError::BadRequest {
+                reason: "only the grants of a policy can have `fields=`".into(),
+            });
         }
         if self.name.contains(is_formatting) {
             return Err(RequestError::BadRequest {
                 reason: "the name of a credential must not contain control characters".into(),
             });
         }
-        let is_of_policy = self.name == ANONYMOUS_TENANT || self.name.starts_with(ISSUER_TENANT_PREFIX);
+        let is_of_policy =
+            self.name == ANONYMOUS_TENANT || self.name.starts_with(ISSUER_TENANT_PREFIX);
         if is_of_policy || BUILT_IN_TENANTS.iter().any(|(_, name)| *name == self.name) {
-            return Err(RequestError::BadRequest { reason: format!("the name `{}` is reserved", self.name) });
+            return Err(RequestError::BadRequest {
+                reason: format!("the name `{}` is reserved", self.name),
+            });
         }
         if self.name.len() > NAME_BYTES_MAX {
             return limit("credential_name", self.name.len(), NAME_BYTES_MAX);
@@ -372,8 +410,7 @@ impl Proof {
 #[must_use]
 pub fn is_formatting(c: char) -> bool {
     let is_end_of_line = matches!(c, '\u{2028}' | '\u{2029}');
-    let is_direction =
-        matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_direction = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     c.is_control() || is_end_of_line || is_direction
 }
 
@@ -444,7 +481,11 @@ mod tests {
         ];
         for (one, other, expected) in cases {
             assert_eq!(grant(one).covers(&grant(other)), expected, "{one} over {other}");
-            assert_eq!(Rights::of(&[grant(one)]).cover(&[grant(other)]), expected, "{one} over {other}");
+            assert_eq!(
+                Rights::of(&[grant(one)]).cover(&[grant(other)]),
+                expected,
+                "{one} over {other}"
+            );
         }
     }
 
@@ -470,7 +511,9 @@ mod tests {
         ] {
             assert!(text.parse::<Grant>().is_err(), "{text}");
         }
-        for text in ["", "read", "read:", "own:app", "read:App", "read:*/a", "read:app/", " read:app"] {
+        for text in
+            ["", "read", "read:", "own:app", "read:App", "read:*/a", "read:app/", " read:app"]
+        {
             assert_eq!(text.parse::<Grant>(), Err(GrantError { text: text.into() }));
         }
     }
@@ -494,7 +537,8 @@ mod tests {
     fn a_credential_name_that_could_forge_log_lines_is_refused() {
         let check = |name: &str| {
             let grants = vec![Grant::everywhere(Right::Read)];
-            Credential { name: name.into(), proof: Proof::Token([1; 32]), grants, expires_at: None }.check()
+            Credential { name: name.into(), proof: Proof::Token([1; 32]), grants, expires_at: None }
+                .check()
         };
         assert_eq!(check("Ada's laptop, größer 漢字"), Ok(()));
         for forged in ["a\nb", "a\r", "\0", "\u{1b}[31m", "\u{85}", "\u{2028}", "\u{202e}"] {

@@ -66,7 +66,8 @@ impl KeyspaceName {
     /// `AddressError::Keyspace` unless it is 1 to 64 of `a-z 0-9 _ -`.
     pub fn new(name: impl Into<String>) -> Result<Self, AddressError> {
         let name = name.into();
-        let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_' || b == b'-';
+        let allowed =
+            |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_' || b == b'-';
         if (1..=KEYSPACE_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed) {
             Ok(Self(name))
         } else {
@@ -142,7 +143,10 @@ impl Address {
     ///
     /// # Errors
     /// The key is empty or too long.
-    pub fn in_keyspace(keyspace: KeyspaceName, key: impl Into<Bytes>) -> Result<Self, AddressError> {
+    pub fn in_keyspace(
+        keyspace: KeyspaceName,
+        key: impl Into<Bytes>,
+    ) -> Result<Self, AddressError> {
         let key = key.into();
         check(&[], &key)?;
         Ok(Self { keyspace, collection: Bytes::new(), key })
@@ -153,7 +157,10 @@ impl Address {
     /// # Errors
     /// The text has another form, or a part is invalid.
     pub fn parse(text: &str) -> Result<Self, AddressError> {
-        let shape = || AddressError::Shape { text: text.into(), expected: "keyspace/key or keyspace/collection/key" };
+        let shape = || AddressError::Shape {
+            text: text.into(),
+            expected: "keyspace/key or keyspace/collection/key",
+        };
         let mut parts = text.split('/');
         let keyspace = KeyspaceName::new(parts.next().ok_or_else(shape)?)?;
         match (parts.next(), parts.next(), parts.next()) {
@@ -177,7 +184,13 @@ impl fmt::Display for Address {
         if self.collection.is_empty() {
             write!(f, "{}/{}", self.keyspace, encode_part(&self.key))
         } else {
-            write!(f, "{}/{}/{}", self.keyspace, encode_part(&self.collection), encode_part(&self.key))
+            write!(
+                f,
+                "{}/{}/{}",
+                self.keyspace,
+                encode_part(&self.collection),
+                encode_part(&self.key)
+            )
         }
     }
 }
@@ -202,7 +215,10 @@ impl Place {
         let key: &[u8] = if self.collection.is_empty() { &self.key } else { &[] };
         let length = (self.collection.len() as u64).to_be_bytes();
         // Hashing one buffer is twice as fast as feeding a hasher in parts, for so few bytes.
-        *blake3::hash(&[&self.keyspace.0.to_be_bytes(), &length[..], &self.collection, key].concat()).as_bytes()
+        *blake3::hash(
+            &[&self.keyspace.0.to_be_bytes(), &length[..], &self.collection, key].concat(),
+        )
+        .as_bytes()
     }
 
     /// Returns the first 64 bits of blake3 over all parts with their lengths. The hash has no key, so all nodes and clients
@@ -256,8 +272,14 @@ fn check(collection: &[u8], key: &[u8]) -> Result<(), AddressError> {
     Ok(())
 }
 
-const ESCAPED: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@').remove(b'+');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b':')
+    .remove(b'@')
+    .remove(b'+');
 
 #[cfg(test)]
 mod tests {
@@ -266,7 +288,8 @@ mod tests {
     #[test]
     fn text_form_survives_slashes_and_raw_bytes() {
         let keyspace = KeyspaceName::new("app").expect("a name");
-        let address = Address::in_collection(keyspace, "chat/42", &b"\xff:a b"[..]).expect("an address");
+        let address =
+            Address::in_collection(keyspace, "chat/42", &b"\xff:a b"[..]).expect("an address");
         assert_eq!(address.to_string(), "app/chat%2F42/%FF:a%20b");
         assert_eq!(Address::parse(&address.to_string()), Ok(address));
     }
@@ -312,7 +335,8 @@ mod tests {
             let partition = place(collection, "0".into()).partition(class);
             let places = (0..100_000).map(|i| place(collection, format!("{i}")));
             let inside = places.filter(|place| place.partition(class) == partition).take(300);
-            let buckets: std::collections::BTreeSet<_> = inside.map(|place| place.row_hash() >> 54).collect();
+            let buckets: std::collections::BTreeSet<_> =
+                inside.map(|place| place.row_hash() >> 54).collect();
             assert!(buckets.len() > 200, "{} buckets", buckets.len());
         }
     }

@@ -40,8 +40,10 @@ mod tests {
     #[test]
     fn strings_keep_their_content_and_short_ones_share_chunks() {
         let mut arena = Arena::default();
-        let strings: Vec<Vec<u8>> = (0..=u8::MAX).map(|byte| vec![byte; 3 * usize::from(byte)]).collect();
-        let copies: Vec<Bytes> = strings.iter().map(|string| arena.alloc(Cow::Borrowed(string.as_slice()))).collect();
+        let strings: Vec<Vec<u8>> =
+            (0..=u8::MAX).map(|byte| vec![byte; 3 * usize::from(byte)]).collect();
+        let copies: Vec<Bytes> =
+            strings.iter().map(|string| arena.alloc(Cow::Borrowed(string.as_slice()))).collect();
         assert_eq!(copies, strings);
         assert!(!copies[20].is_unique() && copies[255].is_unique());
     }

@@ -48,7 +48,9 @@ impl BackupRequest {
     /// `BadRequest`.
     pub fn check_replicas_count(&self) -> Result<(), RequestError> {
         let count = match self {
-            Self::Changes(list) | Self::CheckIntents(list) => list.after.as_ref().map_or(0, Vec::len),
+            Self::Changes(list) | Self::CheckIntents(list) => {
+                list.after.as_ref().map_or(0, Vec::len)
+            }
             Self::Scan { pinned, .. } | Self::Get { pinned, .. } => pinned.len(),
         };
         if count > REPLICAS_COUNT_MAX {

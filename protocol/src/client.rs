@@ -35,9 +35,13 @@ use crate::watch::Changes;
 pub use fallback::Fallback;
 pub use keyspace::{KeyspaceKind, KeyspaceSpec};
 pub use lifetimes::row_end;
-pub use request::{AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
+pub use request::{
+    AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest,
+};
 pub use scan::{Cursor, Find, Page, Scan, ScanScope};
-pub use subject::{CONTEXTS_COUNT_MAX, Subject, brings_content, check_batch, check_contexts, decode_seen};
+pub use subject::{
+    CONTEXTS_COUNT_MAX, Subject, brings_content, check_batch, check_contexts, decode_seen,
+};
 
 /// The first frame of a client. The response is `Welcome`, or a `RequestError` frame and the end of the
 /// connection.
@@ -91,7 +95,10 @@ impl SessionGrant {
     /// Returns the time from which the session binds no more operations.
     #[must_use]
     pub fn expires_at(self) -> WallTime {
-        let days = self.actor.expiry_day().map_or(0, |last| u64::from(last) + u64::from(self.lag_days) + 1);
+        let days = self
+            .actor
+            .expiry_day()
+            .map_or(0, |last| u64::from(last) + u64::from(self.lag_days) + 1);
         WallTime(days * WallTime::DAY_MS)
     }
 }
@@ -494,7 +501,9 @@ impl MemberStatus {
     /// Returns whether the member can be reached, and its replicas are complete and working.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
-        self.is_reachable() && !self.catching_up && matches!(self.condition, MemberCondition::Working)
+        self.is_reachable()
+            && !self.catching_up
+            && matches!(self.condition, MemberCondition::Working)
     }
 
     /// Returns whether the responding node would send it a request now.

@@ -117,7 +117,11 @@ pub fn decode_untrusted<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecErr
 /// Decodes a message that takes little time. Returns `None` if it is very large, has many values, or is invalid.
 #[must_use]
 pub fn decode_if_simple<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    if bytes.len() > SIMPLE_BYTES_MAX { None } else { decoder::decode(bytes, SIMPLE_ITEMS_COUNT_MAX).ok() }
+    if bytes.len() > SIMPLE_BYTES_MAX {
+        None
+    } else {
+        decoder::decode(bytes, SIMPLE_ITEMS_COUNT_MAX).ok()
+    }
 }
 
 /// Largest simple message, in bytes. A write of the largest value fits. Parsing a grant of this length takes
@@ -169,16 +173,28 @@ mod tests {
             Just(Shape::Marked(Mark)),
             any::<i64>().prop_map(Shape::Number),
             any::<(u8, u16)>().prop_map(|(a, b)| Shape::Pair(a, b)),
-            prop::collection::btree_map(any::<u64>(), any::<(bool, i8)>(), 0..20).prop_map(Shape::Map),
+            prop::collection::btree_map(any::<u64>(), any::<(bool, i8)>(), 0..20)
+                .prop_map(Shape::Map),
             (-1e9..1e9).prop_map(Shape::Real),
         ];
         leaf.prop_recursive(4, 16, 2, |inner| {
-            let named =
-                (".{0,40}", any::<Vec<u8>>(), any::<u128>(), any::<Vec<u32>>(), prop::option::of(inner.clone()));
+            let named = (
+                ".{0,40}",
+                any::<Vec<u8>>(),
+                any::<u128>(),
+                any::<Vec<u32>>(),
+                prop::option::of(inner.clone()),
+            );
             prop_oneof![
                 inner.prop_map(|inner| Shape::Inner(Box::new(inner))),
                 named.prop_map(|(text, bytes, sum, list, maybe)| {
-                    Shape::Named { text, bytes: bytes.into(), sum, list, maybe: maybe.map(Box::new) }
+                    Shape::Named {
+                        text,
+                        bytes: bytes.into(),
+                        sum,
+                        list,
+                        maybe: maybe.map(Box::new),
+                    }
                 }),
             ]
         })
@@ -308,7 +324,8 @@ mod tests {
 
     #[test]
     fn skipped_fields_count_towards_all_limits() {
-        let deep = |depth| (0..depth).fold(Shape::Nothing, |inner, _| Shape::Inner(Box::new(inner)));
+        let deep =
+            |depth| (0..depth).fold(Shape::Nothing, |inner, _| Shape::Inner(Box::new(inner)));
         let item = |last| encode(&NewItem { id: 7, more: Shape::Nothing, last });
         assert!(decode::<OldItem>(&item(deep(DEPTH_MAX - 1))).is_ok());
         assert!(decode::<OldItem>(&item(deep(DEPTH_MAX))).is_err());
@@ -323,7 +340,8 @@ mod tests {
 
     #[test]
     fn nesting_is_bounded() {
-        let nested = |depth| (0..depth).fold(Shape::Nothing, |inner, _| Shape::Inner(Box::new(inner)));
+        let nested =
+            |depth| (0..depth).fold(Shape::Nothing, |inner, _| Shape::Inner(Box::new(inner)));
         assert!(decode::<Shape>(&encode(&nested(DEPTH_MAX - 1))).is_ok());
         assert!(decode::<Shape>(&encode(&nested(DEPTH_MAX + 1))).is_err());
     }

@@ -197,7 +197,9 @@ pub enum Unmet {
     #[error("the patched value would be too large for a consistent keyspace")]
     TooLarge,
     /// A patch under `fields=` would replace content that is not listed.
-    #[error("the value, or a parent of a patched field, is not an object, and this role cannot replace it")]
+    #[error(
+        "the value, or a parent of a patched field, is not an object, and this role cannot replace it"
+    )]
     NotAnObject,
     /// The rules of groups forbid the change.
     #[error("{0}")]
@@ -205,7 +207,9 @@ pub enum Unmet {
 }
 
 /// The number of a value of one key. Each write gives a greater one, also after a delete. Numbers are skipped.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct Version(pub u64);
 
@@ -296,8 +300,13 @@ impl Proposal {
 
     /// Creates the proposal for a step of the transaction with this idempotency key.
     #[must_use]
-    pub fn of_step(place: Place, idempotency_key: IdempotencyKey, step: crate::transaction::TransactionStep) -> Self {
-        let write = ConditionalWrite { change: Change::Step(Box::new(step)), fence: None, idempotency_key };
+    pub fn of_step(
+        place: Place,
+        idempotency_key: IdempotencyKey,
+        step: crate::transaction::TransactionStep,
+    ) -> Self {
+        let write =
+            ConditionalWrite { change: Change::Step(Box::new(step)), fence: None, idempotency_key };
         Self { place, write: Some(Box::new(write)), is_failover: false }
     }
 
@@ -343,7 +352,9 @@ impl Change {
     #[must_use]
     pub const fn value(&self) -> Option<&Value> {
         match self {
-            Self::Put { value, .. } | Self::Acquire { value, .. } | Self::Patch { patch: value, .. } => Some(value),
+            Self::Put { value, .. }
+            | Self::Acquire { value, .. }
+            | Self::Patch { patch: value, .. } => Some(value),
             Self::Delete { .. }
             | Self::Add { .. }
             | Self::Renew { .. }
@@ -360,8 +371,10 @@ impl Change {
         if let Self::Step(step) = self {
             return step.written_bytes();
         }
-        let filter_bytes = if let Self::Patch { filter: Some(filter), .. } = self { filter.len() } else { 0 };
-        let parents_bytes = if let Self::Patch { parents: Some(parents), .. } = self { parents.len() } else { 0 };
+        let filter_bytes =
+            if let Self::Patch { filter: Some(filter), .. } = self { filter.len() } else { 0 };
+        let parents_bytes =
+            if let Self::Patch { parents: Some(parents), .. } = self { parents.len() } else { 0 };
         self.value().map_or(0, |value| value.bytes.len()) + filter_bytes + parents_bytes
     }
 
@@ -382,9 +395,11 @@ impl Change {
     #[must_use]
     pub const fn brings_content(&self) -> bool {
         match self {
-            Self::Put { .. } | Self::Acquire { .. } | Self::Add { .. } | Self::Refence { .. } | Self::Patch { .. } => {
-                true
-            }
+            Self::Put { .. }
+            | Self::Acquire { .. }
+            | Self::Add { .. }
+            | Self::Refence { .. }
+            | Self::Patch { .. } => true,
             Self::Delete { .. } | Self::Renew { .. } | Self::Release { .. } => false,
             Self::Group(change) => change.adds(),
             Self::Step(step) => {
@@ -416,11 +431,18 @@ impl Change {
 
         if let Self::Patch { patch, filter, .. } = self {
             filter.as_deref().map(Query::parse_where).transpose()?;
-            let text = str::from_utf8(&patch.bytes).ok().filter(|_| patch.content_type == ContentType::Json);
-            text.map_or_else(|| bad("a patch must be JSON"), |text| apply_merge_patch(b"null", text).map(drop))
-        } else if matches!(self, Self::Acquire { lease_ms, .. } if !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(lease_ms)) {
+            let text = str::from_utf8(&patch.bytes)
+                .ok()
+                .filter(|_| patch.content_type == ContentType::Json);
+            text.map_or_else(
+                || bad("a patch must be JSON"),
+                |text| apply_merge_patch(b"null", text).map(drop),
+            )
+        } else if matches!(self, Self::Acquire { lease_ms, .. } if !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(lease_ms))
+        {
             bad("a lease must be from 0.1 seconds to 24 hours long")
-        } else if matches!(self, Self::Add { least: Some(least), most: Some(most), .. } if least > most) {
+        } else if matches!(self, Self::Add { least: Some(least), most: Some(most), .. } if least > most)
+        {
             bad("`least` is greater than `most`")
         } else {
             Ok(())

@@ -26,7 +26,11 @@ impl Distance {
     /// Returns the shortest round trip of this distance; 0 for a near node.
     #[must_use]
     pub const fn round_trip(self) -> Duration {
-        Duration::from_micros(if self.0 == 0 { 0 } else { (4 + self.0 as u64 % 4) << (self.0 / 4 - 2) })
+        Duration::from_micros(if self.0 == 0 {
+            0
+        } else {
+            (4 + self.0 as u64 % 4) << (self.0 / 4 - 2)
+        })
     }
 }
 

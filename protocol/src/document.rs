@@ -44,7 +44,8 @@ impl Document {
     /// Returns `conflicts` as a JSON object of arrays; `None` if there are none.
     #[must_use]
     pub fn conflicts_json(&self) -> Option<String> {
-        let members = self.conflicts.iter().map(|(path, values)| (path, json::array(values.iter().cloned())));
+        let members =
+            self.conflicts.iter().map(|(path, values)| (path, json::array(values.iter().cloned())));
         (!self.conflicts.is_empty()).then(|| json::object(members))
     }
 }
@@ -89,7 +90,10 @@ fn value_json(value: &Value) -> String {
     let is_json = value.content_type == ContentType::Json && value.excess_depth().is_none();
     let text = str::from_utf8(&value.bytes).ok().filter(|_| is_json);
     text.and_then(|text| json::compact(text).ok()).unwrap_or_else(|| {
-        json::object([base64(&value.bytes), ("content_type", json::quoted(value.content_type.name()))])
+        json::object([
+            base64(&value.bytes),
+            ("content_type", json::quoted(value.content_type.name())),
+        ])
     })
 }
 

@@ -79,7 +79,9 @@ pub enum RequestError {
         reason: String,
     },
     /// The delta is based on events that neither its contexts nor the session prove. Nothing changed.
-    #[error("the write would remove values that the client has not read; read the key, and send its context")]
+    #[error(
+        "the write would remove values that the client has not read; read the key, and send its context"
+    )]
     ForgedContext,
     /// All replicas responded, and events in the context are missing: data was lost. `object` is the best
     /// remaining state.
@@ -217,7 +219,9 @@ pub enum RequestError {
     },
     /// The key has no capacity for another session, or for another gap of this one. Nothing changed. Send the operation
     /// again without a session. Only a `Write` with `can_fall_back` gets this response.
-    #[error("too many sessions have written this key; retry without a session (that retry is not deduplicated)")]
+    #[error(
+        "too many sessions have written this key; retry without a session (that retry is not deduplicated)"
+    )]
     Crowded,
     /// The key cannot tell whether the write with this idempotency key was made: the stamp is too old or too far ahead.
     /// This attempt changed nothing. If there was no other attempt, send the write again with the given idempotency
@@ -236,7 +240,9 @@ pub enum RequestError {
     },
     /// The operation resets a counter, and the additions that its read has seen cannot be told from later ones. Nothing
     /// changed. Read again, or subtract the value that was read.
-    #[error("a counter may have changed since it was read; read it again, or subtract the value that was read")]
+    #[error(
+        "a counter may have changed since it was read; read it again, or subtract the value that was read"
+    )]
     CounterChanged,
     /// The operation changes fields of a document that does not exist, in a keyspace with `delete_wins`. Nothing changed.
     #[error("no document is at this key; insert or put a whole document before updating it")]
@@ -282,14 +288,18 @@ pub enum RequestError {
         last: u32,
     },
     /// The session has used this number for another operation on this key. Nothing changed.
-    #[error("number {number} of this session was already used for another write to this key; use the next number")]
+    #[error(
+        "number {number} of this session was already used for another write to this key; use the next number"
+    )]
     NumberReused {
         /// The number of the write.
         number: u32,
     },
     /// Other requests kept the keys of a transaction busy until its deadline. Nothing changed. Send it again with a new
     /// idempotency key.
-    #[error("other requests kept the keys of the transaction busy; try again with a new idempotency key")]
+    #[error(
+        "other requests kept the keys of the transaction busy; try again with a new idempotency key"
+    )]
     Conflict,
     /// Another transaction has this idempotency key. Nothing changed.
     #[error("the idempotency key was already used for another transaction; use a new one")]
@@ -301,9 +311,13 @@ pub enum RequestError {
 ///
 /// # Errors
 /// The bytes are not a response.
-pub fn decode_response<T: DeserializeOwned>(body: &[u8]) -> Result<Result<T, RequestError>, CodecError> {
+pub fn decode_response<T: DeserializeOwned>(
+    body: &[u8],
+) -> Result<Result<T, RequestError>, CodecError> {
     match codec::decode(body) {
-        Err(error) if error.is_unknown_variant() => Ok(Err(RequestError::Unknown { acked: 0, needed: 1 })),
+        Err(error) if error.is_unknown_variant() => {
+            Ok(Err(RequestError::Unknown { acked: 0, needed: 1 }))
+        }
         response => response,
     }
 }
@@ -317,15 +331,25 @@ impl From<ValidationError> for RequestError {
             max: max as u64,
         };
         match error {
-            ValidationError::WrongType { live, wanted, field } => Self::WrongType { found: live, wanted, field },
+            ValidationError::WrongType { live, wanted, field } => {
+                Self::WrongType { found: live, wanted, field }
+            }
             ValidationError::JsonTooDeep { depth } => limit("json_depth", depth, JSON_DEPTH_MAX),
             ValidationError::ValueTooLarge { bytes, bytes_max } => limit("value", bytes, bytes_max),
-            ValidationError::TooManySiblings { count, count_max } => limit("siblings", count, count_max),
+            ValidationError::TooManySiblings { count, count_max } => {
+                limit("siblings", count, count_max)
+            }
             ValidationError::TooDeep { depth, depth_max } => limit("depth", depth, depth_max),
-            ValidationError::ObjectTooLarge { bytes, bytes_max } => limit("object", bytes, bytes_max),
-            ValidationError::TooManySessions { count, count_max } => limit("actors", count, count_max),
+            ValidationError::ObjectTooLarge { bytes, bytes_max } => {
+                limit("object", bytes, bytes_max)
+            }
+            ValidationError::TooManySessions { count, count_max } => {
+                limit("actors", count, count_max)
+            }
             ValidationError::PathTooLong { bytes, bytes_max } => limit("path", bytes, bytes_max),
-            ValidationError::TooManyRemovals { bytes, bytes_max } => limit("removals", bytes, bytes_max),
+            ValidationError::TooManyRemovals { bytes, bytes_max } => {
+                limit("removals", bytes, bytes_max)
+            }
             ValidationError::TooManyGaps { count, count_max } => limit("ranges", count, count_max),
         }
     }
@@ -532,8 +556,15 @@ mod tests {
 
     #[test]
     fn refusals_have_the_texts_from_which_javascript_reads_their_fields() {
-        let full = RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope: "app/a".into(), limit: 5 };
+        let full = RequestError::QuotaExceeded {
+            quota: Quota::StoredBytes,
+            scope: "app/a".into(),
+            limit: 5,
+        };
         assert_eq!(full.to_string(), "quota `stored_bytes` of `app/a` exceeded: the limit is 5");
-        assert_eq!(RequestError::overloaded(Resource::Cpu).to_string(), "overloaded (cpu); try again in 50 ms");
+        assert_eq!(
+            RequestError::overloaded(Resource::Cpu).to_string(),
+            "overloaded (cpu); try again in 50 ms"
+        );
     }
 }

@@ -153,7 +153,12 @@ impl FrameReader {
 ///
 /// # Panics
 /// Panics if the body has 4 GiB or more. Senders check their own, much lower limits first.
-pub fn write_frame(out: &mut BytesMut, kind: FrameKind, request: RequestId, body: impl FnOnce(&mut BytesMut)) {
+pub fn write_frame(
+    out: &mut BytesMut,
+    kind: FrameKind,
+    request: RequestId,
+    body: impl FnOnce(&mut BytesMut),
+) {
     let start = out.len();
     out.put_u32(0);
     out.put_u8(kind as u8);
@@ -204,7 +209,10 @@ mod tests {
             }
         }
         assert_eq!(out.len(), 2);
-        assert_eq!((&out[0].body[..], out[0].request, out[1].body.len()), (&b"one"[..], RequestId(7), 0));
+        assert_eq!(
+            (&out[0].body[..], out[0].request, out[1].body.len()),
+            (&b"one"[..], RequestId(7), 0)
+        );
     }
 
     #[test]
@@ -216,7 +224,10 @@ mod tests {
         };
         assert_eq!(read(&[0, 0, 0, 101]), Err(FrameError::TooLarge { bytes: 101, bytes_max: 100 }));
         assert_eq!(read(&[0, 0, 0, 8]), Err(FrameError::TooSmall { bytes: 8 }));
-        assert_eq!(read(&[0, 0, 0, 9, 77, 0, 0, 0, 0, 0, 0, 0, 0]), Err(FrameError::UnknownKind { kind: 77 }));
+        assert_eq!(
+            read(&[0, 0, 0, 9, 77, 0, 0, 0, 0, 0, 0, 0, 0]),
+            Err(FrameError::UnknownKind { kind: 77 })
+        );
         assert_eq!(read(&[0, 0]), Ok(None));
     }
 

@@ -236,7 +236,11 @@ impl GroupChange {
     /// Returns the role that the change gives.
     #[must_use]
     pub fn role(&self) -> Option<&str> {
-        if let Self::Invite { role, .. } | Self::SetRole { role, .. } = self { Some(role) } else { None }
+        if let Self::Invite { role, .. } | Self::SetRole { role, .. } = self {
+            Some(role)
+        } else {
+            None
+        }
     }
 
     /// Checks what needs neither the row nor the policy.
@@ -247,7 +251,10 @@ impl GroupChange {
         let Self::Invite { email, expires_in_s, .. } = self else { return Ok(()) };
         let reason = if !(1..=INVITATION_S_MAX).contains(expires_in_s) {
             "an invitation must last from 1 second to 7 days".into()
-        } else if email.as_ref().is_some_and(|email| email.len() > EMAIL_BYTES_MAX || !email.contains('@')) {
+        } else if email
+            .as_ref()
+            .is_some_and(|email| email.len() > EMAIL_BYTES_MAX || !email.contains('@'))
+        {
             format!("an e-mail address must have an `@`, and at most {EMAIL_BYTES_MAX} bytes")
         } else {
             return Ok(());
@@ -267,7 +274,10 @@ impl GroupRefusal {
             Self::EmailRequired => "email_required",
             Self::LastAdmin => "last_admin",
             Self::UnknownMember => "unknown_member",
-            Self::TooManyMembers | Self::TooManyInvitations | Self::TooManyGroups | Self::TooManyCreated => "limit",
+            Self::TooManyMembers
+            | Self::TooManyInvitations
+            | Self::TooManyGroups
+            | Self::TooManyCreated => "limit",
         }
     }
 }

@@ -97,7 +97,12 @@ impl Tenant {
     #[must_use]
     pub fn named(credential: &str, subject: Option<&str>) -> Self {
         let hash = |name: &str| {
-            u64::from_be_bytes(*blake3::hash(name.as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes"))
+            u64::from_be_bytes(
+                *blake3::hash(name.as_bytes())
+                    .as_bytes()
+                    .first_chunk()
+                    .expect("a hash has 32 bytes"),
+            )
         };
         Self { subject: subject.map_or(0, hash), ..Self::of(hash(credential)) }
     }
@@ -224,7 +229,11 @@ impl Actor {
     /// the place of a session's, 40 bits of the incarnation, and a fixed low byte.
     #[must_use]
     pub const fn until(self, last_day: Day) -> Self {
-        Self((last_day.0 as u64 & 0x7fff) << Self::DAY_SHIFT | self.0 & 0xffff_ffff_ff00 | Self::DATED)
+        Self(
+            (last_day.0 as u64 & 0x7fff) << Self::DAY_SHIFT
+                | self.0 & 0xffff_ffff_ff00
+                | Self::DATED,
+        )
     }
 
     /// Returns the actor that takes the place of this one after `losses_count` losses of rows.
@@ -293,7 +302,9 @@ impl fmt::Debug for Actor {
 
 /// Log sequence number: the number of a record in the write-ahead log of one cell. It always grows, and skips some
 /// numbers at each start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct Lsn(pub u64);
 
@@ -304,7 +315,9 @@ pub struct RequestId(pub u64);
 
 /// How often a store lost or gave up one partition and got it back. Acknowledgements contain it together with
 /// the incarnation.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct RefillCount(pub u32);
 
@@ -340,7 +353,11 @@ impl ReplicationClass {
     #[inline]
     #[must_use]
     pub const fn to_bytes(self) -> [u8; 3] {
-        [self.n | if self.is_spread { Self::SPREAD } else { 0 }, self.r | (self.area & 0xf0), self.w | (self.area << 4)]
+        [
+            self.n | if self.is_spread { Self::SPREAD } else { 0 },
+            self.r | (self.area & 0xf0),
+            self.w | (self.area << 4),
+        ]
     }
 
     /// Reverses `to_bytes`.
@@ -434,7 +451,8 @@ mod tests {
     fn every_area_fits_into_the_bytes_of_a_class() {
         assert_eq!(ReplicationClass::new(3, 2, 1).to_bytes(), [3, 2, 1]);
         for area in 0..=u8::MAX {
-            let class = ReplicationClass { area, is_spread: area > 99, ..ReplicationClass::new(15, 15, 1) };
+            let class =
+                ReplicationClass { area, is_spread: area > 99, ..ReplicationClass::new(15, 15, 1) };
             assert_eq!(ReplicationClass::from_bytes(class.to_bytes()), class);
         }
     }
@@ -451,7 +469,10 @@ mod tests {
         let store = Actor::incarnation(u64::MAX);
         let dated = store.until(Day(20_777));
         assert_eq!(Actor::session(20_777, 1).last_day(), Day(20_784));
-        assert_eq!([dated, Actor::sum(Day(3), Day(9)), store].map(Actor::last_day), [Day(20_777), Day(9), Day(1)]);
+        assert_eq!(
+            [dated, Actor::sum(Day(3), Day(9)), store].map(Actor::last_day),
+            [Day(20_777), Day(9), Day(1)]
+        );
         assert!(dated.is_of(store) && !dated.is_of(Actor::incarnation(1)) && !dated.is_session());
         assert!(store.after_losses(3).until(Day(9)).is_of(store));
         assert!(store.has_ended_by(Day(1)) && !store.has_ended_by(Day::NONE));

@@ -263,7 +263,9 @@ impl IndexPage {
     #[must_use]
     pub fn bytes_count(&self) -> usize {
         let entries = self.entries.iter().map(IndexEntry::bytes_count);
-        entries.chain(self.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len())).sum()
+        entries
+            .chain(self.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len()))
+            .sum()
     }
 }
 

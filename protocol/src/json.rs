@@ -62,7 +62,10 @@ pub(crate) fn members(text: &str, count_max: usize) -> serde_json::Result<Vec<(S
 }
 
 /// Calls `visit` with each element of an array.
-pub(crate) fn each_element<'a>(text: &'a str, visit: &mut dyn FnMut(&'a str)) -> serde_json::Result<()> {
+pub(crate) fn each_element<'a>(
+    text: &'a str,
+    visit: &mut dyn FnMut(&'a str),
+) -> serde_json::Result<()> {
     let mut reader = Deserializer::from_str(text);
     reader.deserialize_seq(EachElement(visit))?;
     reader.end()
@@ -79,7 +82,9 @@ pub(crate) fn array(elements: impl IntoIterator<Item = String>) -> String {
 }
 
 /// Returns the object of these names and JSON texts.
-pub(crate) fn object(members: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>) -> String {
+pub(crate) fn object(
+    members: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+) -> String {
     let mut text = String::from("{");
     for (name, json) in members {
         let separator = if text.len() > 1 { "," } else { "" };
@@ -103,7 +108,10 @@ impl<'a> Visitor<'a> for MemberList {
         let mut members = Vec::new();
         while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
             if members.len() == self.count_max {
-                return Err(A::Error::custom(format_args!("an object has more than {} members", self.count_max)));
+                return Err(A::Error::custom(format_args!(
+                    "an object has more than {} members",
+                    self.count_max
+                )));
             }
             members.push((name, value.get()));
         }
@@ -134,9 +142,11 @@ mod tests {
 
     #[test]
     fn json_loses_white_space_and_nothing_else() {
-        let text =
-            "\u{feff} { \"b\" : [ 1.50 , 2e3 ],\r\n \"a\": \"x \\\" y\\\\\" , \"n\" : 123456789012345678901 } \n";
-        assert_eq!(compact(text).unwrap(), r#"{"b":[1.50,2e3],"a":"x \" y\\","n":123456789012345678901}"#);
+        let text = "\u{feff} { \"b\" : [ 1.50 , 2e3 ],\r\n \"a\": \"x \\\" y\\\\\" , \"n\" : 123456789012345678901 } \n";
+        assert_eq!(
+            compact(text).unwrap(),
+            r#"{"b":[1.50,2e3],"a":"x \" y\\","n":123456789012345678901}"#
+        );
         for wrong in ["", "1 2", "milk"] {
             assert!(compact(wrong).is_err(), "{wrong}");
         }

@@ -47,13 +47,20 @@ impl NodeRole {
     /// Returns an active role with the default weight.
     #[must_use]
     pub fn active(zone: impl Into<String>) -> Self {
-        Self { zone: zone.into(), weight: WEIGHT_DEFAULT, state: NodeState::Active, revision: 0, region: String::new() }
+        Self {
+            zone: zone.into(),
+            weight: WEIGHT_DEFAULT,
+            state: NodeState::Active,
+            revision: 0,
+            region: String::new(),
+        }
     }
 
     /// Returns whether both roles are equal, ignoring the revision.
     #[must_use]
     pub fn means(&self, other: &Self) -> bool {
-        (&self.zone, self.weight, self.state) == (&other.zone, other.weight, other.state) && self.region == other.region
+        (&self.zone, self.weight, self.state) == (&other.zone, other.weight, other.state)
+            && self.region == other.region
     }
 
     /// Returns the order in which roles win in a join: by revision, then leaving over active, then weight and
@@ -84,7 +91,11 @@ impl AreaRecord {
     /// Returns the record with these settings, in the next revision if they are new.
     #[must_use]
     pub fn changed_to(&self, area: Area) -> Self {
-        Self { generation: self.generation, revision: self.revision.saturating_add(u32::from(area != self.area)), area }
+        Self {
+            generation: self.generation,
+            revision: self.revision.saturating_add(u32::from(area != self.area)),
+            area,
+        }
     }
 }
 
@@ -151,7 +162,11 @@ impl Intent {
     pub fn holders(&self) -> Vec<(NodeId, &NodeRole)> {
         let of = |state: Option<NodeState>| -> Vec<_> {
             let wanted = |role: &NodeRole| role.weight > 0 && state.is_none_or(|s| role.state == s);
-            self.nodes.iter().filter(|(_, role)| wanted(role)).map(|(&node, role)| (node, role)).collect()
+            self.nodes
+                .iter()
+                .filter(|(_, role)| wanted(role))
+                .map(|(&node, role)| (node, role))
+                .collect()
         };
         let active = of(Some(NodeState::Active));
         if active.is_empty() { of(None) } else { active }
@@ -211,7 +226,9 @@ impl Layout {
     #[must_use]
     pub fn new(intent: Intent, stores: BTreeMap<NodeId, StoreMark>) -> Self {
         let hash = blake3::hash(&canonical_bytes(&intent, &stores));
-        let id = LayoutId(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")));
+        let id = LayoutId(u64::from_be_bytes(
+            *hash.as_bytes().first_chunk().expect("a hash has 32 bytes"),
+        ));
         let members = intent.holders().into_iter().map(|(node, _)| node).collect();
         Self { id, intent, stores, members }
     }
@@ -284,7 +301,11 @@ impl Layout {
     #[must_use]
     pub fn is_within(&self, other: &Self) -> bool {
         let has_role = |(node, role): (_, &NodeRole)| {
-            other.intent.nodes.get(node).is_some_and(|known| role.rank() <= known.rank() && role.region <= known.region)
+            other
+                .intent
+                .nodes
+                .get(node)
+                .is_some_and(|known| role.rank() <= known.rank() && role.region <= known.region)
         };
         let has_store = |(node, store)| other.stores.get(node) >= Some(store);
         let has_area = |(number, record)| other.intent.areas.get(number) >= Some(record);
@@ -352,13 +373,18 @@ mod tests {
     use super::*;
 
     fn layout(zones: [&str; 2], incarnation: u64) -> Layout {
-        let nodes = zones.iter().zip(1..).map(|(&zone, id)| (NodeId(id), NodeRole::active(zone))).collect();
-        Layout::new(Intent::of(nodes), BTreeMap::from([(NodeId(1), StoreMark::first(Actor(incarnation)))]))
+        let nodes =
+            zones.iter().zip(1..).map(|(&zone, id)| (NodeId(id), NodeRole::active(zone))).collect();
+        Layout::new(
+            Intent::of(nodes),
+            BTreeMap::from([(NodeId(1), StoreMark::first(Actor(incarnation)))]),
+        )
     }
 
     #[test]
     fn the_id_depends_on_every_part_of_the_layout() {
-        let ids = [layout(["a", "bc"], 1), layout(["ab", "c"], 1), layout(["a", "bc"], 2)].map(|l| l.id());
+        let ids = [layout(["a", "bc"], 1), layout(["ab", "c"], 1), layout(["a", "bc"], 2)]
+            .map(|l| l.id());
         assert_ne!(ids[0], ids[1]);
         assert_ne!(ids[0], ids[2]);
         assert_eq!(ids[0], layout(["a", "bc"], 1).id());
@@ -376,10 +402,18 @@ mod tests {
             Intent::of([(NodeId(1), NodeRole { region: "eu".into(), ..role.clone() })].into()),
             BTreeMap::new(),
         );
-        let heavier = Layout::new(Intent::of([(NodeId(1), NodeRole { weight: 200, ..role })].into()), BTreeMap::new());
+        let heavier = Layout::new(
+            Intent::of([(NodeId(1), NodeRole { weight: 200, ..role })].into()),
+            BTreeMap::new(),
+        );
         let both = named.join(&heavier);
-        assert_eq!((both.region_of(NodeId(1)), both.intent().nodes[&NodeId(1)].weight), (Some("eu"), 200));
-        assert!(both == heavier.join(&named) && named.is_within(&both) && !named.is_within(&heavier));
+        assert_eq!(
+            (both.region_of(NodeId(1)), both.intent().nodes[&NodeId(1)].weight),
+            (Some("eu"), 200)
+        );
+        assert!(
+            both == heavier.join(&named) && named.is_within(&both) && !named.is_within(&heavier)
+        );
     }
 
     #[test]
@@ -401,16 +435,23 @@ mod tests {
         let second = Layout::new(leaving, first.stores().clone());
         let mut grown = first.intent().clone();
         grown.nodes.insert(NodeId(3), NodeRole::active("c"));
-        let stores = BTreeMap::from([(NodeId(1), StoreMark { generation: 1, incarnation: Actor(9) })]);
+        let stores =
+            BTreeMap::from([(NodeId(1), StoreMark { generation: 1, incarnation: Actor(9) })]);
         let third = Layout::new(grown, stores);
         let both = second.join(&third);
         assert_eq!(both, third.join(&second));
         assert_eq!(
-            (both.members(), both.names(NodeId(1), StoreMark { generation: 1, incarnation: Actor(9) })),
+            (
+                both.members(),
+                both.names(NodeId(1), StoreMark { generation: 1, incarnation: Actor(9) })
+            ),
             (&[NodeId(1), NodeId(3)][..], true)
         );
         assert!(
-            first.is_within(&second) && first.is_within(&third) && second.is_within(&both) && third.is_within(&both)
+            first.is_within(&second)
+                && first.is_within(&third)
+                && second.is_within(&both)
+                && third.is_within(&both)
         );
         assert!(!second.is_within(&third) && !both.is_within(&third) && first.is_within(&first));
     }

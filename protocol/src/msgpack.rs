@@ -167,7 +167,9 @@ impl<'a> Reader<'a> {
             0x80..=0x8f | 0xde | 0xdf => Kind::Map,
             NIL => Kind::Nil,
             0xc2 | 0xc3 | 0xca | 0xcb => Kind::Other,
-            0xc1 | 0xc7..=0xc9 | 0xd4..=0xd8 => return Err(DecodeError::expected("a canonical value")),
+            0xc1 | 0xc7..=0xc9 | 0xd4..=0xd8 => {
+                return Err(DecodeError::expected("a canonical value"));
+            }
         })
     }
 
@@ -192,7 +194,8 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn int(&mut self) -> Result<i64, DecodeError> {
         if self.kind()? == Kind::Unsigned {
-            return i64::try_from(self.uint()?).map_err(|_| DecodeError::expected("a 64-bit signed integer"));
+            return i64::try_from(self.uint()?)
+                .map_err(|_| DecodeError::expected("a 64-bit signed integer"));
         }
         let (value, most) = match self.byte()? {
             small @ 0xe0..=0xff => (i64::from(small as i8), -1),
@@ -239,7 +242,9 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn bin(&mut self) -> Result<Bytes, DecodeError> {
         let slice = self.bin_slice()?;
-        Ok(self.shared.map_or_else(|| Bytes::copy_from_slice(slice), |whole| whole.slice_ref(slice)))
+        Ok(self
+            .shared
+            .map_or_else(|| Bytes::copy_from_slice(slice), |whole| whole.slice_ref(slice)))
     }
 
     /// Skips one value that is not an array or a map.
@@ -287,12 +292,16 @@ impl<'a> Reader<'a> {
     }
 
     fn raw_length<const N: usize>(&mut self) -> Result<usize, DecodeError> {
-        Ok(self.fixed::<N>()?.into_iter().fold(0_usize, |length, byte| (length << 8) | usize::from(byte)))
+        Ok(self
+            .fixed::<N>()?
+            .into_iter()
+            .fold(0_usize, |length, byte| (length << 8) | usize::from(byte)))
     }
 
     /// Skips these bytes if they come next, and returns whether they did.
     pub(crate) fn skip_prefix<const N: usize>(&mut self, prefix: [u8; N]) -> bool {
-        let is_next = self.input.get(self.at..).is_some_and(|rest| rest.first_chunk::<N>() == Some(&prefix));
+        let is_next =
+            self.input.get(self.at..).is_some_and(|rest| rest.first_chunk::<N>() == Some(&prefix));
         self.at += if is_next { N } else { 0 };
         is_next
     }
@@ -325,7 +334,10 @@ impl<'a> Reader<'a> {
         let (length, least) = if forms.one == Some(first) {
             (usize::from(self.byte()?), fix_count)
         } else if first == forms.two {
-            (usize::from(u16::from_be_bytes(self.fixed()?)), if forms.one.is_some() { 0x100 } else { fix_count })
+            (
+                usize::from(u16::from_be_bytes(self.fixed()?)),
+                if forms.one.is_some() { 0x100 } else { fix_count },
+            )
         } else if first == forms.two + 1 {
             (u32::from_be_bytes(self.fixed()?) as usize, 0x1_0000)
         } else {
@@ -339,7 +351,11 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
-        let slice = self.input.get(self.at..).and_then(|rest| rest.get(..length)).ok_or(DecodeError::Truncated)?;
+        let slice = self
+            .input
+            .get(self.at..)
+            .and_then(|rest| rest.get(..length))
+            .ok_or(DecodeError::Truncated)?;
         self.at += length;
         Ok(slice)
     }
@@ -383,7 +399,8 @@ fn write_length(out: &mut impl BufMut, length: usize, forms: Forms) {
         out.put_u8(forms.two);
         out.put_u16(length);
     } else {
-        let length = u32::try_from(length).expect("every part of an object is checked to be much smaller than 4 GiB");
+        let length = u32::try_from(length)
+            .expect("every part of an object is checked to be much smaller than 4 GiB");
         out.put_u8(forms.two + 1);
         out.put_u32(length);
     }
@@ -394,7 +411,8 @@ const STR: Forms = Forms { name: "a string", fix: 0xa0, fix_count: 32, one: Some
 const BIN: Forms = Forms { name: "a binary", fix: 0, fix_count: 0, one: Some(0xc4), two: 0xc5 };
 const ARRAY: Forms = Forms { name: "an array", fix: 0x90, fix_count: 16, one: None, two: 0xdc };
 const MAP: Forms = Forms { name: "a map", fix: 0x80, fix_count: 16, one: None, two: 0xde };
-const SHORTEST: DecodeError = DecodeError::not_canonical("integers and lengths must have their shortest form");
+const SHORTEST: DecodeError =
+    DecodeError::not_canonical("integers and lengths must have their shortest form");
 
 #[cfg(test)]
 mod tests {
@@ -402,15 +420,29 @@ mod tests {
 
     #[test]
     fn integers_have_one_form() {
-        for value in [0, 1, 0x7f, 0x80, 0xff, 0x100, 0xffff, 0x1_0000, 0xffff_ffff, 0x1_0000_0000, u64::MAX] {
+        for value in
+            [0, 1, 0x7f, 0x80, 0xff, 0x100, 0xffff, 0x1_0000, 0xffff_ffff, 0x1_0000_0000, u64::MAX]
+        {
             let mut out = Vec::new();
             write_uint(&mut out, value);
             assert_eq!(Reader::new(&out).uint(), Ok(value));
         }
 
-        for value in
-            [0, 1, i64::MAX, -1, -32, -33, -0x80, -0x81, -0x8000, -0x8001, -0x8000_0000, -0x8000_0001, i64::MIN]
-        {
+        for value in [
+            0,
+            1,
+            i64::MAX,
+            -1,
+            -32,
+            -33,
+            -0x80,
+            -0x81,
+            -0x8000,
+            -0x8001,
+            -0x8000_0000,
+            -0x8000_0001,
+            i64::MIN,
+        ] {
             let mut out = Vec::new();
             write_int(&mut out, value);
             let mut reader = Reader::new(&out);
@@ -418,7 +450,12 @@ mod tests {
             assert_eq!(reader.finish(), Ok(()));
         }
 
-        for long in [&[0xcc, 0x7f][..], &[0xcd, 0, 0xff], &[0xce, 0, 0, 0xff, 0xff], &[0xcf, 0, 0, 0, 0, 1, 1, 1, 1]] {
+        for long in [
+            &[0xcc, 0x7f][..],
+            &[0xcd, 0, 0xff],
+            &[0xce, 0, 0, 0xff, 0xff],
+            &[0xcf, 0, 0, 0, 0, 1, 1, 1, 1],
+        ] {
             assert_eq!(Reader::new(long).uint(), Err(SHORTEST));
         }
         for long in [&[0xd0, 0xe0][..], &[0xd1, 0xff, 0x80], &[0xd0, 0x05], &[0xcc, 0x05]] {
@@ -459,8 +496,17 @@ mod tests {
         assert_eq!(Reader::new(&[0xda, 0, 200]).str(), Err(SHORTEST));
         assert_eq!(Reader::new(&[0xc5, 0, 200]).bin(), Err(SHORTEST));
         assert_eq!(Reader::new(&[0xdc, 0, 15]).array(), Err(SHORTEST));
-        assert_eq!(Reader::new(&[0xdd, 0xff, 0xff, 0xff, 0xff, 1]).array(), Err(DecodeError::Truncated));
-        assert_eq!(Reader::new(&[0xdf, 0xff, 0xff, 0xff, 0xff, 1]).map(), Err(DecodeError::Truncated));
-        assert_eq!(Reader::new(&[0xc6, 0xff, 0xff, 0xff, 0xff, 1]).bin(), Err(DecodeError::Truncated));
+        assert_eq!(
+            Reader::new(&[0xdd, 0xff, 0xff, 0xff, 0xff, 1]).array(),
+            Err(DecodeError::Truncated)
+        );
+        assert_eq!(
+            Reader::new(&[0xdf, 0xff, 0xff, 0xff, 0xff, 1]).map(),
+            Err(DecodeError::Truncated)
+        );
+        assert_eq!(
+            Reader::new(&[0xc6, 0xff, 0xff, 0xff, 0xff, 1]).bin(),
+            Err(DecodeError::Truncated)
+        );
     }
 }

@@ -177,7 +177,8 @@ impl Object {
     #[must_use]
     pub fn is_reduced_by(&self, delta: &Self) -> bool {
         let body = &self.body;
-        let cells = body.counter.live_count_after(&delta.body.counter) + body.live_cells_below_after(&delta.body);
+        let cells = body.counter.live_count_after(&delta.body.counter)
+            + body.live_cells_below_after(&delta.body);
         cells < body.live_cells()
             || !self.removals(delta).is_empty()
             || self.context.covers_all(&delta.reach())
@@ -325,7 +326,9 @@ impl Object {
     pub fn delta_for(&self, old: &Self) -> Self {
         let delta = self.unseen_by(old);
         let is_plain = self.context.floor().is_none() && !self.has_sums();
-        let is_enough = || self.context.floor() <= old.context.floor() && merge(old, &delta) == merge(old, self);
+        let is_enough = || {
+            self.context.floor() <= old.context.floor() && merge(old, &delta) == merge(old, self)
+        };
         if is_plain || is_enough() { delta } else { self.clone() }
     }
 
@@ -388,7 +391,9 @@ impl Object {
 
 impl PartialEq for Object {
     fn eq(&self, other: &Self) -> bool {
-        self.context == other.context && self.body == other.body && self.settled_gone() == other.settled_gone()
+        self.context == other.context
+            && self.body == other.body
+            && self.settled_gone() == other.settled_gone()
     }
 }
 

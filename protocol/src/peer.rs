@@ -25,7 +25,8 @@ use crate::client::{OfflineTerms, QuorumMode};
 use crate::conditional::{Outcome, Proposal, VoteRequest, Voted};
 use crate::healing::RepairReport;
 use crate::id::{
-    Actor, ClusterId, KeyspaceId, LayoutId, Lsn, MetadataId, NodeId, Partition, ReplicationClass, Tenant, ViewId,
+    Actor, ClusterId, KeyspaceId, LayoutId, Lsn, MetadataId, NodeId, Partition, ReplicationClass,
+    Tenant, ViewId,
 };
 use crate::index::{IndexId, IndexPage, IndexProgress, PeerLookup};
 use crate::member::Member;
@@ -41,7 +42,9 @@ pub use acks::{Applied, RelayedAck, StoreGeneration};
 pub use refusal::Refusal;
 pub use scan::{ListRequest, PeerScan};
 pub use stream::LinkStream;
-pub use summary::{Detail, FoundRow, Mismatch, RangeSummary, RowFilter, RowMatch, RowRun, RowSummary, Summarize};
+pub use summary::{
+    Detail, FoundRow, Mismatch, RangeSummary, RowFilter, RowMatch, RowRun, RowSummary, Summarize,
+};
 
 /// The first frame in each direction between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +99,15 @@ impl PeerCall {
     #[must_use]
     pub fn new(left: Duration, view: Option<ViewId>, request: PeerRequest) -> Self {
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        Self { deadline_ms, view, horizon: Day::NONE, request, tenant: None, is_relaxed: false, follows_bulk: false }
+        Self {
+            deadline_ms,
+            view,
+            horizon: Day::NONE,
+            request,
+            tenant: None,
+            is_relaxed: false,
+            follows_bulk: false,
+        }
     }
 }
 
@@ -291,7 +302,11 @@ impl ReplicaRequest {
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => Some(place),
-            Self::Watch(_) | Self::Scan(_) | Self::ChangedKeys(_) | Self::Lookup(_) | Self::Batch { .. } => None,
+            Self::Watch(_)
+            | Self::Scan(_)
+            | Self::ChangedKeys(_)
+            | Self::Lookup(_)
+            | Self::Batch { .. } => None,
         }
     }
 
@@ -303,9 +318,14 @@ impl ReplicaRequest {
             | Self::Validate { delta, .. }
             | Self::StoreHint { delta, .. }
             | Self::Relay { delta, .. } => Some(delta.len()),
-            Self::Mint { operation, observed, offline, .. } | Self::Bind { operation, observed, offline, .. } => {
+            Self::Mint { operation, observed, offline, .. }
+            | Self::Bind { operation, observed, offline, .. } => {
                 let removal_bytes = offline.as_ref().map_or(0, |terms| terms.removal.len());
-                Some(operation.bytes_count() + removal_bytes + observed.as_deref().map_or(0, Context::weight))
+                Some(
+                    operation.bytes_count()
+                        + removal_bytes
+                        + observed.as_deref().map_or(0, Context::weight),
+                )
             }
             Self::Vote { request: VoteRequest::Accept { object }, .. } => Some(object.len()),
             Self::Propose(proposal) if proposal.write.is_some() => Some(proposal.written_bytes()),
@@ -339,7 +359,9 @@ impl ReplicaRequest {
             Self::Watch(request) => request.partition(class),
             Self::Scan(scan) => scan.partition,
             Self::ChangedKeys(request) => request.partition,
-            Self::Lookup(lookup) => lookup.each_partition().next().unwrap_or(Partition { class, index: 0 }),
+            Self::Lookup(lookup) => {
+                lookup.each_partition().next().unwrap_or(Partition { class, index: 0 })
+            }
             Self::Batch { .. } => Partition { class, index: 0 },
         }
     }
@@ -578,9 +600,15 @@ impl PeerResponse {
         } else if let Self::ChangedKeys { found, .. } = self {
             found.keys.iter().map(|(collection, key)| collection.len() + key.len()).sum()
         } else if let Self::Rows { rows, .. } = self {
-            rows.iter().map(|(collection, key, object)| collection.len() + key.len() + object.len()).sum()
+            rows.iter()
+                .map(|(collection, key, object)| collection.len() + key.len() + object.len())
+                .sum()
         } else if let Self::Summaries { rows, .. } = self {
-            rows.iter().map(|(collection, key, summary)| collection.len() + key.len() + size_of_val(summary)).sum()
+            rows.iter()
+                .map(|(collection, key, summary)| {
+                    collection.len() + key.len() + size_of_val(summary)
+                })
+                .sum()
         } else if let Self::Ranges(ranges) = self {
             ranges.iter().map(RangeSummary::bytes_count).sum()
         } else if let Self::Batch(responses) = self {

@@ -107,7 +107,11 @@ impl Policy {
     /// Returns the issuer whose `url` is exactly this, with its name.
     #[must_use]
     pub fn issuer_of(&self, url: &str) -> Option<(&str, &Issuer)> {
-        self.file.issuer.iter().find(|(_, issuer)| issuer.url == url).map(|(name, issuer)| (name.as_str(), issuer))
+        self.file
+            .issuer
+            .iter()
+            .find(|(_, issuer)| issuer.url == url)
+            .map(|(name, issuer)| (name.as_str(), issuer))
     }
 
     /// Returns whether the policy has this kind of group.
@@ -125,7 +129,12 @@ impl Policy {
     /// Returns how many groups of a kind a user may ever create.
     #[must_use]
     pub fn groups_max(&self, user: &User, kind: &str) -> u32 {
-        self.file.issuer.get(&user.issuer).and_then(|issuer| issuer.create.get(kind)).copied().unwrap_or(0)
+        self.file
+            .issuer
+            .get(&user.issuer)
+            .and_then(|issuer| issuer.create.get(kind))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Returns the keyspaces that the grants name.
@@ -150,7 +159,8 @@ impl Policy {
     #[must_use]
     pub fn prefixes(&self, kind: &str, group: GroupId) -> Vec<(KeyspaceName, String)> {
         let templates = self.roles.get(kind).into_iter().flat_map(BTreeMap::values).flatten();
-        let distinct: BTreeSet<_> = templates.map(|one| (one.keyspace.clone(), one.prefix(group))).collect();
+        let distinct: BTreeSet<_> =
+            templates.map(|one| (one.keyspace.clone(), one.prefix(group))).collect();
         distinct.into_iter().collect()
     }
 
@@ -164,12 +174,23 @@ impl Policy {
 
     /// Returns the templates of all roles that a user, or else an anonymous caller, can have.
     pub(crate) fn group_templates(&self, is_user: bool) -> impl Iterator<Item = &Template> {
-        self.roles.values().flatten().filter(move |(role, _)| is_user || *role == PUBLIC_ROLE).flat_map(|(_, all)| all)
+        self.roles
+            .values()
+            .flatten()
+            .filter(move |(role, _)| is_user || *role == PUBLIC_ROLE)
+            .flat_map(|(_, all)| all)
     }
 
     /// Returns the templates that apply to a caller in a group of this kind.
-    pub(crate) fn templates_of(&self, kind: &str, standing: GroupStanding<'_>) -> impl Iterator<Item = &Template> {
-        let roles = [standing.role.filter(|role| *role != PUBLIC_ROLE), standing.is_public.then_some(PUBLIC_ROLE)];
+    pub(crate) fn templates_of(
+        &self,
+        kind: &str,
+        standing: GroupStanding<'_>,
+    ) -> impl Iterator<Item = &Template> {
+        let roles = [
+            standing.role.filter(|role| *role != PUBLIC_ROLE),
+            standing.is_public.then_some(PUBLIC_ROLE),
+        ];
         roles.map(|role| self.roles.get(kind)?.get(role?)).into_iter().flatten().flatten()
     }
 }

@@ -105,13 +105,17 @@ impl Query {
         check_conditions("where", &self.conditions)?;
         self.check_or()?;
         if self.select.len() > SELECT_PATHS_MAX {
-            return Err(QueryError::new("select", format!("too many fields; name at most {SELECT_PATHS_MAX}")));
+            return Err(QueryError::new(
+                "select",
+                format!("too many fields; name at most {SELECT_PATHS_MAX}"),
+            ));
         }
         for (index, Aggregate { function, path }) in self.aggregates.iter().enumerate() {
             let reason = if index >= AGGREGATES_MAX {
                 format!("too many aggregates; ask for at most {AGGREGATES_MAX} in one query")
             } else if path.is_key() {
-                "the key is not a field; for the first or last key, use `limit` and `reverse`".to_owned()
+                "the key is not a field; for the first or last key, use `limit` and `reverse`"
+                    .to_owned()
             } else if self.select.is_empty() {
                 continue;
             } else {
@@ -124,18 +128,28 @@ impl Query {
 
     fn check_or(&self) -> Result<(), QueryError> {
         let all = || self.or.iter().flatten();
-        let values_count = |each: &Predicate| if let Test::In(choices) = &each.test { choices.len() } else { 1 };
-        if all().count() > OR_CONDITIONS_MAX || all().map(values_count).sum::<usize>() > CHOICES_MAX {
-            let reason = format!("use at most {OR_CONDITIONS_MAX} conditions and {CHOICES_MAX} values in all branches");
+        let values_count =
+            |each: &Predicate| if let Test::In(choices) = &each.test { choices.len() } else { 1 };
+        if all().count() > OR_CONDITIONS_MAX || all().map(values_count).sum::<usize>() > CHOICES_MAX
+        {
+            let reason = format!(
+                "use at most {OR_CONDITIONS_MAX} conditions and {CHOICES_MAX} values in all branches"
+            );
             return Err(QueryError::new("where.or", reason));
         }
         for (index, branch) in self.or.iter().enumerate() {
             let place = format!("where.or.{index}");
             if branch.is_empty() {
-                return Err(QueryError::new(place, "the branch matches every row; give it a condition"));
+                return Err(QueryError::new(
+                    place,
+                    "the branch matches every row; give it a condition",
+                ));
             }
             if branch.iter().any(|each| each.path.is_key()) {
-                return Err(QueryError::new(place, "a branch cannot test the key; put that condition beside `or`"));
+                return Err(QueryError::new(
+                    place,
+                    "a branch cannot test the key; put that condition beside `or`",
+                ));
             }
             check_conditions(&place, branch)?;
         }
@@ -151,16 +165,27 @@ impl Query {
     /// Returns whether the query needs the content of rows, and so is more than a scan.
     #[must_use]
     pub const fn reads_fields(&self) -> bool {
-        self.has_conditions() || self.order.is_some() || !self.select.is_empty() || !self.aggregates.is_empty()
+        self.has_conditions()
+            || self.order.is_some()
+            || !self.select.is_empty()
+            || !self.aggregates.is_empty()
     }
 
     /// Returns a query for each branch of `or`: its conditions, and the outer ones on other fields. Each matching row
     /// matches one of them. Its position can lie outside the `ranges` of a branch that tests the order field.
     pub fn branches(&self) -> impl Iterator<Item = Self> {
         self.or.iter().map(move |branch| {
-            let outer = self.conditions.iter().filter(|outer| branch.iter().all(|own| own.path != outer.path));
+            let outer = self
+                .conditions
+                .iter()
+                .filter(|outer| branch.iter().all(|own| own.path != outer.path));
             let conditions = branch.iter().chain(outer).cloned().collect();
-            Self { conditions, order: self.order_path().cloned(), reverse: self.reverse, ..Self::default() }
+            Self {
+                conditions,
+                order: self.order_path().cloned(),
+                reverse: self.reverse,
+                ..Self::default()
+            }
         })
     }
 
@@ -169,7 +194,9 @@ impl Query {
     pub fn index_paths(&self) -> Vec<FieldPath> {
         let order = self.order_path();
         let equal = self.paths().filter(|path| {
-            !path.is_key() && order != Some(*path) && self.tests(path).any(|test| matches!(test, Test::Eq(_)))
+            !path.is_key()
+                && order != Some(*path)
+                && self.tests(path).any(|test| matches!(test, Test::Eq(_)))
         });
         equal.take(INDEX_PATHS_MAX - 1).chain(order).cloned().collect()
     }
@@ -178,8 +205,12 @@ impl Query {
     /// for the order of the keys.
     #[must_use]
     pub fn order_path(&self) -> Option<&FieldPath> {
-        let mut ranged = self.conditions.iter().filter(|each| each.test.is_range()).map(|each| &each.path);
-        let order = self.order.as_ref().or_else(|| ranged.next().filter(|first| ranged.all(|path| path == *first)));
+        let mut ranged =
+            self.conditions.iter().filter(|each| each.test.is_range()).map(|each| &each.path);
+        let order = self
+            .order
+            .as_ref()
+            .or_else(|| ranged.next().filter(|first| ranged.all(|path| path == *first)));
         order.filter(|path| !path.is_key())
     }
 
@@ -210,13 +241,18 @@ impl Query {
     /// Returns how often `position`, `project` and `totals` go through an object: once for each path, and at least once.
     #[must_use]
     pub fn passes_count(&self) -> usize {
-        let branches: usize = self.or.iter().map(|branch| Conjunction::of(branch).paths().count()).sum();
+        let branches: usize =
+            self.or.iter().map(|branch| Conjunction::of(branch).paths().count()).sum();
         let depth = self.select.iter().map(|path| path.fields().len()).max().unwrap_or(0);
         (self.paths().count() + branches + depth + self.aggregates.len()).max(1)
     }
 
     fn outer(&self) -> Conjunction<'_> {
-        Conjunction { conditions: &self.conditions, order: self.order_path(), reverse: self.reverse }
+        Conjunction {
+            conditions: &self.conditions,
+            order: self.order_path(),
+            reverse: self.reverse,
+        }
     }
 
     /// Returns each path outside of `or` once.
@@ -230,17 +266,23 @@ impl Query {
 
     fn locate(&self, source: TermSource<'_>) -> Option<TermKey> {
         let position = self.outer().locate(source)?;
-        let has_branch = self.or.iter().any(|branch| Conjunction::of(branch).locate(source).is_some());
+        let has_branch =
+            self.or.iter().any(|branch| Conjunction::of(branch).locate(source).is_some());
         (has_branch || self.or.is_empty()).then_some(position)
     }
 }
 
 fn check_conditions(place: &str, conditions: &[Predicate]) -> Result<(), QueryError> {
     if conditions.len() > CONDITIONS_MAX {
-        return Err(QueryError::new(place, format!("too many conditions; use at most {CONDITIONS_MAX}")));
+        return Err(QueryError::new(
+            place,
+            format!("too many conditions; use at most {CONDITIONS_MAX}"),
+        ));
     }
     conditions.iter().try_for_each(|Predicate { path, test }| {
-        test.check().map_err(|reason| QueryError::new(format!("{place}.{path}.{}", test.operator()), reason))
+        test.check().map_err(|reason| {
+            QueryError::new(format!("{place}.{path}.{}", test.operator()), reason)
+        })
     })
 }
 
@@ -260,7 +302,10 @@ impl<'a> Conjunction<'a> {
     /// Returns each path once.
     fn paths(self) -> impl Iterator<Item = &'a FieldPath> {
         let all = move || self.conditions.iter().map(|each| &each.path).chain(self.order);
-        all().enumerate().filter(move |(at, path)| !all().take(*at).any(|other| other == *path)).map(|(_, path)| path)
+        all()
+            .enumerate()
+            .filter(move |(at, path)| !all().take(*at).any(|other| other == *path))
+            .map(|(_, path)| path)
     }
 
     fn tests(self, path: &'a FieldPath) -> impl Iterator<Item = &'a Test> {
@@ -274,7 +319,8 @@ impl<'a> Conjunction<'a> {
             let mut first = None::<Term>;
             let mut is_excluded = false;
             let exists = source.each_term(path, &mut |term| {
-                is_excluded |= tests.iter().any(|test| matches!(test, Test::Ne(other) if *other == term));
+                is_excluded |=
+                    tests.iter().any(|test| matches!(test, Test::Ne(other) if *other == term));
                 let is_earlier = first.as_ref().is_none_or(|first| (term < *first) != self.reverse);
                 if is_earlier && tests.iter().all(|test| test.admits(&term)) {
                     first = Some(term);
@@ -325,26 +371,32 @@ impl Test {
 
     fn check(&self) -> Result<(), String> {
         let checked_bytes = |term: &Term| {
-            if matches!(term, Term::Number(number) if number.0.len() <= OPERAND_BYTES_MAX && !number.is_valid()) {
+            if matches!(term, Term::Number(number) if number.0.len() <= OPERAND_BYTES_MAX && !number.is_valid())
+            {
                 return Err("invalid number; use one that JSON can have");
             }
             Ok(term.bytes_count())
         };
         let bytes = match self {
-            Self::Eq(term) | Self::Ne(term) | Self::Lt(term) | Self::Le(term) | Self::Gt(term) | Self::Ge(term) => {
-                checked_bytes(term)?
-            }
+            Self::Eq(term)
+            | Self::Ne(term)
+            | Self::Lt(term)
+            | Self::Le(term)
+            | Self::Gt(term)
+            | Self::Ge(term) => checked_bytes(term)?,
             Self::Prefix(prefix) => prefix.len(),
             Self::In(choices) if choices.len() > CHOICES_MAX => {
                 return Err(format!("too many values; ask for at most {CHOICES_MAX} in one query"));
             }
-            Self::In(choices) => {
-                choices.iter().try_fold(0, |most, term| checked_bytes(term).map(|bytes| bytes.max(most)))?
-            }
+            Self::In(choices) => choices
+                .iter()
+                .try_fold(0, |most, term| checked_bytes(term).map(|bytes| bytes.max(most)))?,
             Self::Exists(_) => 0,
         };
         if bytes > OPERAND_BYTES_MAX {
-            return Err(format!("the text has {bytes} bytes; use `prefix` with at most {OPERAND_BYTES_MAX}"));
+            return Err(format!(
+                "the text has {bytes} bytes; use `prefix` with at most {OPERAND_BYTES_MAX}"
+            ));
         }
         Ok(())
     }

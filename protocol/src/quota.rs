@@ -98,7 +98,10 @@ impl SubtreeBytes {
     /// Returns the sum, which saturates.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
-        Self { live: self.live.saturating_add(other.live), deleted: self.deleted.saturating_add(other.deleted) }
+        Self {
+            live: self.live.saturating_add(other.live),
+            deleted: self.deleted.saturating_add(other.deleted),
+        }
     }
 }
 
@@ -106,7 +109,10 @@ impl SubtreeBytes {
 /// emptied values, and a consistent key without a value.
 #[must_use]
 pub fn is_deleted(object: &Object, keyspace: KeyspaceId) -> bool {
-    object.is_absent(if keyspace.is_delete_wins() { Conflict::DeleteWins } else { Conflict::Siblings }, WallTime(0))
+    object.is_absent(
+        if keyspace.is_delete_wins() { Conflict::DeleteWins } else { Conflict::Siblings },
+        WallTime(0),
+    )
 }
 
 impl FromStr for QuotaScope {
@@ -121,11 +127,13 @@ impl FromStr for QuotaScope {
         if name.len() > COLLECTION_BYTES_MAX {
             return Err(AddressError::Collection { bytes: name.len() });
         }
-        let splits_segment = prefix.is_some() && name.last().is_some_and(|last| !SEPARATORS.contains(last));
+        let splits_segment =
+            prefix.is_some() && name.last().is_some_and(|last| !SEPARATORS.contains(last));
         if encoded.contains('*') || splits_segment || collection.is_empty() && text.ends_with('/') {
             return Err(AddressError::Shape { text: text.into(), expected });
         }
-        let target = if prefix.is_some() { QuotaTarget::Each(name) } else { QuotaTarget::One(name) };
+        let target =
+            if prefix.is_some() { QuotaTarget::Each(name) } else { QuotaTarget::One(name) };
         Ok(Self { keyspace: KeyspaceName::new(keyspace)?, target })
     }
 }

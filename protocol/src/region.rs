@@ -14,7 +14,9 @@ use crate::error::RequestError;
 use crate::id::NodeId;
 
 /// The regions in which a request needs its quorum. In a keyspace with one region, all levels are the same.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
     /// The coordinator's region, or the keyspace's first one if the coordinator is outside of them.
@@ -62,7 +64,9 @@ impl FromStr for Level {
             "local" => Ok(Self::Local),
             "global" => Ok(Self::Global),
             "each" => Ok(Self::Each),
-            _ => Err(RequestError::BadRequest { reason: "`level` must be `local`, `global` or `each`".into() }),
+            _ => Err(RequestError::BadRequest {
+                reason: "`level` must be `local`, `global` or `each`".into(),
+            }),
         }
     }
 }
@@ -84,8 +88,15 @@ impl Area {
 
     /// Creates an area that is not confined: `Area::new("shop", ["eu", "us"])`.
     #[must_use]
-    pub fn new(name: impl Into<String>, regions: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self { name: name.into(), regions: regions.into_iter().map(Into::into).collect(), is_confined: false }
+    pub fn new(
+        name: impl Into<String>,
+        regions: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
+        Self {
+            name: name.into(),
+            regions: regions.into_iter().map(Into::into).collect(),
+            is_confined: false,
+        }
     }
 
     /// Returns whether the area has this region.
@@ -143,7 +154,9 @@ pub struct RegionLink {
 /// `BadRequest`, unless it is 1 to 64 of `a-z 0-9 _ -`.
 pub fn check_name(name: &str) -> Result<(), RequestError> {
     KeyspaceName::new(name).map(drop).map_err(|_| RequestError::BadRequest {
-        reason: format!("invalid name of a region or area `{name:.64}`: use 1 to 64 of a-z 0-9 _ -"),
+        reason: format!(
+            "invalid name of a region or area `{name:.64}`: use 1 to 64 of a-z 0-9 _ -"
+        ),
     })
 }
 

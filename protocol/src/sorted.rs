@@ -178,7 +178,9 @@ impl<K: Ord, V> SortedMap<K, V> {
             Some(_) | None => Err((self.more().len(), self.run(self.more().len()).len())),
         };
         match place {
-            Ok((run, at)) => self.run_mut(run).get_mut(at).map(|(_, old)| std::mem::replace(old, value)),
+            Ok((run, at)) => {
+                self.run_mut(run).get_mut(at).map(|(_, old)| std::mem::replace(old, value))
+            }
             Err((run, at)) => {
                 self.add(run, at, key, value);
                 None
@@ -207,7 +209,8 @@ impl<K: Ord, V> SortedMap<K, V> {
         K: Clone,
         V: Default,
     {
-        let (run, at) = self.find(key).unwrap_or_else(|(run, at)| self.add(run, at, key.clone(), V::default()));
+        let (run, at) =
+            self.find(key).unwrap_or_else(|(run, at)| self.add(run, at, key.clone(), V::default()));
         let (key, value) = &mut self.run_mut(run)[at];
         (key, value)
     }
@@ -229,7 +232,11 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Clone,
     {
-        let keys: Vec<K> = self.iter().filter(|(key, value)| take(key, value)).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<K> = self
+            .iter()
+            .filter(|(key, value)| take(key, value))
+            .map(|(key, _)| key.clone())
+            .collect();
         keys.into_iter().filter_map(|key| self.remove(&key).map(|value| (key, value))).collect()
     }
 
@@ -267,7 +274,9 @@ impl<K: Ord, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         step(1);
-        let number = self.more().partition_point(|run| run.first().is_some_and(|(first, _)| first.borrow() <= key));
+        let number = self
+            .more()
+            .partition_point(|run| run.first().is_some_and(|(first, _)| first.borrow() <= key));
         let found = self.run(number).binary_search_by(|(other, _)| other.borrow().cmp(key));
         found.map(|at| (number, at)).map_err(|at| (number, at))
     }
@@ -528,7 +537,11 @@ mod tests {
 
         for map in [by_retain, by_remove] {
             let capacity: usize = map.more().iter().chain([&map.first]).map(Vec::capacity).sum();
-            assert!(capacity <= CAPACITY_PER_ENTRY_MAX * map.len(), "capacity {capacity} for {} entries", map.len());
+            assert!(
+                capacity <= CAPACITY_PER_ENTRY_MAX * map.len(),
+                "capacity {capacity} for {} entries",
+                map.len()
+            );
         }
     }
 

@@ -32,9 +32,12 @@ impl FromStr for TraceParent {
     type Err = BadTraceParent;
 
     fn from_str(text: &str) -> Result<Self, BadTraceParent> {
-        let is_hex = |part: &str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        let is_hex =
+            |part: &str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         let mut parts = text.split('-');
-        let mut part = |length| parts.next().filter(|part| part.len() == length && is_hex(part)).ok_or(BadTraceParent);
+        let mut part = |length| {
+            parts.next().filter(|part| part.len() == length && is_hex(part)).ok_or(BadTraceParent)
+        };
         let version = part(2)?;
         let trace = part(32)?;
         let span = part(16)?;

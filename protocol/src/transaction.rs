@@ -11,7 +11,8 @@ mod steps;
 use serde::{Deserialize, Serialize};
 
 pub use self::state::{
-    AttemptId, AttemptTimeouts, IntentName, PendingWrite, PreparedKey, RecordState, TransactionRecord, WriteIntent,
+    AttemptId, AttemptTimeouts, IntentName, PendingWrite, PreparedKey, RecordState,
+    TransactionRecord, WriteIntent,
 };
 pub use self::steps::{StepResult, TransactionStep, intent_patience, intent_wait};
 use crate::address::Place;
@@ -93,24 +94,41 @@ impl Transaction {
 
         let bad = |reason: String| Err(RequestError::BadRequest { reason });
         for (index, action) in self.actions.iter().enumerate() {
-            if let Some(first) = self.actions[..index].iter().position(|earlier| earlier.place == action.place) {
-                return bad(format!("actions {first} and {index} have the same key; combine them into one"));
+            if let Some(first) =
+                self.actions[..index].iter().position(|earlier| earlier.place == action.place)
+            {
+                return bad(format!(
+                    "actions {first} and {index} have the same key; combine them into one"
+                ));
             }
             match &action.kind {
                 ActionKind::Write(
-                    change @ (Change::Put { .. } | Change::Patch { .. } | Change::Add { .. } | Change::Delete { .. }),
+                    change @ (Change::Put { .. }
+                    | Change::Patch { .. }
+                    | Change::Add { .. }
+                    | Change::Delete { .. }),
                 ) => change.check()?,
                 ActionKind::Write(_) => {
-                    return bad(format!("action {index} must be a put, patch, add, delete, check or get"));
+                    return bad(format!(
+                        "action {index} must be a put, patch, add, delete, check or get"
+                    ));
                 }
                 ActionKind::Check { .. } | ActionKind::Get if action.fence.is_some() => {
-                    return bad(format!("action {index} writes nothing, so it cannot have a `fence`"));
+                    return bad(format!(
+                        "action {index} writes nothing, so it cannot have a `fence`"
+                    ));
                 }
-                ActionKind::Check { filter: Some(filter), .. } => crate::query::Query::parse_where(filter).map(drop)?,
+                ActionKind::Check { filter: Some(filter), .. } => {
+                    crate::query::Query::parse_where(filter).map(drop)?
+                }
                 ActionKind::Check { .. } | ActionKind::Get => {}
             }
         }
-        if self.actions.is_empty() { bad("a transaction needs at least one action".into()) } else { Ok(()) }
+        if self.actions.is_empty() {
+            bad("a transaction needs at least one action".into())
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks only the number of actions and their bytes, which takes no parsing.
@@ -123,7 +141,11 @@ impl Transaction {
             ("transaction_bytes", self.written_bytes(), TRANSACTION_BYTES_MAX),
         ] {
             if actual > max {
-                return Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 });
+                return Err(RequestError::Limit {
+                    limit: limit.into(),
+                    actual: actual as u64,
+                    max: max as u64,
+                });
             }
         }
         Ok(())
@@ -149,7 +171,10 @@ impl Transaction {
     pub fn anchor(&self, replicas_count: impl Fn(KeyspaceId) -> u8) -> Option<&Place> {
         let salt = (self.idempotency_key.slot & ANCHOR_SLOT_BITS).reverse_bits();
         let anchor = self.actions.iter().max_by_key(|action| {
-            let is_new = matches!(action.kind, ActionKind::Write(Change::Put { condition: Condition::Absent, .. }));
+            let is_new = matches!(
+                action.kind,
+                ActionKind::Write(Change::Put { condition: Condition::Absent, .. })
+            );
             (replicas_count(action.place.keyspace), is_new, action.place.row_hash() ^ salt)
         });
         anchor.map(|action| &action.place)
@@ -167,7 +192,9 @@ impl Transaction {
     pub fn digest(&self) -> u32 {
         let mut hasher = blake3::Hasher::new();
         for mut action in self.actions.iter().cloned() {
-            if let ActionKind::Write(Change::Put { value, .. } | Change::Patch { patch: value, .. }) = &mut action.kind
+            if let ActionKind::Write(
+                Change::Put { value, .. } | Change::Patch { patch: value, .. },
+            ) = &mut action.kind
             {
                 value.expires_at = None;
             }
@@ -211,8 +238,13 @@ mod tests {
 
     /// Returns a transaction whose action `i` is in keyspace `i`.
     fn transaction(kinds: Vec<ActionKind>) -> Transaction {
-        let place = |id| Place { keyspace: KeyspaceId(id), collection: "c".into(), key: "k".into() };
-        let actions = kinds.into_iter().zip(0..).map(|(kind, id)| KeyAction { place: place(id), kind, fence: None });
+        let place =
+            |id| Place { keyspace: KeyspaceId(id), collection: "c".into(), key: "k".into() };
+        let actions = kinds.into_iter().zip(0..).map(|(kind, id)| KeyAction {
+            place: place(id),
+            kind,
+            fence: None,
+        });
         let idempotency_key = IdempotencyKey { slot: 7, stamp: Stamp(1) };
         Transaction { actions: actions.collect(), idempotency_key, is_sent_once: false }
     }
@@ -227,7 +259,10 @@ mod tests {
         assert_eq!(code(vec![ActionKind::Get; 100]), Ok(()));
         assert_eq!(code(vec![ActionKind::Get; 101]), Err("limit"));
         assert_eq!(code(Vec::new()), Err("bad_request"));
-        assert_eq!(code(vec![ActionKind::Write(Change::Renew { fence: Version(1) })]), Err("bad_request"));
+        assert_eq!(
+            code(vec![ActionKind::Write(Change::Renew { fence: Version(1) })]),
+            Err("bad_request")
+        );
 
         let mut twice = transaction(vec![ActionKind::Get]);
         twice.actions.extend_from_within(..);
@@ -258,7 +293,8 @@ mod tests {
     #[test]
     fn the_digest_depends_on_values_but_not_on_their_expiry() {
         let digest = |text: &'static str, at| {
-            transaction(vec![create(Value { expires_at: Some(WallTime(at)), ..Value::json(text) })]).digest()
+            transaction(vec![create(Value { expires_at: Some(WallTime(at)), ..Value::json(text) })])
+                .digest()
         };
         assert_eq!(digest("1", 5), digest("1", 6));
         assert_ne!(digest("1", 5), digest("2", 5));

@@ -130,12 +130,11 @@ impl WatchRequest {
     #[must_use]
     pub fn partition(&self, class: ReplicationClass) -> Partition {
         match self {
-            Self::PartitionChanges { partition: index, .. } | Self::Cancel { partition: Some(index), .. } => {
-                Partition { class, index: *index }
-            }
-            Self::Changes { place, .. } | Self::Cancel { place, partition: None, .. } | Self::Show { place, .. } => {
-                place.partition(class)
-            }
+            Self::PartitionChanges { partition: index, .. }
+            | Self::Cancel { partition: Some(index), .. } => Partition { class, index: *index },
+            Self::Changes { place, .. }
+            | Self::Cancel { place, partition: None, .. }
+            | Self::Show { place, .. } => place.partition(class),
         }
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use shoal_protocol::access::{self, Credential, Grant, LimitsChange, Proof, TenantLimits};
 use shoal_protocol::address::{Address, KeyspaceName};
 use shoal_protocol::client::{
-    AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceChange, KeyspaceInfo, KeyspaceRequest,
-    KeyspaceSpec, MemberView, Routes, Status,
+    AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceChange, KeyspaceInfo,
+    KeyspaceRequest, KeyspaceSpec, MemberView, Routes, Status,
 };
 use shoal_protocol::cluster::{LayoutChange, Layouts};
 use shoal_protocol::healing::{Explanation, RateOverride, RepairView};
@@ -29,7 +29,11 @@ impl Client {
     ///
     /// # Errors
     /// `keyspace_exists`, `bad_request`, `unknown` (then call `show_keyspace`), or no node responded.
-    pub async fn create_keyspace(&self, name: &str, spec: KeyspaceSpec) -> Result<KeyspaceInfo, Error> {
+    pub async fn create_keyspace(
+        &self,
+        name: &str,
+        spec: KeyspaceSpec,
+    ) -> Result<KeyspaceInfo, Error> {
         self.create_keyspace_in(name, spec, None::<Area>).await
     }
 
@@ -43,7 +47,8 @@ impl Client {
         spec: KeyspaceSpec,
         area: impl Into<Option<Area>>,
     ) -> Result<KeyspaceInfo, Error> {
-        let request = KeyspaceRequest::Create { name: KeyspaceName::new(name)?, spec, area: area.into() };
+        let request =
+            KeyspaceRequest::Create { name: KeyspaceName::new(name)?, spec, area: area.into() };
         self.administer(ClientRequest::Keyspace(request), Repeat::CountsAgain).await
     }
 
@@ -53,7 +58,8 @@ impl Client {
     /// `unknown_keyspace`, or no node responded.
     pub async fn show_keyspace(&self, name: &str) -> Result<KeyspaceInfo, Error> {
         let name = KeyspaceName::new(name)?;
-        self.administer(ClientRequest::Keyspace(KeyspaceRequest::Show { name }), Repeat::Reads).await
+        self.administer(ClientRequest::Keyspace(KeyspaceRequest::Show { name }), Repeat::Reads)
+            .await
     }
 
     /// Returns all keyspaces, sorted by name.
@@ -61,8 +67,10 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn list_keyspaces(&self) -> Result<Vec<KeyspaceInfo>, Error> {
-        let response =
-            self.engine.cluster_request(ClientRequest::Keyspace(KeyspaceRequest::List), Repeat::Reads).await?;
+        let response = self
+            .engine
+            .cluster_request(ClientRequest::Keyspace(KeyspaceRequest::List), Repeat::Reads)
+            .await?;
         if let ClientResponse::Keyspaces(keyspaces) = response {
             Ok(keyspaces)
         } else {
@@ -74,9 +82,17 @@ impl Client {
     ///
     /// # Errors
     /// `unknown_keyspace`, `unknown`, or no node responded.
-    pub async fn set_keyspace(&self, name: &str, change: KeyspaceChange) -> Result<KeyspaceInfo, Error> {
+    pub async fn set_keyspace(
+        &self,
+        name: &str,
+        change: KeyspaceChange,
+    ) -> Result<KeyspaceInfo, Error> {
         let name = KeyspaceName::new(name)?;
-        self.administer(ClientRequest::Keyspace(KeyspaceRequest::Set { name, change }), Repeat::CountsOnce).await
+        self.administer(
+            ClientRequest::Keyspace(KeyspaceRequest::Set { name, change }),
+            Repeat::CountsOnce,
+        )
+        .await
     }
 
     /// Drops a keyspace with all its data and returns its last settings. A new keyspace with the same name
@@ -86,7 +102,11 @@ impl Client {
     /// `unknown_keyspace`, `unknown`, or no node responded.
     pub async fn drop_keyspace(&self, name: &str) -> Result<KeyspaceInfo, Error> {
         let name = KeyspaceName::new(name)?;
-        self.administer(ClientRequest::Keyspace(KeyspaceRequest::Drop { name }), Repeat::CountsAgain).await
+        self.administer(
+            ClientRequest::Keyspace(KeyspaceRequest::Drop { name }),
+            Repeat::CountsAgain,
+        )
+        .await
     }
 
     /// Returns the nodes that hold each partition of a replication class of keyspaces.
@@ -103,7 +123,11 @@ impl Client {
     /// No node responded.
     pub async fn status(&self) -> Result<Status, Error> {
         let response = self.engine.ask_cluster(ClusterRequest::Status).await?;
-        if let ClientResponse::Status(status) = response { Ok(*status) } else { Err(not_a("status")) }
+        if let ClientResponse::Status(status) = response {
+            Ok(*status)
+        } else {
+            Err(not_a("status"))
+        }
     }
 
     /// Returns each node's view of all members. A node that cannot be reached is listed without a view.
@@ -112,7 +136,11 @@ impl Client {
     /// No node responded.
     pub async fn member_views(&self) -> Result<Vec<MemberView>, Error> {
         let response = self.engine.ask_cluster(ClusterRequest::MemberViews).await?;
-        if let ClientResponse::MemberViews(views) = response { Ok(views) } else { Err(not_a("list of member views")) }
+        if let ClientResponse::MemberViews(views) = response {
+            Ok(views)
+        } else {
+            Err(not_a("list of member views"))
+        }
     }
 
     /// Returns the layouts, the staged changes and the progress of rebalancing, as one node knows them.
@@ -138,7 +166,11 @@ impl Client {
     /// No node responded.
     pub async fn repair(&self) -> Result<Vec<RepairView>, Error> {
         let response = self.engine.ask_cluster(ClusterRequest::Repair).await?;
-        if let ClientResponse::Repair(views) = response { Ok(views) } else { Err(not_a("report on repair")) }
+        if let ClientResponse::Repair(views) = response {
+            Ok(views)
+        } else {
+            Err(not_a("report on repair"))
+        }
     }
 
     /// Returns each node's round trips and lag to the other regions. A node that cannot be reached is listed without links.
@@ -148,7 +180,11 @@ impl Client {
     /// `forbidden` without `read:*`, or with `sync` without `admin:*`; or no node responded.
     pub async fn regions(&self, sync: Option<RegionSync>) -> Result<Vec<RegionView>, Error> {
         let response = self.engine.ask_cluster(ClusterRequest::Regions(sync)).await?;
-        if let ClientResponse::Regions(views) = response { Ok(views) } else { Err(not_a("report on regions")) }
+        if let ClientResponse::Regions(views) = response {
+            Ok(views)
+        } else {
+            Err(not_a("report on regions"))
+        }
     }
 
     /// Replaces the rate limit of anti-entropy and transfers on all nodes; the default value returns to their settings.
@@ -171,7 +207,11 @@ impl Client {
     pub async fn record_backup(&self, began_at: WallTime) -> Result<(), Error> {
         let request = ClientRequest::Cluster(ClusterRequest::RecordBackup(began_at));
         let response = self.engine.cluster_request(request, Repeat::CountsOnce).await?;
-        if matches!(response, ClientResponse::BackupRecorded) { Ok(()) } else { Err(not_a("confirmation")) }
+        if matches!(response, ClientResponse::BackupRecorded) {
+            Ok(())
+        } else {
+            Err(not_a("confirmation"))
+        }
     }
 
     /// Returns the storage quotas with their use, which lags behind writes by several seconds.
@@ -189,7 +229,11 @@ impl Client {
     /// `forbidden` without `admin:*`, `unknown_keyspace`, or `limit` beyond 1,024 quotas. After `unavailable` nothing has
     /// changed; after `unknown` the quota may be set.
     pub async fn set_quota(&self, scope: &QuotaScope, bytes: u64) -> Result<Vec<QuotaInfo>, Error> {
-        self.quota_request(QuotaRequest::Set { scope: scope.clone(), bytes: Some(bytes) }, Repeat::CountsAgain).await
+        self.quota_request(
+            QuotaRequest::Set { scope: scope.clone(), bytes: Some(bytes) },
+            Repeat::CountsAgain,
+        )
+        .await
     }
 
     /// Removes a storage quota, and returns the others.
@@ -197,13 +241,27 @@ impl Client {
     /// # Errors
     /// As for [`Client::set_quota`], and `bad_request` if the scope has no quota.
     pub async fn remove_quota(&self, scope: &QuotaScope) -> Result<Vec<QuotaInfo>, Error> {
-        self.quota_request(QuotaRequest::Set { scope: scope.clone(), bytes: None }, Repeat::CountsAgain).await
+        self.quota_request(
+            QuotaRequest::Set { scope: scope.clone(), bytes: None },
+            Repeat::CountsAgain,
+        )
+        .await
     }
 
-    async fn quota_request(&self, request: QuotaRequest, repeat: Repeat) -> Result<Vec<QuotaInfo>, Error> {
-        let response =
-            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Quotas(request)), repeat).await?;
-        if let ClientResponse::Quotas(all) = response { Ok(all) } else { Err(not_a("list of quotas")) }
+    async fn quota_request(
+        &self,
+        request: QuotaRequest,
+        repeat: Repeat,
+    ) -> Result<Vec<QuotaInfo>, Error> {
+        let response = self
+            .engine
+            .cluster_request(ClientRequest::Cluster(ClusterRequest::Quotas(request)), repeat)
+            .await?;
+        if let ClientResponse::Quotas(all) = response {
+            Ok(all)
+        } else {
+            Err(not_a("list of quotas"))
+        }
     }
 
     /// Returns the state of a key on every replica, and the hints kept for replicas.
@@ -213,7 +271,11 @@ impl Client {
     pub async fn explain(&self, address: &Address) -> Result<Explanation, Error> {
         let place = self.key(address).await?.place;
         let response = self.engine.ask_cluster(ClusterRequest::Explain { place }).await?;
-        if let ClientResponse::Explained(explanation) = response { Ok(explanation) } else { Err(not_a("explanation")) }
+        if let ClientResponse::Explained(explanation) = response {
+            Ok(explanation)
+        } else {
+            Err(not_a("explanation"))
+        }
     }
 
     /// Changes the layout. Returns once a majority has stored the change; data moves afterwards, see
@@ -224,7 +286,10 @@ impl Client {
     pub async fn change_layout(&self, change: LayoutChange) -> Result<Layouts, Error> {
         layouts(
             self.engine
-                .cluster_request(ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Repeat::CountsAgain)
+                .cluster_request(
+                    ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)),
+                    Repeat::CountsAgain,
+                )
                 .await?,
         )
     }
@@ -237,7 +302,11 @@ impl Client {
     /// No node responded that can reach the drained node.
     pub async fn drain(&self, node: NodeId) -> Result<Status, Error> {
         let response = self.engine.ask_cluster(ClusterRequest::Drain { node }).await?;
-        if let ClientResponse::Status(status) = response { Ok(*status) } else { Err(not_a("status")) }
+        if let ClientResponse::Status(status) = response {
+            Ok(*status)
+        } else {
+            Err(not_a("status"))
+        }
     }
 
     /// Registers a new access token and returns its text. The cluster keeps only a hash, so the text cannot
@@ -265,7 +334,10 @@ impl Client {
     pub async fn register(&self, credential: Credential) -> Result<(), Error> {
         let response = self
             .engine
-            .cluster_request(ClientRequest::Access(AccessRequest::Add(credential)), Repeat::CountsOnce)
+            .cluster_request(
+                ClientRequest::Access(AccessRequest::Add(credential)),
+                Repeat::CountsOnce,
+            )
             .await?;
         credentials(response).map(drop)
     }
@@ -275,7 +347,11 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn credentials(&self) -> Result<Vec<Credential>, Error> {
-        credentials(self.engine.cluster_request(ClientRequest::Access(AccessRequest::List), Repeat::Reads).await?)
+        credentials(
+            self.engine
+                .cluster_request(ClientRequest::Access(AccessRequest::List), Repeat::Reads)
+                .await?,
+        )
     }
 
     /// Revokes a credential. Returns once a majority has stored that; nodes that are not reachable now learn
@@ -286,7 +362,10 @@ impl Client {
     pub async fn revoke(&self, id: CredentialId) -> Result<(), Error> {
         let response = self
             .engine
-            .cluster_request(ClientRequest::Access(AccessRequest::Revoke { id }), Repeat::CountsOnce)
+            .cluster_request(
+                ClientRequest::Access(AccessRequest::Revoke { id }),
+                Repeat::CountsOnce,
+            )
             .await?;
         credentials(response).map(drop)
     }
@@ -305,10 +384,20 @@ impl Client {
     /// # Errors
     /// `bad_request`: no credential has this name, or a value is out of range. `forbidden` without `admin:*`,
     /// `unavailable` without a majority. After `unknown`, repeat the call.
-    pub async fn set_limits(&self, name: &str, change: LimitsChange) -> Result<TenantLimits, Error> {
-        let all =
-            self.request_limits(AccessRequest::SetLimits { name: name.into(), change }, Repeat::CountsOnce).await?;
-        all.get(name).copied().ok_or_else(|| Error::unknown(None, &"the credential was revoked concurrently"))
+    pub async fn set_limits(
+        &self,
+        name: &str,
+        change: LimitsChange,
+    ) -> Result<TenantLimits, Error> {
+        let all = self
+            .request_limits(
+                AccessRequest::SetLimits { name: name.into(), change },
+                Repeat::CountsOnce,
+            )
+            .await?;
+        all.get(name)
+            .copied()
+            .ok_or_else(|| Error::unknown(None, &"the credential was revoked concurrently"))
     }
 
     async fn request_limits(
@@ -317,10 +406,18 @@ impl Client {
         repeat: Repeat,
     ) -> Result<BTreeMap<String, TenantLimits>, Error> {
         let response = self.engine.cluster_request(ClientRequest::Access(request), repeat).await?;
-        if let ClientResponse::Limits(all) = response { Ok(all) } else { Err(not_a("list of limits")) }
+        if let ClientResponse::Limits(all) = response {
+            Ok(all)
+        } else {
+            Err(not_a("list of limits"))
+        }
     }
 
-    async fn administer(&self, request: ClientRequest, repeat: Repeat) -> Result<KeyspaceInfo, Error> {
+    async fn administer(
+        &self,
+        request: ClientRequest,
+        repeat: Repeat,
+    ) -> Result<KeyspaceInfo, Error> {
         let info = keyspace(self.engine.cluster_request(request, repeat).await?)?;
         self.engine.forget_keyspace(&info.name);
         Ok(info)
@@ -335,8 +432,12 @@ impl Keyspace {
     /// `bad_request`: the paths or the name are invalid, or the name is taken. `limit`: there are 8 indexes. `forbidden` without `admin`. After `unknown`,
     /// call it again.
     pub async fn create_index(&self, name: &str, spec: IndexSpec) -> Result<IndexInfo, Error> {
-        let all = self.index_request(IndexRequest::Create { name: name.into(), spec }, Repeat::CountsOnce).await?;
-        all.into_iter().find(|info| info.index.name == name).ok_or_else(|| not_a("list with the new index"))
+        let all = self
+            .index_request(IndexRequest::Create { name: name.into(), spec }, Repeat::CountsOnce)
+            .await?;
+        all.into_iter()
+            .find(|info| info.index.name == name)
+            .ok_or_else(|| not_a("list with the new index"))
     }
 
     /// Returns the indexes whose rows the caller may read, sorted by name, with the progress of each node.
@@ -352,14 +453,25 @@ impl Keyspace {
     /// # Errors
     /// `bad_request`: there is no such index. `forbidden` without `admin`. After `unknown`, call `indexes`.
     pub async fn drop_index(&self, name: &str) -> Result<(), Error> {
-        self.index_request(IndexRequest::Drop { name: name.into() }, Repeat::CountsAgain).await.map(drop)
+        self.index_request(IndexRequest::Drop { name: name.into() }, Repeat::CountsAgain)
+            .await
+            .map(drop)
     }
 
-    async fn index_request(&self, request: IndexRequest, repeat: Repeat) -> Result<Vec<IndexInfo>, Error> {
+    async fn index_request(
+        &self,
+        request: IndexRequest,
+        repeat: Repeat,
+    ) -> Result<Vec<IndexInfo>, Error> {
         let (client, info) = self.parts();
-        let request = ClientRequest::Keyspace(KeyspaceRequest::Indexes { name: info.name.clone(), request });
+        let request =
+            ClientRequest::Keyspace(KeyspaceRequest::Indexes { name: info.name.clone(), request });
         let response = client.engine.cluster_request(request, repeat).await?;
-        if let ClientResponse::Indexes(all) = response { Ok(all) } else { Err(not_a("list of indexes")) }
+        if let ClientResponse::Indexes(all) = response {
+            Ok(all)
+        } else {
+            Err(not_a("list of indexes"))
+        }
     }
 }
 
@@ -382,7 +494,10 @@ impl Engine {
 
     /// Returns the replication class of a keyspace that was looked up before.
     pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Option<ReplicationClass> {
-        locked(&self.keyspaces).values().find(|info| info.id == keyspace).map(|info| info.spec.class)
+        locked(&self.keyspaces)
+            .values()
+            .find(|info| info.id == keyspace)
+            .map(|info| info.spec.class)
     }
 
     pub(super) async fn fetch_routes(&self, class: ReplicationClass) -> Result<Arc<Routes>, Error> {
@@ -396,7 +511,10 @@ impl Engine {
     }
 
     /// Sends a request about the cluster that can be repeated like a read.
-    pub(super) fn ask_cluster(&self, request: ClusterRequest) -> impl Future<Output = Result<ClientResponse, Error>> {
+    pub(super) fn ask_cluster(
+        &self,
+        request: ClusterRequest,
+    ) -> impl Future<Output = Result<ClientResponse, Error>> {
         self.cluster_request(ClientRequest::Cluster(request), Repeat::Reads)
     }
 
@@ -414,11 +532,19 @@ impl Engine {
 }
 
 fn layouts(response: ClientResponse) -> Result<Layouts, Error> {
-    if let ClientResponse::Layouts(layouts) = response { Ok(layouts) } else { Err(not_a("report on layouts")) }
+    if let ClientResponse::Layouts(layouts) = response {
+        Ok(layouts)
+    } else {
+        Err(not_a("report on layouts"))
+    }
 }
 
 fn credentials(response: ClientResponse) -> Result<Vec<Credential>, Error> {
-    if let ClientResponse::Credentials(all) = response { Ok(all) } else { Err(not_a("list of credentials")) }
+    if let ClientResponse::Credentials(all) = response {
+        Ok(all)
+    } else {
+        Err(not_a("list of credentials"))
+    }
 }
 
 fn keyspace(response: ClientResponse) -> Result<KeyspaceInfo, Error> {

@@ -51,9 +51,20 @@ impl Client {
     ///
     /// # Errors
     /// `forbidden` without a token that may read each keyspace. `overloaded`: the last pause is too recent.
-    pub async fn pause_transactions(&self, keyspaces: Vec<KeyspaceName>, command: PauseCommand) -> Result<(), Error> {
-        let response = self.engine.ask_cluster(ClusterRequest::PauseTransactions { keyspaces, command }).await?;
-        if matches!(response, ClientResponse::PauseSent) { Ok(()) } else { Err(not_a("confirmation")) }
+    pub async fn pause_transactions(
+        &self,
+        keyspaces: Vec<KeyspaceName>,
+        command: PauseCommand,
+    ) -> Result<(), Error> {
+        let response = self
+            .engine
+            .ask_cluster(ClusterRequest::PauseTransactions { keyspaces, command })
+            .await?;
+        if matches!(response, ClientResponse::PauseSent) {
+            Ok(())
+        } else {
+            Err(not_a("confirmation"))
+        }
     }
 }
 
@@ -80,7 +91,11 @@ impl PartitionReader {
     ///
     /// # Errors
     /// `unavailable`: too few replicas respond.
-    pub async fn changes(&self, since: &BackupPosition, bytes_max: usize) -> Result<Option<PartitionChanges>, Error> {
+    pub async fn changes(
+        &self,
+        since: &BackupPosition,
+        bytes_max: usize,
+    ) -> Result<Option<PartitionChanges>, Error> {
         // A key that changes again moves to the end of a feed. So the feeds are read beyond this position, to their ends.
         let present = self.position().await?;
         let mut cursor = since.within(&present);
@@ -103,7 +118,11 @@ impl PartitionReader {
                 keys.insert((collection, key));
             }
             if page.finished || bytes >= bytes_max {
-                return Ok(Some(PartitionChanges { keys, position: cursor.within(&present), finished: page.finished }));
+                return Ok(Some(PartitionChanges {
+                    keys,
+                    position: cursor.within(&present),
+                    finished: page.finished,
+                }));
             }
         }
         Ok(None)
@@ -128,9 +147,15 @@ impl PartitionReader {
     ///
     /// # Errors
     /// `unavailable`: one of them does not respond. The backup can go on `within` the present position.
-    pub async fn get(&self, position: &BackupPosition, collection: Bytes, key: Bytes) -> Result<Option<Row>, Error> {
+    pub async fn get(
+        &self,
+        position: &BackupPosition,
+        collection: Bytes,
+        key: Bytes,
+    ) -> Result<Option<Row>, Error> {
         let place = Place { keyspace: self.keyspace, collection, key };
-        let response = self.send(BackupRequest::Get { place, r: self.r, pinned: position.nodes() }).await?;
+        let response =
+            self.send(BackupRequest::Get { place, r: self.r, pinned: position.nodes() }).await?;
         let ClientResponse::Page(mut page) = response else { return Err(not_a("page")) };
         page.rows.pop().map(|row| self.scan(position).row(row)).transpose()
     }
@@ -140,9 +165,14 @@ impl PartitionReader {
         request: fn(ListChanges) -> BackupRequest,
         after: Option<Vec<FeedPosition>>,
     ) -> Result<ChangedKeys, Error> {
-        let list = ListChanges { keyspace: self.keyspace, partition: self.partition, after, r: self.r };
+        let list =
+            ListChanges { keyspace: self.keyspace, partition: self.partition, after, r: self.r };
         let response = self.send(request(list)).await?;
-        if let ClientResponse::ChangedKeys(page) = response { Ok(page) } else { Err(not_a("list of keys")) }
+        if let ClientResponse::ChangedKeys(page) = response {
+            Ok(page)
+        } else {
+            Err(not_a("list of keys"))
+        }
     }
 
     async fn send(&self, request: BackupRequest) -> Result<ClientResponse, Error> {
@@ -160,7 +190,11 @@ impl BackupPosition {
     /// Returns the earlier of both positions, for the stores that both have.
     #[must_use]
     pub fn within(&self, other: &Self) -> Self {
-        Self(self.pairs(other).map(|(own, other)| FeedPosition { lsn: own.lsn.min(other.lsn), ..*own }).collect())
+        Self(
+            self.pairs(other)
+                .map(|(own, other)| FeedPosition { lsn: own.lsn.min(other.lsn), ..*own })
+                .collect(),
+        )
     }
 
     /// Returns the nodes of this position that the other one lacks.
@@ -172,13 +206,19 @@ impl BackupPosition {
     /// Returns an upper bound of the writes that one replica has taken since an earlier position.
     #[must_use]
     pub fn writes_since(&self, earlier: &Self) -> u64 {
-        self.pairs(earlier).map(|(own, earlier)| own.lsn.0.saturating_sub(earlier.lsn.0)).min().unwrap_or(u64::MAX)
+        self.pairs(earlier)
+            .map(|(own, earlier)| own.lsn.0.saturating_sub(earlier.lsn.0))
+            .min()
+            .unwrap_or(u64::MAX)
     }
 
-    fn pairs<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a FeedPosition, &'a FeedPosition)> {
-        self.0
-            .iter()
-            .filter_map(|own| Some((own, other.0.iter().find(|at| (at.node, at.store) == (own.node, own.store))?)))
+    fn pairs<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = (&'a FeedPosition, &'a FeedPosition)> {
+        self.0.iter().filter_map(|own| {
+            Some((own, other.0.iter().find(|at| (at.node, at.store) == (own.node, own.store))?))
+        })
     }
 
     fn nodes(&self) -> Vec<NodeId> {
@@ -197,7 +237,9 @@ impl FromStr for BackupPosition {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let position = text.parse().ok().and_then(|Cursor(bytes)| codec::decode(&bytes).ok());
-        position.map(Self).ok_or_else(|| Error::Config { reason: format!("invalid position `{text:.64}`") })
+        position
+            .map(Self)
+            .ok_or_else(|| Error::Config { reason: format!("invalid position `{text:.64}`") })
     }
 }
 
@@ -216,7 +258,11 @@ mod tests {
     #[test]
     fn a_position_within_another_gains_no_store_and_does_not_advance() {
         let at = |node, refill, lsn| {
-            let store = StoreGeneration { generation: 0, incarnation: Actor(node), refill: RefillCount(refill) };
+            let store = StoreGeneration {
+                generation: 0,
+                incarnation: Actor(node),
+                refill: RefillCount(refill),
+            };
             FeedPosition { node: NodeId(node), store, lsn: Lsn(lsn) }
         };
         let own = BackupPosition(vec![at(1, 0, 5), at(2, 0, 9), at(3, 0, 5), at(4, 0, 5)]);

@@ -81,7 +81,11 @@ impl Batch {
     /// Adds an operation that is based on `snapshot`, and keeps its lifetime as [`Snapshot::operate`] does.
     pub fn operate_on(&mut self, key: &Key, snapshot: &Snapshot, operation: Operation) {
         let observed = Some(Arc::clone(snapshot.observed()));
-        self.items.push(Item { key: key.clone(), operation: Some(key.timed_after(snapshot, operation)), observed });
+        self.items.push(Item {
+            key: key.clone(),
+            operation: Some(key.timed_after(snapshot, operation)),
+            observed,
+        });
     }
 
     /// Returns the number of operations.
@@ -115,7 +119,10 @@ impl Batch {
         for Item { key, .. } in self.items.iter().filter(|item| item.key.info.area.is_some()) {
             self.client.engine.refresh_routes(key.info.spec.class);
         }
-        Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(|| Err(missing.clone()))).collect())
+        Ok(verdicts
+            .into_iter()
+            .map(|verdict| verdict.unwrap_or_else(|| Err(missing.clone())))
+            .collect())
     }
 
     /// Returns the positions of the items of each round. A write that reads its key comes a round after the earlier writes of
@@ -132,13 +139,18 @@ impl Batch {
             };
             let is_patch = matches!(operation, Operation::Patch(_));
             let (round, has_patch) = match latest.get(&key.place).copied() {
-                Some((round, has_patch, is_closed)) if is_closed || observed.is_none() && (has_patch || is_patch) => {
+                Some((round, has_patch, is_closed))
+                    if is_closed || observed.is_none() && (has_patch || is_patch) =>
+                {
                     (round + 1, is_patch)
                 }
                 Some((round, has_patch, _)) => (round, has_patch || is_patch),
                 None => (0, is_patch),
             };
-            latest.insert(&key.place, (round, has_patch || operation.edits_field(), is_patch && observed.is_none()));
+            latest.insert(
+                &key.place,
+                (round, has_patch || operation.edits_field(), is_patch && observed.is_none()),
+            );
             rounds.entry((round, key.info.spec.class.area)).or_default().push(at);
         }
         rounds.into_values().collect()
@@ -148,15 +160,21 @@ impl Batch {
         let unread: Vec<usize> = round
             .iter()
             .copied()
-            .filter(|at| self.items[*at].observed.as_ref().is_none_or(|observed| observed.contexts.is_empty()))
+            .filter(|at| {
+                self.items[*at]
+                    .observed
+                    .as_ref()
+                    .is_none_or(|observed| observed.contexts.is_empty())
+            })
             .collect();
         let engine = &self.client.engine;
         let session = engine.session(engine.deadline(self.deadline)).await?;
         self.send_open(round, verdicts).await?;
 
         // A session ends early when the calendar catches up after an outage. The refused operations have stored nothing.
-        let has_ended =
-            |verdict: &mut Result<_, _>| matches!(verdict, Err(Error::Request(RequestError::SessionExpired)));
+        let has_ended = |verdict: &mut Result<_, _>| {
+            matches!(verdict, Err(Error::Request(RequestError::SessionExpired)))
+        };
         if round.iter().filter_map(|at| verdicts[*at].take_if(has_ended)).count() > 0 {
             self.client.engine.renounce(&session);
             if let Err(error) = self.send_open(round, verdicts).await {
@@ -172,9 +190,13 @@ impl Batch {
                 (&self.items[at], &verdicts[at])
                 && is_cured_by_read(operation, error)
                 && (operation.counter_by().is_some()
-                    || !round.iter().any(|later| *later > at && self.items[*later].writes(&key.place)))
+                    || !round
+                        .iter()
+                        .any(|later| *later > at && self.items[*later].writes(&key.place)))
             {
-                verdicts[at] = Some(Box::pin(key.operate(operation.clone())).await.map(BatchResponse::Written));
+                verdicts[at] = Some(
+                    Box::pin(key.operate(operation.clone())).await.map(BatchResponse::Written),
+                );
             }
         }
         Ok(())
@@ -190,7 +212,8 @@ impl Batch {
                 left = self.read_some(&left, verdicts).await?;
             }
         }
-        let mut left: Vec<usize> = round.iter().copied().filter(|at| verdicts[*at].is_none()).collect();
+        let mut left: Vec<usize> =
+            round.iter().copied().filter(|at| verdicts[*at].is_none()).collect();
         while !left.is_empty() {
             left = self.write_some(&left, verdicts).await?;
         }
@@ -198,13 +221,22 @@ impl Batch {
     }
 
     /// Reads as many keys as fit into one response. Returns the rest.
-    async fn read_some(&mut self, some: &[usize], verdicts: &mut Verdicts) -> Result<Vec<usize>, Error> {
+    async fn read_some(
+        &mut self,
+        some: &[usize],
+        verdicts: &mut Verdicts,
+    ) -> Result<Vec<usize>, Error> {
         let deadline = self.client.engine.deadline(self.deadline);
         let session = self.client.engine.session(deadline).await?;
         let gets = some.iter().map(|at| {
             let key = &self.items[*at].key;
             let min_ctx = key.options.min_ctx.clone().or_else(|| key.with_own_write(None));
-            BatchItem::Get(Get { place: key.place.clone(), r: key.options.r, min_ctx, level: key.options.level })
+            BatchItem::Get(Get {
+                place: key.place.clone(),
+                r: key.options.r,
+                min_ctx,
+                level: key.options.level,
+            })
         });
         let gets = gets.collect();
         let responses = self.send_request(&session, gets, Repeat::Reads, deadline).await.response;
@@ -219,20 +251,28 @@ impl Batch {
 
             let item = &mut self.items[*at];
             let clock = &self.client.engine.clock;
-            let snapshot = response.inspect_err(|error| item.key.note_failed_read(error)).and_then(|response| {
-                let ClientResponse::Got(got) = response else { return Err(not_a("object")) };
-                let read = read(&session, clock, &item.key, got)?;
-                let snapshot = Snapshot::new(item.key.clone(), read, clock.now().wall);
-                if let Some(operation) = &item.operation {
-                    item.key.check_target(&snapshot, operation)?;
-                }
-                Ok(snapshot)
-            });
+            let snapshot = response.inspect_err(|error| item.key.note_failed_read(error)).and_then(
+                |response| {
+                    let ClientResponse::Got(got) = response else { return Err(not_a("object")) };
+                    let read = read(&session, clock, &item.key, got)?;
+                    let snapshot = Snapshot::new(item.key.clone(), read, clock.now().wall);
+                    if let Some(operation) = &item.operation {
+                        item.key.check_target(&snapshot, operation)?;
+                    }
+                    Ok(snapshot)
+                },
+            );
             match snapshot {
-                Ok(snapshot) if item.operation.is_some() => item.observed = Some(Arc::clone(snapshot.observed())),
+                Ok(snapshot) if item.operation.is_some() => {
+                    item.observed = Some(Arc::clone(snapshot.observed()))
+                }
                 Ok(snapshot) => verdicts[*at] = Some(Ok(BatchResponse::Read(Box::new(snapshot)))),
                 // A weak or sloppy write goes on with what one replica has, and then without that.
-                Err(error) if lacks_quorum(&error) && item.operation.is_some() && item.key.is_relaxed() => {
+                Err(error)
+                    if lacks_quorum(&error)
+                        && item.operation.is_some()
+                        && item.key.is_relaxed() =>
+                {
                     if item.key.options.r.replace(1) != Some(1) {
                         left.push(*at);
                     } else if item.operation.as_ref().is_some_and(Operation::has_removal) {
@@ -248,7 +288,11 @@ impl Batch {
     }
 
     /// Binds and sends as many operations as possible. Returns the rest.
-    async fn write_some(&self, left: &[usize], verdicts: &mut Verdicts) -> Result<Vec<usize>, Error> {
+    async fn write_some(
+        &self,
+        left: &[usize],
+        verdicts: &mut Verdicts,
+    ) -> Result<Vec<usize>, Error> {
         let engine = &self.client.engine;
         let deadline = engine.deadline(self.deadline);
         let session = engine.session(deadline).await?;
@@ -265,14 +309,19 @@ impl Batch {
         for at in left {
             postponed.extend(later.last().map(|last| &self.items[*last].key.place));
             let its_bytes = self.items[*at].bytes_count();
-            let is_full = sent.len() == BATCH_COUNT_MAX || !sent.is_empty() && bytes + its_bytes > BYTES_MAX;
+            let is_full =
+                sent.len() == BATCH_COUNT_MAX || !sent.is_empty() && bytes + its_bytes > BYTES_MAX;
             if is_full || postponed.contains(&&self.items[*at].key.place) {
                 later.push(*at);
                 continue;
             }
             bytes += its_bytes;
             let Some(intent) = self.items[*at].intent() else { continue };
-            match session.try_bind(&engine.clock, &intent, &engine.region_for(&self.items[*at].key.info)) {
+            match session.try_bind(
+                &engine.clock,
+                &intent,
+                &engine.region_for(&self.items[*at].key.info),
+            ) {
                 Ok(bound) => {
                     sent.push(*at);
                     open.push(bound);
@@ -313,7 +362,9 @@ impl Batch {
                 && superseded.contains(&&key.place)
                 && operation.as_ref().is_some_and(|operation| !operation.binds_counters());
             let next = match (&response, operation) {
-                (Err(Error::Request(refusal)), Some(operation)) => Fallback::after(refusal, operation, has_rival),
+                (Err(Error::Request(refusal)), Some(operation)) => {
+                    Fallback::after(refusal, operation, has_rival)
+                }
                 _ => None,
             };
             superseded.extend(matches!(next, Some(Fallback::DateAfter(_))).then_some(&key.place));
@@ -332,7 +383,9 @@ impl Batch {
     /// Sends one operation in a request of its own, after the earlier ones on its key were closed.
     async fn write_one(&self, at: usize, verdicts: &mut Verdicts) -> Result<(), Error> {
         let item = &self.items[at];
-        let (Some(operation), Some(observed)) = (item.operation.clone(), &item.observed) else { return Ok(()) };
+        let (Some(operation), Some(observed)) = (item.operation.clone(), &item.observed) else {
+            return Ok(());
+        };
         verdicts[at] = Some(item.key.apply(operation, observed).await.map(BatchResponse::Written));
         Ok(())
     }
@@ -355,10 +408,15 @@ impl Batch {
         let (now, later) = left.split_at(count.max(1));
         let intents = now.iter().filter_map(|at| self.items[*at].intent());
         let requests = intents.map(|intent| BatchItem::Operate(request(&intent))).collect();
-        let responses = self.send_request(session, requests, Repeat::CountsAgain, deadline).await.response;
+        let responses =
+            self.send_request(session, requests, Repeat::CountsAgain, deadline).await.response;
         for (at, response) in now.iter().zip(responses) {
-            let is_unknown = matches!(&verdicts[*at], Some(Err(error)) if error.may_have_happened());
-            if !response.as_ref().is_err_and(|error| Fallback::reports_first(is_unknown, error.may_have_happened())) {
+            let is_unknown =
+                matches!(&verdicts[*at], Some(Err(error)) if error.may_have_happened());
+            if !response
+                .as_ref()
+                .is_err_and(|error| Fallback::reports_first(is_unknown, error.may_have_happened()))
+            {
                 verdicts[*at] = Some(response.and_then(minted).map(BatchResponse::Written));
             }
         }
@@ -377,17 +435,23 @@ impl Batch {
         let request = ClientRequest::Batch(items);
         let call = Call { request, repeat, partition: None, deadline, again: false };
         // The read before a weak or sloppy write goes on with one replica instead.
-        let falls_back = |item: &Item| repeat == Repeat::Reads && item.operation.is_some() && item.key.is_relaxed();
-        let may_move = self.items.iter().any(|item| item.key.info.area.is_some() && !falls_back(item));
-        let judge = move |result: Result<ClientResponse, End>| if may_move { result.and_then(served) } else { result };
-        let is_shown = self.items.iter().any(|item| item.operation.is_none());
-        let error = match self.client.engine.reply_judged(session.grant(), call, is_shown, judge).await {
-            Ok(Reply { response, has_rival }) => match responses(response, count) {
-                Ok(response) => return Reply { response, has_rival },
-                Err(error) => error,
-            },
-            Err(failure) => failure.into_error(None),
+        let falls_back = |item: &Item| {
+            repeat == Repeat::Reads && item.operation.is_some() && item.key.is_relaxed()
         };
+        let may_move =
+            self.items.iter().any(|item| item.key.info.area.is_some() && !falls_back(item));
+        let judge = move |result: Result<ClientResponse, End>| {
+            if may_move { result.and_then(served) } else { result }
+        };
+        let is_shown = self.items.iter().any(|item| item.operation.is_none());
+        let error =
+            match self.client.engine.reply_judged(session.grant(), call, is_shown, judge).await {
+                Ok(Reply { response, has_rival }) => match responses(response, count) {
+                    Ok(response) => return Reply { response, has_rival },
+                    Err(error) => error,
+                },
+                Err(failure) => failure.into_error(None),
+            };
         Reply { response: vec![Err(error); count], has_rival: false }
     }
 }
@@ -399,7 +463,11 @@ impl Item {
 
     /// Returns the approximate length of the operation in a request.
     fn bytes_count(&self) -> usize {
-        let contexts = self.observed.iter().flat_map(|observed| &observed.contexts).map(|context| context.0.len());
+        let contexts = self
+            .observed
+            .iter()
+            .flat_map(|observed| &observed.contexts)
+            .map(|context| context.0.len());
         self.operation.as_ref().map_or(0, Operation::bytes_count) + contexts.sum::<usize>()
     }
 
@@ -417,7 +485,9 @@ fn is_for_another_response(error: &Error) -> bool {
 fn served(response: ClientResponse) -> Result<ClientResponse, End> {
     if let ClientResponse::Batch(all) = &response
         && let Some(Err(first)) = all.first()
-        && all.iter().all(|one| matches!(one, Err(RequestError::Unavailable { .. } | RequestError::WrongRegion { .. })))
+        && all.iter().all(|one| {
+            matches!(one, Err(RequestError::Unavailable { .. } | RequestError::WrongRegion { .. }))
+        })
     {
         return Err(End::Responded(first.clone()));
     }
@@ -425,7 +495,10 @@ fn served(response: ClientResponse) -> Result<ClientResponse, End> {
 }
 
 /// Returns the results in the response to a batch.
-fn responses(response: ClientResponse, count: usize) -> Result<Vec<Result<ClientResponse, Error>>, Error> {
+fn responses(
+    response: ClientResponse,
+    count: usize,
+) -> Result<Vec<Result<ClientResponse, Error>>, Error> {
     let ClientResponse::Batch(responses) = response else { return Err(not_a("batch")) };
     if responses.len() != count {
         return Err(not_a("batch with one response for each request"));

@@ -18,7 +18,9 @@ use crate::error::Error;
 use crate::quic::QuicDial;
 use crate::retry::RetryBudget;
 use crate::session::StoredSession;
-use crate::transport::{Clock, Dial, Fetching, Greeting, Pool, RegionOrder, RouteTable, TokenSource, Tokens};
+use crate::transport::{
+    Clock, Dial, Fetching, Greeting, Pool, RegionOrder, RouteTable, TokenSource, Tokens,
+};
 use crate::url::ClusterUrl;
 
 /// Settings of a client; `Client::builder()` creates them.
@@ -163,10 +165,15 @@ impl Builder {
         self.access_tokens(move || std::future::ready(token_in(Path::new(&path))))
     }
 
-    pub(crate) async fn connect_over(self, dial: Arc<dyn Dial>, addresses: Vec<String>) -> Result<Client, Error> {
+    pub(crate) async fn connect_over(
+        self,
+        dial: Arc<dyn Dial>,
+        addresses: Vec<String>,
+    ) -> Result<Client, Error> {
         let mut seed = [0; 32];
-        getrandom::fill(&mut seed)
-            .map_err(|error| Error::Config { reason: format!("cannot get random bytes: {error}") })?;
+        getrandom::fill(&mut seed).map_err(|error| Error::Config {
+            reason: format!("cannot get random bytes: {error}"),
+        })?;
         let tokens = Tokens::new(self.access_token.unwrap_or(TokenSource::None));
         let clock = Clock::start();
         let mut rng = ChaCha8Rng::from_seed(seed);
@@ -186,7 +193,9 @@ impl Builder {
             routes: RouteTable::new(&addresses),
             own_writes: OwnWrites::default(),
             keyspaces: Mutex::default(),
-            session: Mutex::new(self.session.map(|stored| Arc::new(SharedSession::new(stored.resume())))),
+            session: Mutex::new(
+                self.session.map(|stored| Arc::new(SharedSession::new(stored.resume()))),
+            ),
             counter_queues: CounterQueues::default(),
             renewing: tokio::sync::Mutex::default(),
         };
@@ -196,7 +205,10 @@ impl Builder {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the client's one reading of a file: the access token its user named")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the client's one reading of a file: the access token its user named"
+)]
 fn token_in(file: &Path) -> Result<String, String> {
     let wrong = |reason: &str| format!("SHOAL_TOKEN_FILE: {reason}");
     let bytes = std::fs::read(file).map_err(|error| wrong(&error.to_string()))?;

@@ -26,7 +26,10 @@ impl Subtree {
     /// # Errors
     /// `forbidden`: the token may not read the root. For others see docs/reference/errors.md.
     pub async fn collections(&self, prefix: impl Into<Bytes>) -> Result<CollectionList, Error> {
-        self.root().keyspace().collections_below(Some(self.root().name().clone()), prefix.into()).await
+        self.root()
+            .keyspace()
+            .collections_below(Some(self.root().name().clone()), prefix.into())
+            .await
     }
 }
 
@@ -41,9 +44,13 @@ impl Keyspace {
         self.collections_below(None, prefix.into()).await
     }
 
-    async fn collections_below(&self, root: Option<Bytes>, prefix: Bytes) -> Result<CollectionList, Error> {
-        let lists =
-            stream::iter(0..PARTITIONS_COUNT).map(|index| self.collections_in(index, root.clone(), prefix.clone()));
+    async fn collections_below(
+        &self,
+        root: Option<Bytes>,
+        prefix: Bytes,
+    ) -> Result<CollectionList, Error> {
+        let lists = stream::iter(0..PARTITIONS_COUNT)
+            .map(|index| self.collections_in(index, root.clone(), prefix.clone()));
         let lists: Vec<_> = lists.buffer_unordered(PARTITIONS_IN_FLIGHT).try_collect().await?;
 
         let complete = lists.iter().all(|list| list.complete);

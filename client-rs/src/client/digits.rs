@@ -18,7 +18,10 @@ use crate::error::Error;
 use crate::value::{json_text, wrong};
 
 /// Encodes `value` as JSON, with the digits that its unchanged numbers have in the values that were `read`.
-pub(super) fn json_after<T: Serialize + ?Sized>(read: &[Value], value: &T) -> Result<String, Error> {
+pub(super) fn json_after<T: Serialize + ?Sized>(
+    read: &[Value],
+    value: &T,
+) -> Result<String, Error> {
     let plain = json_text(value)?;
     let mut stored = BTreeMap::<NumberId, VecDeque<&str>>::new();
     for one in read.iter().rev().filter(|one| one.content_type == ContentType::Json) {

@@ -104,7 +104,9 @@ impl Patch {
     #[must_use]
     pub fn put<T: Serialize + ?Sized>(self, path: &str, value: &T) -> Self {
         self.with(|| match json_text(value)? {
-            json if json.starts_with('{') && json != "{}" => Ok(parts(&fields(path)?, &whole(value)?)),
+            json if json.starts_with('{') && json != "{}" => {
+                Ok(parts(&fields(path)?, &whole(value)?))
+            }
             json => Ok(vec![(fields(path)?, Operation::Put { value: Value::json(json) })]),
         })
     }
@@ -172,7 +174,10 @@ impl Snapshot {
     ///
     /// # Errors
     /// As for [`Document::put`].
-    pub async fn put_document<T: Serialize + ?Sized>(&self, document: &T) -> Result<Written, Error> {
+    pub async fn put_document<T: Serialize + ?Sized>(
+        &self,
+        document: &T,
+    ) -> Result<Written, Error> {
         let read = value::plain(self.view()).map(|read| Value::json(read.json));
         let put = whole_write(&json_after(read.as_slice(), document)?)?;
         self.operate(put).await
@@ -184,7 +189,11 @@ impl Batch {
     ///
     /// # Errors
     /// The content is no valid document, and was not added.
-    pub fn put<T: Serialize + ?Sized>(&mut self, document: &Document, content: &T) -> Result<(), Error> {
+    pub fn put<T: Serialize + ?Sized>(
+        &mut self,
+        document: &Document,
+        content: &T,
+    ) -> Result<(), Error> {
         whole(content).map(|put| self.operate(&document.key, put))
     }
 
@@ -210,6 +219,8 @@ fn parts(outer: &[String], patch: &Operation) -> Vec<(Path, Operation)> {
 fn fields(path: &str) -> Result<Path, RequestError> {
     match FieldPath::parse(path) {
         Ok(path) => Ok(path.fields().to_vec()),
-        Err(error) => Err(RequestError::BadRequest { reason: format!("invalid path `{path:.64}`: {}", error.reason) }),
+        Err(error) => Err(RequestError::BadRequest {
+            reason: format!("invalid path `{path:.64}`: {}", error.reason),
+        }),
     }
 }

@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, SessionGrant};
+use shoal_protocol::client::{
+    ClientCall, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, SessionGrant,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, ReplicationClass};
 use shoal_protocol::region::Level;
@@ -101,16 +103,24 @@ impl Failure {
     pub(super) fn into_error(self, operation: Option<&BoundOperation>) -> Error {
         let response = self.give_up.response;
         if self.give_up.may_have_happened {
-            let reason =
-                response.map_or_else(|| "no response before the deadline".into(), |response| response.to_string());
+            let reason = response.map_or_else(
+                || "no response before the deadline".into(),
+                |response| response.to_string(),
+            );
             return Error::unknown(operation, &reason);
         }
         match (response, self.connect) {
             (Some(response), _) => Error::Request(response),
             (None, _) if self.give_up.sent => Error::Timeout,
-            (None, Some(error @ DialError::Untrusted { .. })) => Error::Untrusted { reason: error.to_string() },
-            (None, Some(error @ DialError::Unreachable { .. })) => Error::Connect { reason: error.to_string() },
-            (None, None) => Error::Connect { reason: "could not connect before the deadline".into() },
+            (None, Some(error @ DialError::Untrusted { .. })) => {
+                Error::Untrusted { reason: error.to_string() }
+            }
+            (None, Some(error @ DialError::Unreachable { .. })) => {
+                Error::Connect { reason: error.to_string() }
+            }
+            (None, None) => {
+                Error::Connect { reason: "could not connect before the deadline".into() }
+            }
         }
     }
 }
@@ -128,8 +138,14 @@ impl Engine {
         let grant = session.grant();
         let candidates = self.any_nodes();
         let attempts = self.attempts(Repeat::Reads, deadline, &candidates);
-        let open = |target: Arc<Target>, _| async move { self.pool.connection(&target, grant).await.map(drop) };
-        match self.drive(attempts, &candidates.targets, open).await.map_err(|failure| failure.into_error(None)) {
+        let open = |target: Arc<Target>, _| async move {
+            self.pool.connection(&target, grant).await.map(drop)
+        };
+        match self
+            .drive(attempts, &candidates.targets, open)
+            .await
+            .map_err(|failure| failure.into_error(None))
+        {
             Err(Error::Request(RequestError::SessionExpired)) => {
                 self.renounce(&session);
                 self.session(deadline).await.map(drop)
@@ -182,7 +198,11 @@ impl Engine {
 
     /// Sends a request over connections of `grant`'s session until there is a response or no further attempt
     /// can help.
-    pub(super) async fn send_request(&self, grant: SessionGrant, call: Call) -> Result<ClientResponse, Failure> {
+    pub(super) async fn send_request(
+        &self,
+        grant: SessionGrant,
+        call: Call,
+    ) -> Result<ClientResponse, Failure> {
         self.reply_judged(grant, call, true, |result| result).await.map(|reply| reply.response)
     }
 
@@ -208,7 +228,8 @@ impl Engine {
         let area = &candidates.area;
         if let ClientRequest::Data(DataRequest::Watch(watch)) = request {
             // Only a watch with a cursor waits on purpose.
-            attempts = if watch.cursor.is_some() { attempts.one_by_one() } else { attempts.once_each() };
+            attempts =
+                if watch.cursor.is_some() { attempts.one_by_one() } else { attempts.once_each() };
         }
         let call = &call;
         let has_regions = self.own_writes.is_enabled();
@@ -216,15 +237,23 @@ impl Engine {
         let stale_read = &Mutex::new(None);
         let send = |target: Arc<Target>, left: Left| async move {
             // An address does not tell the region, because DNS or a load balancer can move it.
-            let connection = if has_regions { Some(self.pool.connection(&target, grant).await?) } else { None };
+            let connection =
+                if has_regions { Some(self.pool.connection(&target, grant).await?) } else { None };
             let region = connection.as_ref().map_or("", |connection| &connection.welcome().region);
-            let raised = if is_guarded { self.own_writes.raise(request, region, self.clock.instant()) } else { None };
+            let raised = if is_guarded {
+                self.own_writes.raise(request, region, self.clock.instant())
+            } else {
+                None
+            };
             let sent = raised.as_ref().map_or(request, |read| &read.request);
             if has_regions && raised.is_none() {
                 // Boxed, because every request would otherwise copy the size of this future.
                 Box::pin(self.carry_own_writes(&target, grant, call, &left)).await?;
             }
-            let call = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: sent.clone() };
+            let call = || ClientCall {
+                deadline_ms: self.deadline_ms(call.deadline),
+                request: sent.clone(),
+            };
             let mut result = self.pool.call(&target, grant, call, &left).await;
             if let Some(read) = raised {
                 result = self.own_writes.conclude(&read, result);
@@ -237,7 +266,11 @@ impl Engine {
             }
             let may_move = home_count.is_some() && result.is_ok();
             let result = judge(result);
-            if may_move && result.is_ok() && target.region != targets[0].region && area.contains(&target.region) {
+            if may_move
+                && result.is_ok()
+                && target.region != targets[0].region
+                && area.contains(&target.region)
+            {
                 self.pool.regions().move_to(&target.region, targets, self.clock.instant());
             }
             result
@@ -258,9 +291,12 @@ impl Engine {
         if !self.pool.has_due() {
             return;
         }
-        let Some(grant) = locked(&self.session).as_ref().map(|session| session.grant()) else { return };
+        let Some(grant) = locked(&self.session).as_ref().map(|session| session.grant()) else {
+            return;
+        };
         for target in self.routes.candidates(None).targets {
-            if self.pool.is_lost(&target, grant.actor, self.clock.instant(), &mut locked(&self.rng)) {
+            if self.pool.is_lost(&target, grant.actor, self.clock.instant(), &mut locked(&self.rng))
+            {
                 let engine = Arc::clone(self);
                 tokio::spawn(async move {
                     match engine.pool.connection(&target, grant).await {
@@ -308,7 +344,9 @@ impl Engine {
 
         loop {
             let now = self.clock.instant();
-            attempts.note_left(open.iter().map(|(_, left)| u32::from(left.load(Ordering::Relaxed))).sum());
+            attempts.note_left(
+                open.iter().map(|(_, left)| u32::from(left.load(Ordering::Relaxed))).sum(),
+            );
             let step = attempts.step(now, &mut locked(&self.budget));
 
             match step {
@@ -321,10 +359,16 @@ impl Engine {
                     let attempt = start(Arc::clone(&target), left);
                     running.push(Box::pin(async move { (target, attempt.await) }));
                 }
-                Step::Wait(until) if running.is_empty() => sleep_until(self.clock.host(until)).await,
+                Step::Wait(until) if running.is_empty() => {
+                    sleep_until(self.clock.host(until)).await
+                }
                 Step::Wait(until) => {
-                    let Ok((target, result)) = timeout_at(self.clock.host(until), first_of(&mut running)).await else {
-                        attempts.note_avoided(open.iter().all(|(target, _)| self.pool.is_avoided(target)));
+                    let Ok((target, result)) =
+                        timeout_at(self.clock.host(until), first_of(&mut running)).await
+                    else {
+                        attempts.note_avoided(
+                            open.iter().all(|(target, _)| self.pool.is_avoided(target)),
+                        );
                         continue;
                     };
                     open.retain(|(other, _)| *other != target);
@@ -332,7 +376,10 @@ impl Engine {
                         Ok(response) => {
                             self.pool.on_response(&target);
                             let is_open = open.iter().any(|(_, left)| left.load(Ordering::Relaxed));
-                            return Ok(Reply { response, has_rival: is_open || attempts.may_have_happened() });
+                            return Ok(Reply {
+                                response,
+                                has_rival: is_open || attempts.may_have_happened(),
+                            });
                         }
                         Err(end) => self.note_end(&mut attempts, &target, end),
                     }
@@ -350,7 +397,10 @@ impl Engine {
         let now = self.clock.instant();
         let mut rng = locked(&self.rng);
         self.pool.ended(target, &end, now, &mut rng);
-        if matches!(end, End::NotSent | End::Lost | End::Responded(RequestError::WrongRegion { .. })) {
+        if matches!(
+            end,
+            End::NotSent | End::Lost | End::Responded(RequestError::WrongRegion { .. })
+        ) {
             self.routes.doubt(now);
         }
         attempts.ended(now, end, &mut *rng);
@@ -368,7 +418,12 @@ impl Engine {
         }
     }
 
-    pub(super) fn attempts(&self, repeat: Repeat, deadline: Instant, candidates: &Candidates) -> Attempts {
+    pub(super) fn attempts(
+        &self,
+        repeat: Repeat,
+        deadline: Instant,
+        candidates: &Candidates,
+    ) -> Attempts {
         let nodes_count = u32::try_from(candidates.targets.len()).unwrap_or(u32::MAX);
         Attempts::new(repeat, self.clock.instant(), deadline, nodes_count)
     }

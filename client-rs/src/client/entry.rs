@@ -39,7 +39,8 @@ impl Snapshot {
     pub(super) fn new(key: Key, read: Read, wall: WallTime) -> Self {
         let Read { got, object } = read;
         let view = object.client_view(key.info.spec.conflict(), wall);
-        let lifetime = Lifetime::of(&view, object.document_lifetime(key.info.spec.conflict(), wall));
+        let lifetime =
+            Lifetime::of(&view, object.document_lifetime(key.info.spec.conflict(), wall));
         let (version, lease) = version_in(&key.info, &object);
         let observed = Arc::new(Observed { object, contexts: vec![got.context.clone()] });
         Self {

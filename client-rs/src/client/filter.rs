@@ -78,9 +78,14 @@ impl Filter {
     pub fn from_json(json: &str) -> Result<Self, Error> {
         let Query { conditions, or, .. } = Query::parse_where(json).map_err(RequestError::from)?;
         let of = |all: Vec<Predicate>| {
-            all.into_iter().fold(Self::new(), |filter, each| filter.test(&each.path.to_string(), each.test))
+            all.into_iter()
+                .fold(Self::new(), |filter, each| filter.test(&each.path.to_string(), each.test))
         };
-        Ok(if or.is_empty() { of(conditions) } else { of(conditions).any_of(or.into_iter().map(of)) })
+        Ok(if or.is_empty() {
+            of(conditions)
+        } else {
+            of(conditions).any_of(or.into_iter().map(of))
+        })
     }
 
     conditions!();
@@ -117,7 +122,10 @@ impl Filter {
         let or = match &self.alternatives[..] {
             [] => Vec::new(),
             [branches] if branches.is_empty() => {
-                return Err(RequestError::BadQuery { place: "where.or".into(), reason: "no branch; list some".into() });
+                return Err(RequestError::BadQuery {
+                    place: "where.or".into(),
+                    reason: "no branch; list some".into(),
+                });
             }
             [branches] if branches.iter().all(|branch| branch.alternatives.is_empty()) => {
                 branches.iter().map(Self::predicates).collect::<Result<_, _>>()?
@@ -125,13 +133,17 @@ impl Filter {
             _ => return Err(QueryError::second_or("where.or").into()),
         };
         let order = order.map(FieldPath::parse).transpose()?;
-        let query = Query { conditions: self.predicates()?, or, order, reverse, ..Query::default() };
+        let query =
+            Query { conditions: self.predicates()?, or, order, reverse, ..Query::default() };
         query.check()?;
         Ok(query)
     }
 
     fn predicates(&self) -> Result<Vec<Predicate>, QueryError> {
         let all = self.conditions.iter();
-        all.map(|(path, test)| FieldPath::parse(path).map(|path| Predicate { path, test: test.clone() })).collect()
+        all.map(|(path, test)| {
+            FieldPath::parse(path).map(|path| Predicate { path, test: test.clone() })
+        })
+        .collect()
     }
 }

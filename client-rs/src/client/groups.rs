@@ -6,7 +6,8 @@ use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse};
 use shoal_protocol::conditional::{IdempotencyKey, Stamp};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::group::{
-    Group, GroupChange, GroupRequest, GroupResponse, INVITATION_S_MAX, InvitationSecret, Membership, Memberships, Nonce,
+    Group, GroupChange, GroupRequest, GroupResponse, INVITATION_S_MAX, InvitationSecret,
+    Membership, Memberships, Nonce,
 };
 use shoal_protocol::policy::{GroupId, UserId};
 
@@ -22,8 +23,14 @@ impl Client {
     /// # Errors
     /// `forbidden` or `limit`, by the policy's `create`. After `unknown`, see `my_groups`.
     pub async fn create_group(&self, kind: &str) -> Result<Membership, Error> {
-        let response = self.group_request(GroupRequest::Create { kind: kind.into(), nonce: Nonce(random()?) }).await?;
-        if let GroupResponse::Joined(membership) = response { Ok(membership) } else { Err(not_a("membership")) }
+        let response = self
+            .group_request(GroupRequest::Create { kind: kind.into(), nonce: Nonce(random()?) })
+            .await?;
+        if let GroupResponse::Joined(membership) = response {
+            Ok(membership)
+        } else {
+            Err(not_a("membership"))
+        }
     }
 
     /// Returns the groups of the caller, which must be a user.
@@ -32,7 +39,11 @@ impl Client {
     /// `unavailable`: the user's own row cannot be read.
     pub async fn my_groups(&self) -> Result<Memberships, Error> {
         let response = self.group_request(GroupRequest::Mine).await?;
-        if let GroupResponse::Mine(mine) = response { Ok(mine) } else { Err(not_a("list of groups")) }
+        if let GroupResponse::Mine(mine) = response {
+            Ok(mine)
+        } else {
+            Err(not_a("list of groups"))
+        }
     }
 
     /// Returns a group with its members; for admins and operators also with its invitations.
@@ -41,7 +52,11 @@ impl Client {
     /// `forbidden` for a user that is no member. An operator gets `not_found` if the group does not exist.
     pub async fn show_group(&self, group: GroupId) -> Result<Group, Error> {
         let response = self.group_request(GroupRequest::Show { group }).await?;
-        if let GroupResponse::Shown { group, .. } = response { Ok(group) } else { Err(not_a("group")) }
+        if let GroupResponse::Shown { group, .. } = response {
+            Ok(group)
+        } else {
+            Err(not_a("group"))
+        }
     }
 
     /// Returns a new secret, with which one user can join within 7 days by `GroupChange::Accept`. With `email`, the user must
@@ -49,11 +64,21 @@ impl Client {
     ///
     /// # Errors
     /// As for `change_group`.
-    pub async fn invite(&self, group: GroupId, role: &str, email: Option<&str>) -> Result<InvitationSecret, Error> {
+    pub async fn invite(
+        &self,
+        group: GroupId,
+        role: &str,
+        email: Option<&str>,
+    ) -> Result<InvitationSecret, Error> {
         let secret = InvitationSecret(random()?);
         let role = role.into();
         let email = email.map(String::from);
-        let invite = GroupChange::Invite { invitation: secret.id(), role, email, expires_in_s: INVITATION_S_MAX };
+        let invite = GroupChange::Invite {
+            invitation: secret.id(),
+            role,
+            email,
+            expires_in_s: INVITATION_S_MAX,
+        };
         self.change_group(group, invite).await.map(|()| secret)
     }
 
@@ -70,9 +95,15 @@ impl Client {
     /// # Errors
     /// Those of `GroupRefusal`, or `bad_request` for an unknown role. After `unknown`, call it again.
     pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<(), Error> {
-        let key =
-            IdempotencyKey { slot: u64::from_le_bytes(random()?), stamp: Stamp::of(self.engine.clock.now().wall) };
-        let request = |idempotency_key| GroupRequest::Change { group, change: change.clone(), idempotency_key };
+        let key = IdempotencyKey {
+            slot: u64::from_le_bytes(random()?),
+            stamp: Stamp::of(self.engine.clock.now().wall),
+        };
+        let request = |idempotency_key| GroupRequest::Change {
+            group,
+            change: change.clone(),
+            idempotency_key,
+        };
         match self.group_request(request(Some(key))).await {
             // No attempt was applied. A node finds a fitting key faster than a busy group outdates it.
             Err(Error::Request(RequestError::IdempotencyKeyRefused { .. })) => {
@@ -90,7 +121,11 @@ impl Client {
         };
         let request = ClientRequest::Access(AccessRequest::Group(Box::new(request)));
         let response = self.engine.cluster_request(request, repeat).await?;
-        if let ClientResponse::Group(response) = response { Ok(*response) } else { Err(not_a("group")) }
+        if let ClientResponse::Group(response) = response {
+            Ok(*response)
+        } else {
+            Err(not_a("group"))
+        }
     }
 }
 

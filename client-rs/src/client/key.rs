@@ -41,8 +41,10 @@ struct KeyState {
 impl Key {
     pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, address: Address) -> Self {
         let place = address.place(info.id);
-        let shared = Arc::new(KeyState { address, partition: OnceLock::new(), seen: Mutex::default() });
-        let options = Options { level: client.engine.settings.level_in(&info), ..Options::default() };
+        let shared =
+            Arc::new(KeyState { address, partition: OnceLock::new(), seen: Mutex::default() });
+        let options =
+            Options { level: client.engine.settings.level_in(&info), ..Options::default() };
         Self { client, info, place, options, shared }
     }
 
@@ -114,7 +116,8 @@ impl Key {
             let seen = locked(&self.shared.seen).clone();
             options.min_ctx = self.with_own_write(seen);
         }
-        let read = engine.get(self, &options).await.inspect_err(|error| self.note_failed_read(error))?;
+        let read =
+            engine.get(self, &options).await.inspect_err(|error| self.note_failed_read(error))?;
         *locked(&self.shared.seen) = Some(read.got.context.clone());
         Ok(Snapshot::new(self.clone(), read, engine.clock.now().wall))
     }
@@ -145,8 +148,12 @@ impl Key {
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
         let conflict = self.info.spec.conflict();
         let is_patch = matches!(operation, Operation::Patch(_));
-        let needs_read = if is_patch { operation.needs_read(conflict) } else { operation.observes() };
-        if !needs_read && !operation.needs_document(conflict) && !self.adds_with_lifetime(&operation) {
+        let needs_read =
+            if is_patch { operation.needs_read(conflict) } else { operation.observes() };
+        if !needs_read
+            && !operation.needs_document(conflict)
+            && !self.adds_with_lifetime(&operation)
+        {
             if !is_patch && !matches!(operation, Operation::MapUpdate { .. }) {
                 return self.apply(operation, &Observed::default()).await;
             }
@@ -157,7 +164,9 @@ impl Key {
         }
         let read = match self.read_before_write().await {
             // An earlier write is in a region that cannot be reached. This one becomes concurrent with it.
-            Err(Error::Request(RequestError::Stale { .. })) if self.info.area.is_some() && !operation.has_removal() => {
+            Err(Error::Request(RequestError::Stale { .. }))
+                if self.info.area.is_some() && !operation.has_removal() =>
+            {
                 let options = Options { is_for_write: true, ..self.options.clone() };
                 let read = Box::pin(self.client.engine.get(self, &options)).await?;
                 Some(Snapshot::new(self.clone(), read, self.client.time()))
@@ -215,16 +224,26 @@ impl Key {
     }
 
     /// Checks that the fields that `operation` changes can live as long as this handle demands.
-    pub(super) fn check_lifetime(&self, read: &Snapshot, operation: &Operation) -> Result<(), Error> {
+    pub(super) fn check_lifetime(
+        &self,
+        read: &Snapshot,
+        operation: &Operation,
+    ) -> Result<(), Error> {
         let conflict = self.info.spec.conflict();
-        let Some(wanted) = self.expiry().filter(|_| operation.needs_document(conflict)) else { return Ok(()) };
+        let Some(wanted) = self.expiry().filter(|_| operation.needs_document(conflict)) else {
+            return Ok(());
+        };
         let wall = self.client.engine.clock.now().wall;
         Ok(check_within(read.observed().object.document_lifetime(conflict, wall), wanted)?)
     }
 
     /// Applies an operation to a read that the caller has not seen. So a removal may take later additions, too. On a busy
     /// crowded key it could not succeed otherwise. A patch also replaces the types that were written since.
-    async fn operate_on_current(&self, read: &Snapshot, operation: Operation) -> Result<Written, Error> {
+    async fn operate_on_current(
+        &self,
+        read: &Snapshot,
+        operation: Operation,
+    ) -> Result<Written, Error> {
         match self.apply(operation.clone(), read.observed()).await {
             Err(Error::Request(error)) if is_outdated(&operation, &error) => {
                 let operation = self.timed(operation);
@@ -248,7 +267,11 @@ impl Key {
         Ok(indexes.filter_map(|index| routes.nodes.get(usize::from(*index)).cloned()).collect())
     }
 
-    pub(super) async fn apply(&self, operation: Operation, observed: &Observed) -> Result<Written, Error> {
+    pub(super) async fn apply(
+        &self,
+        operation: Operation,
+        observed: &Observed,
+    ) -> Result<Written, Error> {
         let operation = self.timed(operation);
         let written = self.client.engine.apply(self, &operation, observed).await?;
         *locked(&self.shared.seen) = Some(written.context.clone());
@@ -256,7 +279,11 @@ impl Key {
     }
 
     /// Returns an operation on this key, with the handle's quorum.
-    pub(super) fn intent<'a>(&'a self, operation: &'a Operation, observed: &'a Observed) -> Intent<'a> {
+    pub(super) fn intent<'a>(
+        &'a self,
+        operation: &'a Operation,
+        observed: &'a Observed,
+    ) -> Intent<'a> {
         let Options { w, quorum, level, .. } = self.options;
         Intent { place: &self.place, spec: &self.info.spec, operation, observed, w, quorum, level }
     }
@@ -283,7 +310,8 @@ impl Key {
 
     /// Returns whether `operation` will leave expiry marks, which must replace the earlier ones.
     fn adds_with_lifetime(&self, operation: &Operation) -> bool {
-        (self.options.expires_in.is_some() || self.info.spec.ttl_s().is_some()) && operation.patches_by_adding()
+        (self.options.expires_in.is_some() || self.info.spec.ttl_s().is_some())
+            && operation.patches_by_adding()
     }
 
     pub(super) fn expiry(&self) -> Option<WallTime> {
@@ -346,7 +374,9 @@ macro_rules! request_options {
         /// over, a read may miss it, even with r + w > n.
         #[must_use]
         pub fn sloppy(&self) -> Self {
-            self.changed(|options| options.quorum = Some(::shoal_protocol::client::QuorumMode::Sloppy))
+            self.changed(|options| {
+                options.quorum = Some(::shoal_protocol::client::QuorumMode::Sloppy)
+            })
         }
 
         /// Sets the deadline of each request, including retries.

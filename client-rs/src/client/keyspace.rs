@@ -74,8 +74,12 @@ impl Keyspace {
         }
         let name = &self.info.name;
         let reason = match layout {
-            KeyspaceLayout::Collection => format!("`{name}` has keys without collections: use {name}/key"),
-            KeyspaceLayout::Key => format!("`{name}` has keys in collections: use {name}/collection/key"),
+            KeyspaceLayout::Collection => {
+                format!("`{name}` has keys without collections: use {name}/key")
+            }
+            KeyspaceLayout::Key => {
+                format!("`{name}` has keys in collections: use {name}/collection/key")
+            }
         };
         Err(Error::Config { reason })
     }

@@ -75,14 +75,19 @@ impl Lock {
         let lease_ms = u32::try_from(self.length.as_millis()).unwrap_or(u32::MAX);
         let length = Duration::from_millis(lease_ms.into());
         let mut requested_at = Instant::now();
-        let fence = self.key.apply(Change::Acquire { value: self.holder.clone(), lease_ms }).await?.version;
+        let fence =
+            self.key.apply(Change::Acquire { value: self.holder.clone(), lease_ms }).await?.version;
         let (sender, until) = watch::channel(requested_at + length);
-        let mut lease = Lease { key: self.key.clone(), fence, until, renewal: None, is_released: false };
+        let mut lease =
+            Lease { key: self.key.clone(), fence, until, renewal: None, is_released: false };
 
         // A slow response has used up much of the lease.
         if requested_at.elapsed() > length / 2 {
             requested_at = Instant::now();
-            self.key.deadline(length.min(RENEWAL_TIMEOUT_MAX)).apply(Change::Renew { fence }).await?;
+            self.key
+                .deadline(length.min(RENEWAL_TIMEOUT_MAX))
+                .apply(Change::Renew { fence })
+                .await?;
             sender.send_replace(requested_at + length);
         }
 
@@ -216,7 +221,9 @@ async fn release(key: Versioned, fence: Version) -> Result<(), Error> {
 async fn detached<T: Send + 'static>(
     request: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::spawn(request).await.unwrap_or_else(|error| Err(Error::unknown(None, &error.to_string())))
+    tokio::spawn(request)
+        .await
+        .unwrap_or_else(|error| Err(Error::unknown(None, &error.to_string())))
 }
 
 /// Renews a lease whenever a quarter of it has passed, until it is lost. The client's deadline does not apply.
@@ -232,7 +239,9 @@ async fn renew(key: Versioned, fence: Version, length: Duration, until: watch::S
         let key = key.deadline((end - requested_at).min(RENEWAL_TIMEOUT_MAX));
         let renewed = timeout_at(end, key.apply(Change::Renew { fence })).await;
         match renewed {
-            Ok(Ok(_)) if Instant::now() < end => until.send_modify(|until| *until = requested_at + length),
+            Ok(Ok(_)) if Instant::now() < end => {
+                until.send_modify(|until| *until = requested_at + length)
+            }
             Ok(Err(error)) if may_pass(&error) => sleep(AGAIN_AFTER.min(length / 20)).await,
             Ok(_) | Err(_) => return until.send_modify(|until| *until = requested_at),
         }

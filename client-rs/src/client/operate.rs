@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Fallback, Get, Got, KeyspaceInfo, Operate, QuorumMode, Write, Written,
+    ClientRequest, ClientResponse, DataRequest, Fallback, Get, Got, KeyspaceInfo, Operate,
+    QuorumMode, Write, Written,
 };
 use shoal_protocol::conditional::Version;
 use shoal_protocol::error::RequestError;
@@ -56,7 +57,8 @@ impl Engine {
     pub(super) async fn get(self: &Arc<Self>, key: &Key, options: &Options) -> Result<Read, Error> {
         let deadline = self.deadline(options.deadline);
         if key.info.spec.kind.has_versions() && options.r.is_none() {
-            let ClientResponse::Got(got) = Box::pin(self.propose(key, None, deadline)).await? else {
+            let ClientResponse::Got(got) = Box::pin(self.propose(key, None, deadline)).await?
+            else {
                 return Err(not_a("object"));
             };
             return Ok(Read { object: decode(&got.object)?, got });
@@ -66,16 +68,30 @@ impl Engine {
         self.revive_lost();
         let place = key.place.clone();
         let min_ctx = options.min_ctx.clone();
-        let request = ClientRequest::Data(DataRequest::Get(Get { place, r: options.r, min_ctx, level: options.level }));
+        let request = ClientRequest::Data(DataRequest::Get(Get {
+            place,
+            r: options.r,
+            min_ctx,
+            level: options.level,
+        }));
         let session = self.session(deadline).await?;
-        let call = Call { request, repeat: Repeat::Reads, partition: key.partition(), deadline, again: false };
+        let call = Call {
+            request,
+            repeat: Repeat::Reads,
+            partition: key.partition(),
+            deadline,
+            again: false,
+        };
         let can_fall_back = options.can_fall_back;
         let judge = move |result: Result<ClientResponse, End>| match result {
-            Err(End::Responded(error @ RequestError::Unavailable { .. })) if can_fall_back => Ok(Err(error)),
+            Err(End::Responded(error @ RequestError::Unavailable { .. })) if can_fall_back => {
+                Ok(Err(error))
+            }
             result => result.map(Ok),
         };
         let reply = self.reply_judged(session.grant(), call, !options.is_for_write, judge).await;
-        let reply = reply.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))?;
+        let reply =
+            reply.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))?;
         if let ClientResponse::Got(got) = reply.response.map_err(Error::Request)? {
             read(&session, &self.clock, key, got)
         } else {
@@ -105,13 +121,21 @@ impl Engine {
     }
 
     /// Lets a replica apply an operation to all that it holds of a key, without a read.
-    pub(super) async fn apply_unread(&self, key: &Key, operation: &Operation) -> Result<Written, Error> {
+    pub(super) async fn apply_unread(
+        &self,
+        key: &Key,
+        operation: &Operation,
+    ) -> Result<Written, Error> {
         let request = operate(&key.intent(operation, &Observed::default()));
         self.let_a_node_mint(key, request, self.deadline(key.options.deadline)).await
     }
 
     /// Sends a bound operation. `again`: an earlier attempt may have been stored, so a refusal becomes `unknown`.
-    pub(super) async fn send_bound(&self, operation: &BoundOperation, again: bool) -> Result<Written, Error> {
+    pub(super) async fn send_bound(
+        &self,
+        operation: &BoundOperation,
+        again: bool,
+    ) -> Result<Written, Error> {
         let deadline = self.deadline(None);
         let class = self.class_of(operation.place.keyspace);
         let partition = class.map(|class| operation.place.partition(class));
@@ -147,19 +171,30 @@ impl Engine {
         let engine = Arc::clone(self);
         let key = key.clone();
         let sending = tokio::spawn(async move {
-            let verdict = engine.apply_in_session(&key, &key.intent(&sum, &Observed::default()), deadline).await;
+            let verdict = engine
+                .apply_in_session(&key, &key.intent(&sum, &Observed::default()), deadline)
+                .await;
             riders.end(&verdict);
             drop(permit);
             verdict
         });
-        sending.await.unwrap_or_else(|ended| Err(Error::Unknown { operation: None, reason: ended.to_string() }))
+        sending.await.unwrap_or_else(|ended| {
+            Err(Error::Unknown { operation: None, reason: ended.to_string() })
+        })
     }
 
     /// Applies an operation in the current session, or in the next one if that is refused. Nothing was stored then.
-    async fn apply_in_session(&self, key: &Key, intent: &Intent<'_>, deadline: Instant) -> Result<Written, Error> {
+    async fn apply_in_session(
+        &self,
+        key: &Key,
+        intent: &Intent<'_>,
+        deadline: Instant,
+    ) -> Result<Written, Error> {
         for _ in 1..ROUNDS_MAX {
             match self.apply_once(key, intent, deadline, true).await {
-                Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {}
+                Err(Error::Request(
+                    RequestError::SessionExpired | RequestError::ForeignSession,
+                )) => {}
                 verdict => return verdict,
             }
         }
@@ -176,19 +211,27 @@ impl Engine {
     ) -> Result<Written, Error> {
         let session = self.session(deadline).await?;
         let region = || self.region_for(&key.info);
-        let mut open = match session.bind(&self.clock, self.clock.host(deadline), intent, region).await {
-            Ok(open) => open,
-            Err(BindFailure::SessionOver) => {
-                self.renounce(&session);
-                return Err(RequestError::SessionExpired.into());
-            }
-            Err(BindFailure::Error(error)) => return Err(error),
-        };
+        let mut open =
+            match session.bind(&self.clock, self.clock.host(deadline), intent, region).await {
+                Ok(open) => open,
+                Err(BindFailure::SessionOver) => {
+                    self.renounce(&session);
+                    return Err(RequestError::SessionExpired.into());
+                }
+                Err(BindFailure::Error(error)) => return Err(error),
+            };
 
         open.sending();
-        let request =
-            ClientRequest::Data(DataRequest::Write(self.marked(open.operation.request_with_fallback(must_win))));
-        let call = Call { request, repeat: Repeat::CountsOnce, partition: key.partition(), deadline, again: false };
+        let request = ClientRequest::Data(DataRequest::Write(
+            self.marked(open.operation.request_with_fallback(must_win)),
+        ));
+        let call = Call {
+            request,
+            repeat: Repeat::CountsOnce,
+            partition: key.partition(),
+            deadline,
+            again: false,
+        };
 
         match self.send_request(open.operation.grant, call).await {
             Ok(response) => {
@@ -202,7 +245,8 @@ impl Engine {
                 open.decide(if unknown { Verdict::Unknown } else { Verdict::Refused });
                 let date_after = |hlc| must_win && session.date_after(&self.clock, &key.place, hlc);
                 let next = next_form(intent, &failure.give_up, date_after);
-                let error = self.noticed(&key.info, &session, failure.into_error(Some(&open.operation)));
+                let error =
+                    self.noticed(&key.info, &session, failure.into_error(Some(&open.operation)));
                 let second = match next {
                     None => return Err(error),
                     Some(NextForm::Repeated) => {
@@ -210,32 +254,57 @@ impl Engine {
                         open.decide(Verdict::Applied);
                         return Ok(written);
                     }
-                    Some(NextForm::Rebound) => Box::pin(self.apply_once(key, intent, deadline, false)).await,
+                    Some(NextForm::Rebound) => {
+                        Box::pin(self.apply_once(key, intent, deadline, false)).await
+                    }
                     Some(NextForm::WithoutSession(operate)) => {
                         Box::pin(self.let_a_node_mint(key, *operate, deadline)).await
                     }
                 };
                 second.map_err(|second| {
-                    if Fallback::reports_first(unknown, second.may_have_happened()) { error } else { second }
+                    if Fallback::reports_first(unknown, second.may_have_happened()) {
+                        error
+                    } else {
+                        second
+                    }
                 })
             }
         }
     }
 
-    async fn let_a_node_mint(&self, key: &Key, operate: Operate, deadline: Instant) -> Result<Written, Error> {
+    async fn let_a_node_mint(
+        &self,
+        key: &Key,
+        operate: Operate,
+        deadline: Instant,
+    ) -> Result<Written, Error> {
         let request = ClientRequest::Data(DataRequest::Operate(operate));
         let session = self.session(deadline).await?;
-        let call = Call { request, repeat: Repeat::CountsAgain, partition: key.partition(), deadline, again: false };
+        let call = Call {
+            request,
+            repeat: Repeat::CountsAgain,
+            partition: key.partition(),
+            deadline,
+            again: false,
+        };
         let response = self.send_request(session.grant(), call).await;
-        response.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None))).and_then(minted)
+        response
+            .map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))
+            .and_then(minted)
     }
 
     /// Drops cached data that an error shows to be outdated.
-    pub(super) fn noticed(&self, info: &KeyspaceInfo, session: &Arc<SharedSession>, error: Error) -> Error {
+    pub(super) fn noticed(
+        &self,
+        info: &KeyspaceInfo,
+        session: &Arc<SharedSession>,
+        error: Error,
+    ) -> Error {
         if let Error::Request(RequestError::KeyspaceGone { .. }) = &error {
             self.forget_keyspace(&info.name);
         }
-        if let Error::Request(RequestError::SessionExpired | RequestError::ForeignSession) = &error {
+        if let Error::Request(RequestError::SessionExpired | RequestError::ForeignSession) = &error
+        {
             self.renounce(session);
         }
         error
@@ -243,7 +312,12 @@ impl Engine {
 }
 
 /// Decodes an object, and lets the session observe it.
-pub(super) fn read(session: &SharedSession, clock: &Clock, key: &Key, got: Got) -> Result<Read, Error> {
+pub(super) fn read(
+    session: &SharedSession,
+    clock: &Clock,
+    key: &Key,
+    got: Got,
+) -> Result<Read, Error> {
     let object = decode(&got.object)?;
     session.observe(clock, &key.place, &object);
     Ok(Read { got, object })
@@ -255,7 +329,10 @@ pub(super) fn decode(bytes: &bytes::Bytes) -> Result<Object, Error> {
 }
 
 /// Returns the version and the lease of an object, if its keyspace is consistent.
-pub(super) fn version_in(info: &KeyspaceInfo, object: &Object) -> (Option<Version>, Option<LeaseTerms>) {
+pub(super) fn version_in(
+    info: &KeyspaceInfo,
+    object: &Object,
+) -> (Option<Version>, Option<LeaseTerms>) {
     let state = info.spec.kind.has_versions().then(|| Versioned::of(object)).flatten();
     state.map(|state| (state.version(), state.ledger.lease)).unwrap_or_default()
 }
@@ -267,7 +344,11 @@ pub(super) fn not_a(wanted: &str) -> Error {
 
 /// Returns the response to a write.
 pub(super) fn written(response: ClientResponse) -> Result<Written, Error> {
-    if let ClientResponse::Written(written) = response { Ok(written) } else { Err(not_a("acknowledgement")) }
+    if let ClientResponse::Written(written) = response {
+        Ok(written)
+    } else {
+        Err(not_a("acknowledgement"))
+    }
 }
 
 /// Returns the response to a write without a session.

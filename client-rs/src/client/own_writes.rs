@@ -15,7 +15,8 @@ use shoal_protocol::access::is_within;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    BatchItem, ClientCall, ClientRequest, ClientResponse, DataRequest, Get, Scan, ScanScope, SessionGrant,
+    BatchItem, ClientCall, ClientRequest, ClientResponse, DataRequest, Get, Scan, ScanScope,
+    SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
@@ -74,18 +75,30 @@ impl OwnWrites {
     }
 
     /// Remembers the writes that `region` has acknowledged.
-    pub(super) fn note(&self, request: &ClientRequest, response: &ClientResponse, region: &str, now: Instant) {
+    pub(super) fn note(
+        &self,
+        request: &ClientRequest,
+        response: &ClientResponse,
+        region: &str,
+        now: Instant,
+    ) {
         if let (ClientRequest::Batch(items), ClientResponse::Batch(results)) = (request, response) {
             for (item, result) in items.iter().zip(results) {
                 if let Ok(response) = result {
                     self.note_one(item.place().clone(), response, region, now);
                 }
             }
-        } else if let (ClientRequest::Data(data), ClientResponse::Written(_)) = (request, response) {
+        } else if let (ClientRequest::Data(data), ClientResponse::Written(_)) = (request, response)
+        {
             let subject = data.subject();
             let collection = Bytes::copy_from_slice(subject.collection.unwrap_or_default());
             let key = Bytes::copy_from_slice(subject.key.unwrap_or_default());
-            self.note_one(Place { keyspace: subject.keyspace, collection, key }, response, region, now);
+            self.note_one(
+                Place { keyspace: subject.keyspace, collection, key },
+                response,
+                region,
+                now,
+            );
         }
     }
 
@@ -133,9 +146,15 @@ impl OwnWrites {
     }
 
     /// Returns a read at the level `each`, if `region` may lack forgotten writes to its keyspaces.
-    pub(super) fn raise(&self, request: &ClientRequest, region: &str, now: Instant) -> Option<Box<RaisedRead>> {
-        let lacking =
-            |(id, regions): &(KeyspaceId, Vec<String>)| regions.iter().all(|one| one != region).then_some(*id);
+    pub(super) fn raise(
+        &self,
+        request: &ClientRequest,
+        region: &str,
+        now: Instant,
+    ) -> Option<Box<RaisedRead>> {
+        let lacking = |(id, regions): &(KeyspaceId, Vec<String>)| {
+            regions.iter().all(|one| one != region).then_some(*id)
+        };
         let doubted: Vec<_> = self.current(now).forgotten.keys().filter_map(lacking).collect();
         if doubted.is_empty() {
             return None;
@@ -144,7 +163,10 @@ impl OwnWrites {
         let mut request = request.clone();
         let mut keyspaces = Vec::new();
         let mut raise = |id: KeyspaceId, level: &mut Option<Level>| {
-            if doubted.contains(&id) && level.replace(Level::Each) != Some(Level::Each) && !keyspaces.contains(&id) {
+            if doubted.contains(&id)
+                && level.replace(Level::Each) != Some(Level::Each)
+                && !keyspaces.contains(&id)
+            {
                 keyspaces.push(id);
             }
         };
@@ -161,8 +183,9 @@ impl OwnWrites {
                 }
             }
         }
-        (!keyspaces.is_empty())
-            .then(|| Box::new(RaisedRead { request, keyspaces, region: region.to_owned(), began: now }))
+        (!keyspaces.is_empty()).then(|| {
+            Box::new(RaisedRead { request, keyspaces, region: region.to_owned(), began: now })
+        })
     }
 
     /// Returns the result of a raised read, or `stale` if its level was too high. If all regions respond, old writes have crossed.
@@ -171,10 +194,14 @@ impl OwnWrites {
         read: &RaisedRead,
         result: Result<ClientResponse, End>,
     ) -> Result<ClientResponse, End> {
-        let is_too_high = |error: &RequestError| matches!(error.code(), "unavailable" | "needs_index" | "bad_query");
+        let is_too_high = |error: &RequestError| {
+            matches!(error.code(), "unavailable" | "needs_index" | "bad_query")
+        };
         match &result {
             Err(End::Responded(error)) if is_too_high(error) => return Err(stale_end()),
-            Ok(ClientResponse::Batch(all)) if all.iter().any(|one| one.as_ref().is_err_and(is_too_high)) => {
+            Ok(ClientResponse::Batch(all))
+                if all.iter().any(|one| one.as_ref().is_err_and(is_too_high)) =>
+            {
                 return Err(stale_end());
             }
             Ok(_) => locked(&self.writes)
@@ -188,7 +215,9 @@ impl OwnWrites {
     /// Lets reads go on with what the region has, because the application has got `stale`.
     pub(super) fn waive(&self, RaisedRead { keyspaces, region, .. }: &RaisedRead) {
         let mut writes = locked(&self.writes);
-        writes.forgotten.retain(|(id, regions), _| !keyspaces.contains(id) || regions.contains(region));
+        writes
+            .forgotten
+            .retain(|(id, regions), _| !keyspaces.contains(id) || regions.contains(region));
         for (place, own) in writes.generations.iter_mut().flatten() {
             if keyspaces.contains(&place.keyspace) && !own.is_in(region) {
                 own.regions.push(region.clone());
@@ -199,19 +228,32 @@ impl OwnWrites {
     /// Returns a read for each write in the range of a scan that `region` may lack.
     fn missing_in(&self, region: &str, scan: &Scan, now: Instant) -> Vec<Get> {
         let only = if let ScanScope::Collection(name) = &scan.scope { Some(name) } else { None };
-        let first = Place { keyspace: scan.keyspace, collection: only.cloned().unwrap_or_default(), key: Bytes::new() };
-        let is_in_scope =
-            |place: &Place| place.keyspace == scan.keyspace && only.is_none_or(|name| *name == place.collection);
+        let first = Place {
+            keyspace: scan.keyspace,
+            collection: only.cloned().unwrap_or_default(),
+            key: Bytes::new(),
+        };
+        let is_in_scope = |place: &Place| {
+            place.keyspace == scan.keyspace && only.is_none_or(|name| *name == place.collection)
+        };
         let selects = |place: &Place| {
-            scan.scope.root().is_none_or(|root| is_within(root, &place.collection)) && scan.selects(&place.key)
+            scan.scope.root().is_none_or(|root| is_within(root, &place.collection))
+                && scan.selects(&place.key)
         };
 
         let mut gets = Vec::new();
         for generation in &self.current(now).generations {
-            for (place, own) in generation.range(first.clone()..).take_while(|(place, _)| is_in_scope(place)) {
+            for (place, own) in
+                generation.range(first.clone()..).take_while(|(place, _)| is_in_scope(place))
+            {
                 if !own.is_in(region) && selects(place) {
                     let min_ctx = Some(own.context.clone());
-                    gets.push(Get { place: place.clone(), r: scan.r, min_ctx, level: Some(Level::Local) });
+                    gets.push(Get {
+                        place: place.clone(),
+                        r: scan.r,
+                        min_ctx,
+                        level: Some(Level::Local),
+                    });
                 }
             }
         }
@@ -221,8 +263,11 @@ impl OwnWrites {
     /// Lets scans in `region` go on without this read, unless its key was written again.
     fn settle(&self, region: &str, get: &Get) {
         let mut writes = locked(&self.writes);
-        let own = writes.generations.iter_mut().find_map(|generation| generation.get_mut(&get.place));
-        if let Some(own) = own.filter(|own| get.min_ctx.as_ref() == Some(&own.context) && !own.is_in(region)) {
+        let own =
+            writes.generations.iter_mut().find_map(|generation| generation.get_mut(&get.place));
+        if let Some(own) =
+            own.filter(|own| get.min_ctx.as_ref() == Some(&own.context) && !own.is_in(region))
+        {
             own.regions.push(region.to_owned());
         }
     }
@@ -242,7 +287,8 @@ impl OwnWrite {
 }
 
 fn covers(one: &EncodedContext, other: &EncodedContext) -> bool {
-    one == other || matches!((one.claim(), other.claim()), (Ok(one), Ok(other)) if one.covers_all(&other))
+    one == other
+        || matches!((one.claim(), other.claim()), (Ok(one), Ok(other)) if one.covers_all(&other))
 }
 
 fn stale_end() -> End {
@@ -270,13 +316,18 @@ impl Engine {
             let count_before = missing.len();
             let gets = missing.split_off(count_before.saturating_sub(CARRIED_KEYS_MAX));
             let request = ClientRequest::Batch(gets.iter().cloned().map(BatchItem::Get).collect());
-            let batch = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: request.clone() };
+            let batch = || ClientCall {
+                deadline_ms: self.deadline_ms(call.deadline),
+                request: request.clone(),
+            };
             let response = self.pool.call(target, grant, batch, left).await?;
             let ClientResponse::Batch(results) = response else { return Err(End::Lost) };
 
             for (get, result) in gets.into_iter().zip(results) {
                 match result {
-                    Err(RequestError::Stale { .. } | RequestError::ContextLost { .. }) => stale.push(get),
+                    Err(RequestError::Stale { .. } | RequestError::ContextLost { .. }) => {
+                        stale.push(get)
+                    }
                     Err(error) if error.is_retryable() || error.code() == "limit" => {
                         missing.push(get);
                         if missing.len() == count_before {
@@ -304,7 +355,9 @@ impl Key {
 
     /// Forgets the write if a read has reported that it is lost.
     pub(super) fn note_failed_read(&self, error: &Error) {
-        if matches!(error, Error::Request(RequestError::ContextLost { .. })) || error.code() == "context_invalid" {
+        if matches!(error, Error::Request(RequestError::ContextLost { .. }))
+            || error.code() == "context_invalid"
+        {
             for generation in &mut locked(&self.client.engine.own_writes.writes).generations {
                 generation.remove(&self.place);
             }
@@ -315,7 +368,11 @@ impl Key {
         self.info.area.as_ref()?;
         let engine = &self.client.engine;
         let writes = engine.own_writes.current(engine.clock.instant());
-        writes.generations.iter().find_map(|generation| generation.get(&self.place)).map(|own| own.context.clone())
+        writes
+            .generations
+            .iter()
+            .find_map(|generation| generation.get(&self.place))
+            .map(|own| own.context.clone())
     }
 }
 

@@ -37,7 +37,10 @@ impl Client {
     /// # Errors
     /// `forbidden` without `read:*`, or `config` if the policy has settings of a newer version.
     pub async fn policy(&self) -> Result<Policy, Error> {
-        let response = self.engine.cluster_request(ClientRequest::Access(AccessRequest::Policy), Repeat::Reads).await?;
+        let response = self
+            .engine
+            .cluster_request(ClientRequest::Access(AccessRequest::Policy), Repeat::Reads)
+            .await?;
         let ClientResponse::Policy(json) = response else { return Err(not_a("policy")) };
         Policy::from_json(&json).map_err(|error| Error::Config { reason: error.to_string() })
     }
@@ -57,11 +60,20 @@ impl Client {
     /// # Errors
     /// `unauthenticated`, or no node responded.
     pub async fn caller(&self) -> Result<CallerInfo, Error> {
-        let response = self.engine.cluster_request(ClientRequest::Access(AccessRequest::Caller), Repeat::Reads).await?;
-        if let ClientResponse::Caller(caller) = response { Ok(*caller) } else { Err(not_a("caller")) }
+        let response = self
+            .engine
+            .cluster_request(ClientRequest::Access(AccessRequest::Caller), Repeat::Reads)
+            .await?;
+        if let ClientResponse::Caller(caller) = response {
+            Ok(*caller)
+        } else {
+            Err(not_a("caller"))
+        }
     }
 }
 
 /// A dictionary would keep the addresses of withdrawn invitations.
-const ACCESS: KeyspaceSpec =
-    KeyspaceSpec { no_dictionary: true, ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::Consistent) };
+const ACCESS: KeyspaceSpec = KeyspaceSpec {
+    no_dictionary: true,
+    ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::Consistent)
+};

@@ -10,9 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, DataRequest, SessionGrant};
+use shoal_protocol::client::{
+    ClientCall, ClientRequest, ClientResponse, DataRequest, SessionGrant,
+};
 use shoal_protocol::conditional::{
-    Change, ConditionalWrite, Done, IdempotencyKey, Proposal, Stamp, Version, order_proposers, proposer_patience,
+    Change, ConditionalWrite, Done, IdempotencyKey, Proposal, Stamp, Version, order_proposers,
+    proposer_patience,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::{Instant, WallTime};
@@ -85,8 +88,11 @@ impl Engine {
         change.check()?;
         let deadline = self.deadline(key.options.deadline);
         let slot = self.slots.take(&key.place);
-        let mut write =
-            ConditionalWrite { change, fence, idempotency_key: slot.idempotency_key(self.clock.now().wall) };
+        let mut write = ConditionalWrite {
+            change,
+            fence,
+            idempotency_key: slot.idempotency_key(self.clock.now().wall),
+        };
 
         loop {
             match self.propose(key, Some(&write), deadline).await {
@@ -133,19 +139,29 @@ impl Engine {
             let first = area.regions.iter().find(|region| candidates.area.contains(region));
             replicas.sort_by_key(|target| Some(&target.region) != first);
         }
-        let farthest = replicas.iter().map(|target| self.pool.cost(target, grant.actor).0).max().unwrap_or_default();
+        let farthest = replicas
+            .iter()
+            .map(|target| self.pool.cost(target, grant.actor).0)
+            .max()
+            .unwrap_or_default();
         let first = replicas.first().cloned();
 
         let repeat = if write.is_some() { Repeat::CountsOnce } else { Repeat::Reads };
         let is_renewal = write.is_some_and(|write| matches!(write.change, Change::Renew { .. }));
-        let attempts =
-            self.attempts(repeat, deadline, &candidates).hedged_after(proposer_patience(farthest)).urgent(is_renewal);
+        let attempts = self
+            .attempts(repeat, deadline, &candidates)
+            .hedged_after(proposer_patience(farthest))
+            .urgent(is_renewal);
         let has_tried = AtomicBool::new(false);
         let send = |target: Arc<Target>, left: Left| {
-            let is_failover =
-                has_tried.swap(true, Ordering::Relaxed) || first.as_ref().is_some_and(|first| *first != target);
+            let is_failover = has_tried.swap(true, Ordering::Relaxed)
+                || first.as_ref().is_some_and(|first| *first != target);
             let call = move || {
-                let proposal = Proposal { place: key.place.clone(), write: write.cloned().map(Box::new), is_failover };
+                let proposal = Proposal {
+                    place: key.place.clone(),
+                    write: write.cloned().map(Box::new),
+                    is_failover,
+                };
                 ClientCall {
                     deadline_ms: self.deadline_ms(deadline),
                     request: ClientRequest::Data(DataRequest::Propose(proposal)),

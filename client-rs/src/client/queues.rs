@@ -69,20 +69,30 @@ impl CounterQueues {
     /// Waits until the operation may be sent, or has ended.
     pub(super) async fn wait(&self, intent: &Intent<'_>, deadline: Instant) -> Called {
         let Some((sequence, mut called)) = self.enter(intent, deadline) else {
-            return Called::SendPermit(SendPermit { queues: self.clone(), place: intent.place.clone() });
+            return Called::SendPermit(SendPermit {
+                queues: self.clone(),
+                place: intent.place.clone(),
+            });
         };
         let ended = match timeout_at(deadline, &mut called).await {
             Ok(ended) => ended,
-            Err(_elapsed) if self.leave(intent.place, sequence) => return Called::Ended(Err(Error::Timeout)),
+            Err(_elapsed) if self.leave(intent.place, sequence) => {
+                return Called::Ended(Err(Error::Timeout));
+            }
             Err(_elapsed) => called.await,
         };
-        let stopped = || Error::Unknown { operation: None, reason: "the runtime has stopped".into() };
+        let stopped =
+            || Error::Unknown { operation: None, reason: "the runtime has stopped".into() };
         ended.unwrap_or_else(|_| Called::Ended(Err(stopped())))
     }
 
     /// Adds the operation to the queue of its key, and returns its sequence number; `None` if it has the permit at
     /// once.
-    fn enter(&self, intent: &Intent<'_>, deadline: Instant) -> Option<(u64, oneshot::Receiver<Called>)> {
+    fn enter(
+        &self,
+        intent: &Intent<'_>,
+        deadline: Instant,
+    ) -> Option<(u64, oneshot::Receiver<Called>)> {
         let Queues { by_place, last_sequence } = &mut *locked(&self.0);
         let Some(queue) = by_place.get_mut(intent.place) else {
             by_place.insert(intent.place.clone(), VecDeque::new());
@@ -90,7 +100,12 @@ impl CounterQueues {
         };
         let (call, called) = oneshot::channel();
         *last_sequence += 1;
-        queue.push_back(Waiter { sequence: *last_sequence, addition: Addition::of(intent), deadline, call });
+        queue.push_back(Waiter {
+            sequence: *last_sequence,
+            addition: Addition::of(intent),
+            deadline,
+            call,
+        });
         Some((*last_sequence, called))
     }
 
@@ -98,24 +113,38 @@ impl CounterQueues {
     fn leave(&self, place: &Place, sequence: u64) -> bool {
         let mut queues = locked(&self.0);
         let Some(queue) = queues.by_place.get_mut(place) else { return false };
-        queue.binary_search_by_key(&sequence, |waiter| waiter.sequence).is_ok_and(|at| queue.remove(at).is_some())
+        queue
+            .binary_search_by_key(&sequence, |waiter| waiter.sequence)
+            .is_ok_and(|at| queue.remove(at).is_some())
     }
 }
 
 impl SendPermit {
     /// Takes the waiting additions that can be sent together with `intent`, which ends at `deadline`. Returns their sum
     /// with it; `None` if there are none.
-    pub(super) fn gather(&self, intent: &Intent<'_>, deadline: Instant) -> Option<(Operation, Riders)> {
+    pub(super) fn gather(
+        &self,
+        intent: &Intent<'_>,
+        deadline: Instant,
+    ) -> Option<(Operation, Riders)> {
         let mut queues = locked(&self.queues.0);
         let queue = queues.by_place.get_mut(&self.place).filter(|queue| !queue.is_empty())?;
         let Addition { mut by, kind } = Addition::of(intent)?;
-        let deadlines = deadline..=deadline + deadline.saturating_duration_since(Instant::now()) / TIME_LOST_PART;
+        let deadlines = deadline
+            ..=deadline + deadline.saturating_duration_since(Instant::now()) / TIME_LOST_PART;
 
         let mut riders = Vec::new();
         let mut passed = Vec::new();
         while let Some(waiter) = queue.pop_front_if(|waiter| waiter.addition.is_some()) {
-            let fits = |addition: &&Addition| addition.kind == kind && deadlines.contains(&waiter.deadline);
-            match waiter.addition.as_ref().filter(fits).and_then(|addition| by.checked_add(addition.by)) {
+            let fits = |addition: &&Addition| {
+                addition.kind == kind && deadlines.contains(&waiter.deadline)
+            };
+            match waiter
+                .addition
+                .as_ref()
+                .filter(fits)
+                .and_then(|addition| by.checked_add(addition.by))
+            {
                 _ if waiter.call.is_closed() => {}
                 Some(sum) => {
                     by = sum;
@@ -127,7 +156,8 @@ impl SendPermit {
         for waiter in passed.into_iter().rev() {
             queue.push_front(waiter);
         }
-        (!riders.is_empty()).then(|| (nested::wrap(&kind.0, Operation::CounterAdd { by }), Riders(riders)))
+        (!riders.is_empty())
+            .then(|| (nested::wrap(&kind.0, Operation::CounterAdd { by }), Riders(riders)))
     }
 }
 
@@ -135,13 +165,18 @@ impl Drop for SendPermit {
     fn drop(&mut self) {
         let mut queues = locked(&self.queues.0);
         let Some(queue) = queues.by_place.get_mut(&self.place) else { return };
-        let Some(next) = std::iter::from_fn(|| queue.pop_front()).find(|waiter| !waiter.call.is_closed()) else {
+        let Some(next) =
+            std::iter::from_fn(|| queue.pop_front()).find(|waiter| !waiter.call.is_closed())
+        else {
             queues.by_place.remove(&self.place);
             return;
         };
         drop(queues);
         // If its caller has left in the meantime, this permit is dropped, too.
-        let _gone = next.call.send(Called::SendPermit(Self { queues: self.queues.clone(), place: self.place.clone() }));
+        let _gone = next.call.send(Called::SendPermit(Self {
+            queues: self.queues.clone(),
+            place: self.place.clone(),
+        }));
     }
 }
 
@@ -158,7 +193,16 @@ impl Addition {
     /// Returns the operation as an addition, if it is one that is based on no read.
     fn of(intent: &Intent<'_>) -> Option<Self> {
         let by = intent.operation.counter_by().filter(|_| intent.observed.contexts.is_empty())?;
-        Some(Self { by, kind: (intent.operation.counter_path()?, by.signum(), intent.w, intent.quorum, intent.level) })
+        Some(Self {
+            by,
+            kind: (
+                intent.operation.counter_path()?,
+                by.signum(),
+                intent.w,
+                intent.quorum,
+                intent.level,
+            ),
+        })
     }
 }
 

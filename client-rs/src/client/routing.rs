@@ -26,9 +26,13 @@ impl Engine {
     /// Returns the nodes for a request. If it can fail over to another region, also returns how many nodes come before that.
     pub(super) fn nodes_for(&self, call: &Call, actor: Actor) -> (Candidates, Option<usize>) {
         let Some(keyspace) = keyspace_of(&call.request) else { return (self.any_nodes(), None) };
-        let class = call.partition.map(|partition| partition.class).or_else(|| self.pool.regions().class_of(keyspace));
+        let class = call
+            .partition
+            .map(|partition| partition.class)
+            .or_else(|| self.pool.regions().class_of(keyspace));
         let Some(class) = class else { return (self.any_nodes(), None) };
-        let mut candidates = self.routes.candidates_in(Some(class), call.partition.map(|partition| partition.index));
+        let mut candidates =
+            self.routes.candidates_in(Some(class), call.partition.map(|partition| partition.index));
 
         // Prefer the nearest replicas, and of those the one with the fewest open requests. A watch stays at one node,
         // which knows what it has sent.
@@ -49,7 +53,10 @@ impl Engine {
             return (candidates, None);
         }
         regions.arrange(&mut candidates, now);
-        let home_count = candidates.targets.iter().position(|target| target.region != candidates.targets[0].region);
+        let home_count = candidates
+            .targets
+            .iter()
+            .position(|target| target.region != candidates.targets[0].region);
         let home_count = home_count.filter(|_| candidates.area.len() > 1);
         (candidates, home_count)
     }
@@ -68,7 +75,9 @@ impl Engine {
         if info.area.is_some() {
             self.own_writes.enable();
         }
-        let Some(area) = info.area.as_ref().filter(|_| !self.settings.unrouted) else { return Ok(()) };
+        let Some(area) = info.area.as_ref().filter(|_| !self.settings.unrouted) else {
+            return Ok(());
+        };
         let routes = self.fetch_routes(info.spec.class).await?;
         let is_decided = {
             let regions = self.pool.regions();
@@ -93,7 +102,9 @@ impl Engine {
 
     /// Connects to two nodes in each region of a class that was never reached, until the nearest of them has responded.
     pub(super) async fn measure_regions(&self, class: ReplicationClass) {
-        let Some(grant) = locked(&self.session).as_ref().map(|session| session.grant()) else { return };
+        let Some(grant) = locked(&self.session).as_ref().map(|session| session.grant()) else {
+            return;
+        };
         let Candidates { targets, area, .. } = self.routes.candidates_in(Some(class), None);
         let mut dials = Vec::new();
         for region in area.iter().filter(|region| !self.pool.regions().is_measured(region)) {
@@ -112,7 +123,9 @@ fn keyspace_of(request: &ClientRequest) -> Option<KeyspaceId> {
     match request {
         ClientRequest::Data(data) => Some(data.subject().keyspace),
         ClientRequest::Batch(items) => items.first().map(|item| item.place().keyspace),
-        ClientRequest::Transaction(transaction) => transaction.actions.first().map(|action| action.place.keyspace),
+        ClientRequest::Transaction(transaction) => {
+            transaction.actions.first().map(|action| action.place.keyspace)
+        }
         ClientRequest::Cluster(ClusterRequest::Explain { place }) => Some(place.keyspace),
         ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => None,
     }

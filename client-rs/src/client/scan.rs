@@ -21,7 +21,8 @@ use shoal_protocol::address::Place;
 use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    self, ClientRequest, ClientResponse, Cursor, DataRequest, Find, KeyspaceInfo, SCAN_LIMIT_MAX, ScanScope,
+    self, ClientRequest, ClientResponse, Cursor, DataRequest, Find, KeyspaceInfo, SCAN_LIMIT_MAX,
+    ScanScope,
 };
 use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
@@ -152,7 +153,8 @@ pub struct Count {
 
 impl Scan {
     pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, scope: ScanScope) -> Self {
-        let page_rows = if scope.spans_partitions() { KEYSPACE_PAGE_ROWS } else { PAGE_ROWS_DEFAULT };
+        let page_rows =
+            if scope.spans_partitions() { KEYSPACE_PAGE_ROWS } else { PAGE_ROWS_DEFAULT };
         let level = client.engine.settings.level_in(&info);
         let request = client::Scan { level, ..client::Scan::new(info.id, scope, page_rows) };
         Self {
@@ -265,7 +267,8 @@ impl Scan {
     /// # Errors
     /// `bad_query`; `unavailable` without `r` replicas; `needs_index` if there are too many rows to sort. For others see docs/reference/errors.md.
     pub async fn page(&self) -> Result<Page, Error> {
-        let Page { rows, cursor, complete, left_out, index, examined } = self.encoded_page().await?;
+        let Page { rows, cursor, complete, left_out, index, examined } =
+            self.encoded_page().await?;
         let rows = rows.into_iter().filter_map(|row| self.decode(row)).collect::<Result<_, _>>()?;
         Ok(Page { rows, cursor, complete, left_out, index, examined })
     }
@@ -275,7 +278,8 @@ impl Scan {
     /// # Errors
     /// As for `page`.
     pub async fn encoded_page(&self) -> Result<Page<client::Row>, Error> {
-        let client::Page { rows, cursor, complete, left_out, index, examined, .. } = self.fetch_page(false).await?;
+        let client::Page { rows, cursor, complete, left_out, index, examined, .. } =
+            self.fetch_page(false).await?;
         Ok(Page { rows, cursor: cursor.map(Cursor), complete, left_out, index, examined })
     }
 
@@ -300,7 +304,9 @@ impl Scan {
     /// cost, the keys after it are still deleted.
     pub async fn delete(self) -> Result<Count, Error> {
         if self.query()?.reads_fields() {
-            return Err(Error::Config { reason: "`delete` takes a range of keys, and no conditions or order".into() });
+            return Err(Error::Config {
+                reason: "`delete` takes a range of keys, and no conditions or order".into(),
+            });
         }
 
         let keyspace = Keyspace::new(self.client.clone(), Arc::clone(&self.info));
@@ -318,7 +324,8 @@ impl Scan {
             if scan.info.spec.kind.has_versions() {
                 let keys: Vec<_> = keys.iter().map(Key::versioned).collect();
                 for some in keys.chunks(PAGE_ROWS_DEFAULT as usize) {
-                    let deletes: Vec<_> = some.iter().map(|key| key.delete(Condition::Always)).collect();
+                    let deletes: Vec<_> =
+                        some.iter().map(|key| key.delete(Condition::Always)).collect();
                     try_join_all(deletes).await?;
                 }
             } else {
@@ -353,9 +360,17 @@ impl Scan {
 
     fn query(&self) -> Result<Query, RequestError> {
         if self.select.as_ref().is_some_and(Vec::is_empty) {
-            return Err(RequestError::BadQuery { place: "select".into(), reason: "name one or more fields".into() });
+            return Err(RequestError::BadQuery {
+                place: "select".into(),
+                reason: "name one or more fields".into(),
+            });
         }
-        let select = self.select.iter().flatten().map(|path| FieldPath::parse(path)).collect::<Result<_, _>>()?;
+        let select = self
+            .select
+            .iter()
+            .flatten()
+            .map(|path| FieldPath::parse(path))
+            .collect::<Result<_, _>>()?;
         let query = self.filter.query(self.order.as_deref(), self.request.reverse)?;
         Ok(Query { select, aggregates: self.aggregates.clone(), ..query })
     }
@@ -370,7 +385,11 @@ impl Scan {
     /// Requests the next page, or with `count` only the number of its rows.
     pub(super) async fn fetch_page(&self, count: bool) -> Result<client::Page, Error> {
         let query = self.query()?;
-        let limit = self.limit.and_then(|left| u32::try_from(left).ok()).unwrap_or(u32::MAX).min(self.request.limit);
+        let limit = self
+            .limit
+            .and_then(|left| u32::try_from(left).ok())
+            .unwrap_or(u32::MAX)
+            .min(self.request.limit);
         if limit == 0 {
             return Ok(client::Page { complete: true, ..client::Page::default() });
         }
@@ -378,12 +397,16 @@ impl Scan {
         let scan = client::Scan { limit, ..self.request.clone() };
         let is_query = query.reads_fields();
         let request = match self.pinned.clone() {
-            Some(_) if is_query => return Err(Error::Config { reason: "the scan of a backup takes no query".into() }),
+            Some(_) if is_query => {
+                return Err(Error::Config { reason: "the scan of a backup takes no query".into() });
+            }
             Some(pinned) => DataRequest::Backup(Box::new(BackupRequest::Scan { scan, pinned })),
             None if is_query || count => DataRequest::Find(Box::new(Find { scan, query, count })),
             None => DataRequest::Scan(scan),
         };
-        let ClientResponse::Page(page) = self.send(request).await? else { return Err(not_a("page")) };
+        let ClientResponse::Page(page) = self.send(request).await? else {
+            return Err(not_a("page"));
+        };
 
         // Check the limit, because `advance` would underflow.
         if page.rows.len() > limit as usize || page.count > limit {
@@ -397,10 +420,12 @@ impl Scan {
         let engine = &self.client.engine;
         let class = self.info.spec.class;
         let partition = match self.request.scope.clone() {
-            ScanScope::Collection(collection) => {
-                Some(Place { keyspace: self.info.id, collection, key: Bytes::new() }.partition(class))
+            ScanScope::Collection(collection) => Some(
+                Place { keyspace: self.info.id, collection, key: Bytes::new() }.partition(class),
+            ),
+            ScanScope::Partition(index) | ScanScope::SubtreeInPartition(_, index) => {
+                Some(Partition { class, index })
             }
-            ScanScope::Partition(index) | ScanScope::SubtreeInPartition(_, index) => Some(Partition { class, index }),
             ScanScope::Keyspace | ScanScope::Subtree(_) => None,
         };
 
@@ -414,17 +439,34 @@ impl Scan {
     }
 
     pub(super) fn row(&self, row: client::Row) -> Result<Row, Error> {
-        let skim = self.request.values.then(|| Skim::of(&row.object, self.info.spec.conflict(), self.client.time()));
-        let skim = skim.transpose().map_err(|error| Error::Protocol { reason: error.to_string() })?;
-        let (lifetime, view) = skim.map_or((None, None), |skim| (skim.lifetime, Some(skim.into_view())));
+        let skim = self
+            .request
+            .values
+            .then(|| Skim::of(&row.object, self.info.spec.conflict(), self.client.time()));
+        let skim =
+            skim.transpose().map_err(|error| Error::Protocol { reason: error.to_string() })?;
+        let (lifetime, view) =
+            skim.map_or((None, None), |skim| (skim.lifetime, Some(skim.into_view())));
 
         // A skim does not find every fault, and a backup must not replace a good copy by a wrong one.
-        let needs_object = view.is_some() && (self.pinned.is_some() || self.info.spec.kind.has_versions());
+        let needs_object =
+            view.is_some() && (self.pinned.is_some() || self.info.spec.kind.has_versions());
         let object = needs_object.then(|| decode(&row.object)).transpose()?;
         let versioned = object.as_ref().filter(|_| self.info.spec.kind.has_versions());
-        let view = versioned.map(|object| object.client_view(self.info.spec.conflict(), self.client.time())).or(view);
-        let (version, lease) = object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
-        Ok(Row { collection: row.collection, key: row.key, view, context: row.context, version, lease, lifetime })
+        let view = versioned
+            .map(|object| object.client_view(self.info.spec.conflict(), self.client.time()))
+            .or(view);
+        let (version, lease) =
+            object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
+        Ok(Row {
+            collection: row.collection,
+            key: row.key,
+            view,
+            context: row.context,
+            version,
+            lease,
+            lifetime,
+        })
     }
 }
 
@@ -446,7 +488,16 @@ type PageFuture = Pin<Box<dyn Future<Output = Result<Page<client::Row>, Error>> 
 impl<R> Rows<R> {
     fn new(scan: Scan, decode: DecodeRow<R>) -> Self {
         let ready = VecDeque::new();
-        Self { scan, decode, in_flight: None, ready, ended: false, complete: true, index: None, examined: 0 }
+        Self {
+            scan,
+            decode,
+            in_flight: None,
+            ready,
+            ended: false,
+            complete: true,
+            index: None,
+            examined: 0,
+        }
     }
 
     /// Returns whether every page so far was complete.
@@ -476,7 +527,10 @@ impl<R> Rows<R> {
 
 impl<R> fmt::Debug for Rows<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Rows").field("scan", &self.scan).field("complete", &self.complete).finish_non_exhaustive()
+        f.debug_struct("Rows")
+            .field("scan", &self.scan)
+            .field("complete", &self.complete)
+            .finish_non_exhaustive()
     }
 }
 

@@ -50,7 +50,9 @@ impl SharedSession {
     }
 
     pub(super) fn date_after(&self, clock: &Clock, place: &Place, hlc: Hlc) -> bool {
-        locked(&self.core).as_mut().is_some_and(|session| session.date_after(clock.now(), place, hlc))
+        locked(&self.core)
+            .as_mut()
+            .is_some_and(|session| session.date_after(clock.now(), place, hlc))
     }
 
     /// Binds an operation, after waiting for earlier ones that must be closed first. The client can change its `region` meanwhile.
@@ -68,7 +70,9 @@ impl SharedSession {
             let bound = self.try_bind(clock, intent, &region());
             match bound {
                 Err(BindError::EarlierOpen) => {
-                    timeout_at(deadline, decided).await.map_err(|_| BindFailure::Error(Error::Timeout))?;
+                    timeout_at(deadline, decided)
+                        .await
+                        .map_err(|_| BindFailure::Error(Error::Timeout))?;
                 }
                 Err(BindError::SessionOver) => return Err(BindFailure::SessionOver),
                 Err(BindError::Refused(error)) => return Err(BindFailure::Error(error.into())),
@@ -133,7 +137,10 @@ impl OpenGuard {
 impl Drop for OpenGuard {
     fn drop(&mut self) {
         if !self.decided {
-            self.session.verdict(&self.operation, if self.sent { Verdict::Unknown } else { Verdict::Refused });
+            self.session.verdict(
+                &self.operation,
+                if self.sent { Verdict::Unknown } else { Verdict::Refused },
+            );
         }
     }
 }

@@ -44,7 +44,8 @@ impl SigningKey {
     /// `config`: the system does not provide random bytes.
     pub fn generate() -> Result<Self, Error> {
         let mut seed = [0; 32];
-        getrandom::fill(&mut seed).map_err(|error| wrong(format_args!("cannot get random bytes: {error}")))?;
+        getrandom::fill(&mut seed)
+            .map_err(|error| wrong(format_args!("cannot get random bytes: {error}")))?;
         Self::from_seed(seed)
     }
 
@@ -53,11 +54,17 @@ impl SigningKey {
     /// # Errors
     /// `config`: the text is not a signing key.
     pub fn from_jwk(text: &str) -> Result<Self, Error> {
-        let key: Jwk =
-            serde_json::from_str(text).map_err(|error| wrong(format_args!("invalid signing key: {error}")))?;
+        let key: Jwk = serde_json::from_str(text)
+            .map_err(|error| wrong(format_args!("invalid signing key: {error}")))?;
         let seed = URL_SAFE_NO_PAD.decode(&key.d).ok().and_then(|bytes| bytes.try_into().ok());
-        let read = Self::from_seed(seed.ok_or_else(|| wrong("invalid signing key: `d` does not have 32 bytes"))?)?;
-        if key.kid == read.id() { Ok(read) } else { Err(wrong("invalid signing key: `kid` does not match the key")) }
+        let read = Self::from_seed(
+            seed.ok_or_else(|| wrong("invalid signing key: `d` does not have 32 bytes"))?,
+        )?;
+        if key.kid == read.id() {
+            Ok(read)
+        } else {
+            Err(wrong("invalid signing key: `kid` does not match the key"))
+        }
     }
 
     /// Returns the key as text. Every program with this text can act as any user, so protect it like a
@@ -66,13 +73,19 @@ impl SigningKey {
     pub fn to_jwk(&self) -> String {
         let x = URL_SAFE_NO_PAD.encode(self.public);
         let d = URL_SAFE_NO_PAD.encode(self.seed);
-        json!({ "kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": self.id(), "x": x, "d": d }).to_string()
+        json!({ "kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": self.id(), "x": x, "d": d })
+            .to_string()
     }
 
     /// Returns the credential to register. Tokens of this key can have at most these grants.
     #[must_use]
     pub fn credential(&self, name: impl Into<String>, grants: Vec<Grant>) -> Credential {
-        Credential { name: name.into(), proof: Proof::SigningKey(self.public), grants, expires_at: None }
+        Credential {
+            name: name.into(),
+            proof: Proof::SigningKey(self.public),
+            grants,
+            expires_at: None,
+        }
     }
 
     /// Sets the audience (`aud`) in its tokens, for nodes with the setting `token_audience`.
@@ -90,12 +103,12 @@ impl SigningKey {
     pub fn sign(&self, user: &str, grants: &[Grant], lifetime: Duration) -> String {
         let now = Duration::from_millis(wall().0);
         let header = json!({ "alg": "EdDSA", "typ": "JWT", "kid": self.id() });
-        let mut claims =
-            json!({ "sub": user, "grants": grants, "iat": now.as_secs(), "exp": (now + lifetime).as_secs() });
+        let mut claims = json!({ "sub": user, "grants": grants, "iat": now.as_secs(), "exp": (now + lifetime).as_secs() });
         if let Some(audience) = &self.audience {
             claims["aud"] = json!(audience);
         }
-        let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let message =
+            [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
         format!("{message}.{}", URL_SAFE_NO_PAD.encode(self.pair.sign(message.as_bytes())))
     }
 

@@ -50,8 +50,9 @@ async fn counter(client: &Client) -> Counter {
 }
 
 fn writes(cluster: &FakeCluster) -> Vec<(String, Write)> {
-    let write =
-        |(node, request)| if let Data(DataRequest::Write(write)) = request { Some((node, write)) } else { None };
+    let write = |(node, request)| {
+        if let Data(DataRequest::Write(write)) = request { Some((node, write)) } else { None }
+    };
     cluster.log().into_iter().filter_map(write).collect()
 }
 
@@ -136,7 +137,9 @@ async fn a_caller_that_stops_waiting_does_not_block_the_counter() {
 async fn the_client_leaves_an_overloaded_node_at_once_and_waits_for_an_overloaded_cluster() {
     let cluster = FakeCluster::start(3);
     let counter = counter(&connect(&cluster).await).await;
-    let overloaded = |retry_after_ms| Act::Say(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms });
+    let overloaded = |retry_after_ms| {
+        Act::Say(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms })
+    };
     let start = Instant::now();
     cluster.script("a", &[overloaded(900)]);
     counter.add(1).await.unwrap();
@@ -152,8 +155,17 @@ async fn the_client_leaves_an_overloaded_node_at_once_and_waits_for_an_overloade
 #[tokio::test(start_paused = true)]
 async fn a_node_deletes_an_object_that_is_too_large_to_be_read() {
     let cluster = FakeCluster::start(1);
-    let key = connect(&cluster).await.keyspace("app").await.unwrap().collection("c").unwrap().key("k").unwrap();
-    cluster.script("a", &[Act::Say(RequestError::Limit { limit: "frame".into(), actual: 2, max: 1 })]);
+    let key = connect(&cluster)
+        .await
+        .keyspace("app")
+        .await
+        .unwrap()
+        .collection("c")
+        .unwrap()
+        .key("k")
+        .unwrap();
+    cluster
+        .script("a", &[Act::Say(RequestError::Limit { limit: "frame".into(), actual: 2, max: 1 })]);
     key.delete().await.unwrap();
     assert!(
         matches!(cluster.log().last(), Some((_, Data(DataRequest::Operate(operate)))) if operate.context.is_none())
@@ -164,12 +176,16 @@ async fn a_node_deletes_an_object_that_is_too_large_to_be_read() {
 async fn retries_end_when_the_budget_is_spent() {
     let cluster = FakeCluster::start(3);
     cluster.set_holders(&[0]);
-    let client = connect_with(&cluster, Client::builder().deadline(Duration::from_secs(3_600))).await;
+    let client =
+        connect_with(&cluster, Client::builder().deadline(Duration::from_secs(3_600))).await;
     let counter = counter(&client).await;
     for node in ["a", "b", "c"] {
         cluster.script(
             node,
-            &vec![Act::Say(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 1 }); 1_000],
+            &vec![
+                Act::Say(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 1 });
+                1_000
+            ],
         );
     }
     assert_eq!(counter.add(1).await.unwrap_err().code(), "overloaded");
@@ -230,7 +246,10 @@ async fn requests_do_not_wait_for_a_reconnection_to_a_lost_node() {
     for _ in 0..6 {
         counter.add(1).await.unwrap();
     }
-    assert!(cluster.log()[requested..].iter().any(|(node, _)| node == "a"), "the node is not asked again");
+    assert!(
+        cluster.log()[requested..].iter().any(|(node, _)| node == "a"),
+        "the node is not asked again"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -292,7 +311,10 @@ async fn requests_go_to_the_replica_in_the_routes() {
     cluster.script("c", &[Act::DropBefore]);
     cluster.set_up("c", false);
     key.counter().add(1).await.unwrap();
-    assert_eq!(writes(&cluster).iter().map(|(node, _)| node.as_str()).collect::<Vec<_>>(), ["c", "c", "a"]);
+    assert_eq!(
+        writes(&cluster).iter().map(|(node, _)| node.as_str()).collect::<Vec<_>>(),
+        ["c", "c", "a"]
+    );
     assert_eq!(key.counter().read().await.unwrap(), 2);
 }
 
@@ -313,7 +335,10 @@ async fn without_a_session_a_write_that_may_be_stored_is_not_repeated() {
     let cluster = FakeCluster::start(3);
     let client = connect_with(&cluster, Client::builder().sessionless()).await;
     let counter = counter(&client).await;
-    cluster.script("a", &[Act::Say(RequestError::Unavailable { replied: 1, needed: 2, region: None })]);
+    cluster.script(
+        "a",
+        &[Act::Say(RequestError::Unavailable { replied: 1, needed: 2, region: None })],
+    );
     counter.add(1).await.unwrap();
     assert_eq!(cluster.log().len(), 2, "the write was not stored, so another node is asked");
     cluster.script("a", &[Act::DropBefore]);
@@ -330,10 +355,17 @@ async fn a_write_that_a_crowded_key_refuses_is_sent_without_the_session_and_says
     let counter = counter(&connect(&cluster).await).await;
     cluster.script("a", &[CROWDED]);
     assert!(counter.add(1).await.unwrap().at_least_once);
-    assert!(matches!(&cluster.log()[..], [(_, Data(DataRequest::Write(_))), (_, Data(DataRequest::Operate(_)))]));
+    assert!(matches!(
+        &cluster.log()[..],
+        [(_, Data(DataRequest::Write(_))), (_, Data(DataRequest::Operate(_)))]
+    ));
 
     assert!(!counter.add(2).await.unwrap().at_least_once);
-    assert_eq!(counter.read().await.unwrap(), 2, "the session's total does not have the first addition");
+    assert_eq!(
+        counter.read().await.unwrap(),
+        2,
+        "the session's total does not have the first addition"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -361,7 +393,11 @@ async fn a_refusal_in_a_batch_is_not_final_after_an_attempt_that_may_be_stored()
     assert_eq!(batch.send().await.unwrap()[0].as_ref().unwrap_err().code(), "unknown");
 
     key.counter().add(1).await.unwrap();
-    assert_eq!(key.counter().read().await.unwrap(), 2, "the first addition stays in the session's total");
+    assert_eq!(
+        key.counter().read().await.unwrap(),
+        2,
+        "the first addition stays in the session's total"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -375,7 +411,11 @@ async fn a_put_that_would_lose_gets_a_later_date_or_falls_back() {
     cluster.script("a", &[Act::Say(RequestError::Superseded { hlc })]);
     assert!(!register.put(&1).await.unwrap().at_least_once);
     let [(_, first), (_, second)] = &writes(&cluster)[..] else { panic!("{:?}", cluster.log()) };
-    assert!(first.must_win && !second.must_win && Object::decode(&second.delta).unwrap().hlc_max() > hlc);
+    assert!(
+        first.must_win
+            && !second.must_win
+            && Object::decode(&second.delta).unwrap().hlc_max() > hlc
+    );
 
     cluster.script("a", &[Act::Say(RequestError::Superseded { hlc: ahead(WallTime::DAY_MS) })]);
     assert!(register.put(&2).await.unwrap().at_least_once);
@@ -418,7 +458,8 @@ async fn a_token_that_is_no_longer_valid_is_replaced_without_an_error() {
         let number = count.fetch_add(1, Ordering::Relaxed) + 1;
         async move { if number < 3 { Ok(number.to_string()) } else { Err("the backend is down") } }
     };
-    let counter = counter(&connect_with(&cluster, Client::builder().access_tokens(fetch)).await).await;
+    let counter =
+        counter(&connect_with(&cluster, Client::builder().access_tokens(fetch)).await).await;
     counter.add(1).await.unwrap();
     cluster.accept_only("2");
     let results = join_all((0..10).map(|_| counter.add(1))).await;
@@ -427,7 +468,10 @@ async fn a_token_that_is_no_longer_valid_is_replaced_without_an_error() {
 
     cluster.accept_only("none of them");
     let error = counter.add(1).await.unwrap_err();
-    assert!(error.code() == "unauthenticated" && error.to_string().contains("the backend is down"), "{error}");
+    assert!(
+        error.code() == "unauthenticated" && error.to_string().contains("the backend is down"),
+        "{error}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

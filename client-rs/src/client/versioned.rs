@@ -92,7 +92,10 @@ impl Versioned {
     /// `unavailable` and others: see docs/reference/errors.md.
     pub async fn read(&self) -> Result<Current, Error> {
         if !self.key.info.spec.kind.has_versions() {
-            let reason = format!("keyspace `{}` is not consistent, so it has no versions", self.key.info.name);
+            let reason = format!(
+                "keyspace `{}` is not consistent, so it has no versions",
+                self.key.info.name
+            );
             return Err(RequestError::BadRequest { reason }.into());
         }
 
@@ -112,7 +115,11 @@ impl Versioned {
     ///
     /// # Errors
     /// `changed` or `absent`; see `Versioned` for others.
-    pub async fn replace<T: Serialize + ?Sized>(&self, version: Version, value: &T) -> Result<Version, Error> {
+    pub async fn replace<T: Serialize + ?Sized>(
+        &self,
+        version: Version,
+        value: &T,
+    ) -> Result<Version, Error> {
         self.put_value(value::json(value)?, Condition::Version(version)).await
     }
 
@@ -137,7 +144,11 @@ impl Versioned {
     ///
     /// # Errors
     /// `unmatched`, `absent`, `not_json`, `too_large` or `bad_query`; see `Versioned` for others.
-    pub async fn patch<T: Serialize + ?Sized>(&self, patch: &T, filter: &Filter) -> Result<Version, Error> {
+    pub async fn patch<T: Serialize + ?Sized>(
+        &self,
+        patch: &T,
+        filter: &Filter,
+    ) -> Result<Version, Error> {
         self.patch_when(patch, filter, Condition::Always).await
     }
 
@@ -152,7 +163,10 @@ impl Versioned {
         condition: Condition,
     ) -> Result<Version, Error> {
         let filter = filter.where_json()?;
-        Ok(self.apply(Change::Patch { patch: value::json(patch)?, filter, condition, parents: None }).await?.version)
+        Ok(self
+            .apply(Change::Patch { patch: value::json(patch)?, filter, condition, parents: None })
+            .await?
+            .version)
     }
 
     /// Deletes the value if `condition` holds.
@@ -231,7 +245,9 @@ impl Versioned {
     ///
     /// # Errors
     /// As for [`Key::watch`].
-    pub async fn watch(&self) -> Result<impl Stream<Item = Result<Current, Error>> + Unpin + use<>, Error> {
+    pub async fn watch(
+        &self,
+    ) -> Result<impl Stream<Item = Result<Current, Error>> + Unpin + use<>, Error> {
         let changes = self.key.watch(WatchFrom::Now).await?;
         let first = self.read().await?;
 
@@ -240,8 +256,14 @@ impl Versioned {
         let mut shown = first.version;
         let later = changes.filter_map(move |event| {
             ready(match event {
-                Ok(WatchEvent::Changed(row)) if std::mem::replace(&mut shown, row.version) != row.version => {
-                    Some(Ok(this.current(&row.view.unwrap_or(View::Absent), row.version, row.lease)))
+                Ok(WatchEvent::Changed(row))
+                    if std::mem::replace(&mut shown, row.version) != row.version =>
+                {
+                    Some(Ok(this.current(
+                        &row.view.unwrap_or(View::Absent),
+                        row.version,
+                        row.lease,
+                    )))
                 }
                 Ok(WatchEvent::Changed(_) | WatchEvent::CaughtUp | WatchEvent::Restarted) => None,
                 Err(error) => Some(Err(error)),
@@ -251,7 +273,8 @@ impl Versioned {
     }
 
     fn current(&self, view: &View, version: Option<Version>, lease: Option<LeaseTerms>) -> Current {
-        let value = if let View::Register { values } = view { values.first().cloned() } else { None };
+        let value =
+            if let View::Register { values } = view { values.first().cloned() } else { None };
         Current { key: self.clone(), value, version, lease }
     }
 }
@@ -296,7 +319,8 @@ impl Current {
     /// `changed`, `absent` or `exists`; see `Versioned` for others.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Version, Error> {
         let key = &self.key.key;
-        let expires_at = key.expiry().or_else(|| self.expires_at().filter(|_| !key.options.is_lifetime_new));
+        let expires_at =
+            key.expiry().or_else(|| self.expires_at().filter(|_| !key.options.is_lifetime_new));
         let value = Value { expires_at, ..Value::json(json_after(self.value.as_slice(), value)?) };
         self.key.put_value(value, self.condition()).await
     }

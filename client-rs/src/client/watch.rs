@@ -86,7 +86,8 @@ impl Subtree {
     /// As for [`Collection::watch`].
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
         let (client, info) = self.root().keyspace().parts();
-        let place = Place { keyspace: info.id, collection: self.root().name().clone(), key: Bytes::new() };
+        let place =
+            Place { keyspace: info.id, collection: self.root().name().clone(), key: Bytes::new() };
         Watch::begin(client.clone(), Arc::clone(info), place, true, from).await
     }
 }
@@ -97,7 +98,8 @@ impl Key {
     /// # Errors
     /// As for [`Collection::watch`].
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
-        Watch::begin(self.client.clone(), Arc::clone(&self.info), self.place.clone(), false, from).await
+        Watch::begin(self.client.clone(), Arc::clone(&self.info), self.place.clone(), false, from)
+            .await
     }
 }
 
@@ -115,14 +117,26 @@ impl Watch {
         let sender = NativeSender { client: client.clone(), info: Arc::clone(&info), partition };
         let mut watcher = Watcher::new(sender, info.name.clone(), place, below, from)?;
         watcher.begin().await?;
-        Ok(Self { client, info, before: watcher.position().clone(), watcher, ready: VecDeque::new(), has_ended: false })
+        Ok(Self {
+            client,
+            info,
+            before: watcher.position().clone(),
+            watcher,
+            ready: VecDeque::new(),
+            has_ended: false,
+        })
     }
 
     /// Returns the position after the events so far. Store it when their work is done, and continue with
     /// [`WatchFrom::Position`]. The last few events may then be repeated.
     #[must_use]
     pub fn position(&self) -> WatchPosition {
-        if self.ready.is_empty() && !self.has_ended { self.watcher.position() } else { &self.before }.clone()
+        if self.ready.is_empty() && !self.has_ended {
+            self.watcher.position()
+        } else {
+            &self.before
+        }
+        .clone()
     }
 
     /// Returns whether the last error has ended the watch.
@@ -170,7 +184,8 @@ impl WatchSender for NativeSender {
 
     fn send(&self, part: PartRequest) -> BoxFuture<'static, Result<ClientResponse, Error>> {
         let Self { client, info, partition } = self.clone();
-        let partition = Some(Partition { index: part.partition.unwrap_or(partition.index), ..partition });
+        let partition =
+            Some(Partition { index: part.partition.unwrap_or(partition.index), ..partition });
         Box::pin(async move {
             let engine = &client.engine;
             if part.failures_count > 0 {
@@ -215,7 +230,11 @@ pub(super) fn is_passing(error: &Error) -> bool {
     }
 }
 
-fn with_view(client: &Client, info: &KeyspaceInfo, event: WatchEvent) -> Result<WatchEvent<Row>, Error> {
+fn with_view(
+    client: &Client,
+    info: &KeyspaceInfo,
+    event: WatchEvent,
+) -> Result<WatchEvent<Row>, Error> {
     Ok(match event {
         WatchEvent::CaughtUp => WatchEvent::CaughtUp,
         WatchEvent::Restarted => WatchEvent::Restarted,
@@ -223,7 +242,8 @@ fn with_view(client: &Client, info: &KeyspaceInfo, event: WatchEvent) -> Result<
             let object = decode(&object)?;
             let clock = &client.engine.clock;
             if let Some(session) = &*locked(&client.engine.session) {
-                let place = Place { keyspace: info.id, collection: collection.clone(), key: key.clone() };
+                let place =
+                    Place { keyspace: info.id, collection: collection.clone(), key: key.clone() };
                 session.observe(clock, &place, &object);
             }
             let wall = clock.now().wall;

@@ -59,7 +59,11 @@ async fn monitor(connection: Connection, endpoint: Endpoint, config: ClientConfi
         let round_trip = connection.stats().path.min_rtt;
         sleep(SILENCE_MAX + 4 * round_trip).await;
         while is_silent() {
-            let Ok(probe) = endpoint.connect_with(config.clone(), connection.remote_address(), NODE_SERVER_NAME) else {
+            let Ok(probe) = endpoint.connect_with(
+                config.clone(),
+                connection.remote_address(),
+                NODE_SERVER_NAME,
+            ) else {
                 return;
             };
             match timeout(PROBE_TIMEOUT, probe).await {

@@ -46,9 +46,12 @@ impl ServerCertVerifier for PinnedCa {
         let ca = ca.ok_or_else(|| Error::General(UNTRUSTED.into()))?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider))
-            .build()
-            .map_err(|error| Error::General(error.to_string()))?;
+        let verifier = WebPkiServerVerifier::builder_with_provider(
+            Arc::new(roots),
+            Arc::clone(&self.provider),
+        )
+        .build()
+        .map_err(|error| Error::General(error.to_string()))?;
         verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
 
@@ -78,5 +81,4 @@ impl ServerCertVerifier for PinnedCa {
 /// Name in every node's certificate, and in no client's.
 pub(super) const NODE_SERVER_NAME: &str = "node.shoal.internal";
 /// The verifier's error for a node of another cluster.
-pub(super) const UNTRUSTED: &str =
-    "the pinned CA is not in the node's certificate chain; get the current URL with `shoal connect-info`";
+pub(super) const UNTRUSTED: &str = "the pinned CA is not in the node's certificate chain; get the current URL with `shoal connect-info`";

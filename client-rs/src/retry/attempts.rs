@@ -223,18 +223,22 @@ impl Attempts {
             End::Responded(error @ RequestError::WrongRegion { .. }) => {
                 self.sent = true;
                 self.misdirected_count += 1;
-                self.final_response |= self.misdirected_count >= self.failures.max(self.nodes_count);
+                self.final_response |=
+                    self.misdirected_count >= self.failures.max(self.nodes_count);
                 self.response.get_or_insert(error);
             }
             End::Responded(error) => {
                 self.sent = true;
                 // A node that reaches too few replicas, or does not serve now, has done no work. So trying
                 // the next node adds no load.
-                let did_nothing = matches!(error, RequestError::Unavailable { .. } | RequestError::NotServing { .. })
-                    || error.is_watch_limit();
+                let did_nothing = matches!(
+                    error,
+                    RequestError::Unavailable { .. } | RequestError::NotServing { .. }
+                ) || error.is_watch_limit();
                 // The client is meant to slow down, not to move its load to another node. The quota bounds its retries.
                 is_throttled = error.is_rate_limit();
-                self.costs_budget = !is_throttled && (!did_nothing || self.failures >= self.nodes_count);
+                self.costs_budget =
+                    !is_throttled && (!did_nothing || self.failures >= self.nodes_count);
                 self.may_have_happened |= self.repeat != Repeat::Reads && error.may_have_happened();
                 pause_min = Duration::from_millis(error.retry_after_ms().unwrap_or(0).into());
                 self.note(error);
@@ -278,7 +282,8 @@ impl Attempts {
             return Step::Wait(self.deadline);
         }
         let connecting = self.running_left == 0;
-        let after = if connecting { self.hedge_after.min(CONNECTING_AFTER) } else { self.hedge_after };
+        let after =
+            if connecting { self.hedge_after.min(CONNECTING_AFTER) } else { self.hedge_after };
         if now >= self.silent_since + after {
             if connecting || self.is_avoided || self.is_urgent || budget.spend() {
                 return self.start(now);
@@ -323,7 +328,8 @@ mod tests {
 
     use super::*;
 
-    const UNAVAILABLE: RequestError = RequestError::Unavailable { replied: 1, needed: 2, region: None };
+    const UNAVAILABLE: RequestError =
+        RequestError::Unavailable { replied: 1, needed: 2, region: None };
     const UNKNOWN: RequestError = RequestError::Unknown { acked: 1, needed: 2 };
 
     fn at(ms: u64) -> Instant {
@@ -331,7 +337,11 @@ mod tests {
     }
 
     fn attempts(repeat: Repeat) -> (Attempts, RetryBudget, ChaCha8Rng) {
-        (Attempts::new(repeat, at(0), at(5_000), 3), RetryBudget::default(), ChaCha8Rng::seed_from_u64(1))
+        (
+            Attempts::new(repeat, at(0), at(5_000), 3),
+            RetryBudget::default(),
+            ChaCha8Rng::seed_from_u64(1),
+        )
     }
 
     #[test]
@@ -351,15 +361,24 @@ mod tests {
             assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
             attempts.ended(
                 at(1),
-                End::Responded(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 3_000 }),
+                End::Responded(RequestError::Overloaded {
+                    resource: Resource::Cpu,
+                    retry_after_ms: 3_000,
+                }),
                 &mut rng,
             );
         }
-        assert!(matches!(attempts.step(at(1), &mut budget), Step::Wait(until) if until >= at(3_001)));
+        assert!(
+            matches!(attempts.step(at(1), &mut budget), Step::Wait(until) if until >= at(3_001))
+        );
     }
 
     fn above_rate(retry_after_ms: u32) -> RequestError {
-        RequestError::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, scope: "app".into(), limit: 1 }
+        RequestError::QuotaExceeded {
+            quota: Quota::Rate { retry_after_ms },
+            scope: "app".into(),
+            limit: 1,
+        }
     }
 
     #[test]
@@ -428,7 +447,10 @@ mod tests {
             attempts.ended(at(1), End::Responded(UNAVAILABLE), &mut rng);
         }
         let Step::Wait(until) = attempts.step(at(1), &mut budget) else { panic!("does not wait") };
-        assert!(matches!(attempts.step(until, &mut budget), Step::GiveUp(_)), "a second round needs budget");
+        assert!(
+            matches!(attempts.step(until, &mut budget), Step::GiveUp(_)),
+            "a second round needs budget"
+        );
     }
 
     #[test]

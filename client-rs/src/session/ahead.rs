@@ -40,7 +40,11 @@ mod tests {
 
     #[test]
     fn the_place_with_the_lowest_date_is_forgotten_first() {
-        let place = |n: u64| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: n.to_string().into() };
+        let place = |n: u64| Place {
+            keyspace: KeyspaceId(1),
+            collection: Bytes::new(),
+            key: n.to_string().into(),
+        };
         let mut ahead = Ahead::default();
         for n in (1..=PLACES_MAX as u64).rev() {
             ahead.note(&place(n), Hlc(n));

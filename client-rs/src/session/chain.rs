@@ -91,7 +91,11 @@ mod tests {
     use super::*;
 
     fn place(n: usize) -> Place {
-        Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::from(format!("k{n}")) }
+        Place {
+            keyspace: KeyspaceId(1),
+            collection: Bytes::new(),
+            key: Bytes::from(format!("k{n}")),
+        }
     }
 
     fn with_key(byte: u8) -> Chain {

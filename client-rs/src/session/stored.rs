@@ -57,7 +57,8 @@ impl StoredSession {
     #[must_use]
     pub fn reopen(mut self) -> Session {
         let open: SortedMap<u64, Open> = std::mem::take(&mut self.open).into_iter().collect();
-        let counting = open.values().filter(|open| open.counting).map(|open| open.place.clone()).collect();
+        let counting =
+            open.values().filter(|open| open.counting).map(|open| open.place.clone()).collect();
         Session { open, counting, ..self.resume() }
     }
 
@@ -88,10 +89,11 @@ impl StoredSession {
     /// The bytes are invalid or have an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<Self, StoredSessionError> {
         match bytes.split_first() {
-            Some((&VERSION, rest)) => {
-                codec::decode(rest).map_err(|error| StoredSessionError { reason: error.to_string() })
+            Some((&VERSION, rest)) => codec::decode(rest)
+                .map_err(|error| StoredSessionError { reason: error.to_string() }),
+            Some((version, _)) => {
+                Err(StoredSessionError { reason: format!("unknown version {version}") })
             }
-            Some((version, _)) => Err(StoredSessionError { reason: format!("unknown version {version}") }),
             None => Err(StoredSessionError { reason: "empty".into() }),
         }
     }

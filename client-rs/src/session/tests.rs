@@ -12,7 +12,8 @@ use shoal_protocol::time::Instant;
 use super::*;
 
 const DAY_MS: u64 = 86_400_000;
-const SPEC: KeyspaceSpec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings));
+const SPEC: KeyspaceSpec =
+    KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings));
 
 fn session() -> Session {
     Session::new(SessionGrant { actor: Actor::session(10, 7), mac: [0; 16], lag_days: 0 })
@@ -34,7 +35,11 @@ fn put(text: &'static str) -> Operation {
     Operation::AddSibling { value: Value::json(text) }
 }
 
-fn blind(session: &mut Session, place: &Place, operation: &Operation) -> Result<BoundOperation, BindError> {
+fn blind(
+    session: &mut Session,
+    place: &Place,
+    operation: &Operation,
+) -> Result<BoundOperation, BindError> {
     bind_on(session, place, operation, &Observed::default())
 }
 
@@ -44,7 +49,10 @@ fn bind_on(
     operation: &Operation,
     observed: &Observed,
 ) -> Result<BoundOperation, BindError> {
-    session.bind(now(), &Intent { place, spec: &SPEC, operation, observed, w: None, quorum: None, level: None })
+    session.bind(
+        now(),
+        &Intent { place, spec: &SPEC, operation, observed, w: None, quorum: None, level: None },
+    )
 }
 
 fn delta(bound: &BoundOperation) -> Object {
@@ -55,17 +63,25 @@ fn delta(bound: &BoundOperation) -> Object {
 fn count(object: &Object) -> i64 {
     let counter = |view: &View| if let View::Counter(n) = view { Some(*n) } else { None };
     let view = object.view(Conflict::Siblings, now().wall);
-    let shown = if let View::Conflict(views) = &view { views.iter().find_map(counter) } else { counter(&view) };
+    let shown = if let View::Conflict(views) = &view {
+        views.iter().find_map(counter)
+    } else {
+        counter(&view)
+    };
     shown.unwrap_or(0)
 }
 
 #[test]
 fn the_counters_of_an_unknown_patch_take_no_addition_until_it_is_repeated() {
     let patch = |fields: &[&str]| {
-        Operation::Patch(Patch::new(fields.iter().map(|field| (vec![(*field).to_owned()], add(1))).collect()).unwrap())
+        Operation::Patch(
+            Patch::new(fields.iter().map(|field| (vec![(*field).to_owned()], add(1))).collect())
+                .unwrap(),
+        )
     };
     let run = |session: &mut Session, fields: &[&str], verdict| {
-        blind(session, &place(1), &patch(fields)).inspect(|bound| _ = session.verdict(bound.dot, verdict))
+        blind(session, &place(1), &patch(fields))
+            .inspect(|bound| _ = session.verdict(bound.dot, verdict))
     };
     let mut session = session();
     run(&mut session, &["a", "b"], Verdict::Refused).unwrap();
@@ -77,7 +93,8 @@ fn the_counters_of_an_unknown_patch_take_no_addition_until_it_is_repeated() {
     run(&mut session, &["c"], Verdict::Applied).unwrap();
     session.verdict(unknown.dot, Verdict::Applied);
     let last = run(&mut session, &["a", "b"], Verdict::Applied).unwrap();
-    let total = |field: &str| object::own_total(&delta(&last), last.dot.actor, &[field.to_owned()]).p;
+    let total =
+        |field: &str| object::own_total(&delta(&last), last.dot.actor, &[field.to_owned()]).p;
     assert_eq!((last.dot.n, total("a"), total("b")), (9, 2, 3));
 }
 
@@ -87,7 +104,9 @@ fn a_counter_operation_waits_for_the_verdict_on_the_one_before_it() {
     let first = blind(&mut session, &place(1), &add(5)).unwrap();
     assert_eq!(blind(&mut session, &place(1), &add(2)), Err(BindError::EarlierOpen));
     assert!(blind(&mut session, &place(2), &add(2)).is_ok(), "another key does not wait");
-    assert!(blind(&mut session, &place(1), &Operation::SetAdd { element: Element::Int(1) }).is_ok());
+    assert!(
+        blind(&mut session, &place(1), &Operation::SetAdd { element: Element::Int(1) }).is_ok()
+    );
     assert_eq!(session.verdict(first.dot, Verdict::Applied), Verdict::Applied);
     let second = blind(&mut session, &place(1), &add(-2)).unwrap();
     assert_eq!(count(&merge(&delta(&first), &delta(&second))), 3);
@@ -131,13 +150,18 @@ fn an_unknown_addition_stays_in_the_total_and_is_never_refused_later() {
     let next = blind(&mut session, &place(1), &add(1)).unwrap();
     assert_eq!(session.verdict(unknown.dot, Verdict::Refused), Verdict::Unknown);
     assert_eq!(count(&delta(&next)), 6);
-    assert_eq!(delta(&next).context().gaps().count(), 1, "the delta does not include the unknown operation");
+    assert_eq!(
+        delta(&next).context().gaps().count(),
+        1,
+        "the delta does not include the unknown operation"
+    );
 }
 
 #[test]
 fn after_refusals_in_any_order_the_chain_ends_at_the_last_stored_operation() {
     let mut session = session();
-    let bound: Vec<_> = (0..3).map(|_| blind(&mut session, &place(1), &put("1")).unwrap()).collect();
+    let bound: Vec<_> =
+        (0..3).map(|_| blind(&mut session, &place(1), &put("1")).unwrap()).collect();
     session.verdict(bound[0].dot, Verdict::Applied);
     session.verdict(bound[1].dot, Verdict::Refused);
     session.verdict(bound[2].dot, Verdict::Refused);
@@ -147,12 +171,20 @@ fn after_refusals_in_any_order_the_chain_ends_at_the_last_stored_operation() {
 
 /// Returns what another client writes to `place` if its clock is `ms` ahead.
 fn written_ahead(place: &Place, ms: u64) -> Object {
-    let mut other = Session::new(SessionGrant { actor: Actor::session(10, 8), mac: [0; 16], lag_days: 0 });
+    let mut other =
+        Session::new(SessionGrant { actor: Actor::session(10, 8), mac: [0; 16], lag_days: 0 });
     let ahead = Now { wall: WallTime(now().wall.0 + ms), ..now() };
     let operation = put("1");
     let observed = Observed::default();
-    let intent =
-        Intent { place, spec: &SPEC, operation: &operation, observed: &observed, w: None, quorum: None, level: None };
+    let intent = Intent {
+        place,
+        spec: &SPEC,
+        operation: &operation,
+        observed: &observed,
+        w: None,
+        quorum: None,
+        level: None,
+    };
     delta(&other.bind(ahead, &intent).unwrap())
 }
 
@@ -168,7 +200,10 @@ fn a_write_is_dated_later_than_everything_that_the_client_has_read_or_written_at
     let mut session = StoredSession::decode(&session.suspend().encode()).unwrap().resume();
     let first = blind(&mut session, &place(1), &put("2")).unwrap();
     let second = blind(&mut session, &place(1), &put("3")).unwrap();
-    assert!(delta(&first).hlc_max() > read.hlc_max() && delta(&second).hlc_max() > delta(&first).hlc_max());
+    assert!(
+        delta(&first).hlc_max() > read.hlc_max()
+            && delta(&second).hlc_max() > delta(&first).hlc_max()
+    );
 }
 
 #[test]
@@ -203,7 +238,8 @@ fn the_expiry_is_fixed_when_bound_and_a_value_can_have_its_own() {
     let spec = SPEC.with_ttl(Some(60));
     let mut session = session();
     let own = Value { expires_at: Some(WallTime(7)), ..Value::json("2") };
-    for (value, expected) in [(Value::json("1"), WallTime(5 * DAY_MS + 60_000)), (own, WallTime(7))] {
+    for (value, expected) in [(Value::json("1"), WallTime(5 * DAY_MS + 60_000)), (own, WallTime(7))]
+    {
         let operation = Box::new(Operation::AddSibling { value: value.clone() });
         let nested = Operation::MapUpdate { field: "f".into(), operation };
         let place = place(1);
@@ -218,9 +254,14 @@ fn the_expiry_is_fixed_when_bound_and_a_value_can_have_its_own() {
             level: None,
         };
         let bound = session.bind(now(), &intent).unwrap();
-        let View::Map(fields) = delta(&bound).view(Conflict::Siblings, WallTime(0)) else { panic!("no map") };
+        let View::Map(fields) = delta(&bound).view(Conflict::Siblings, WallTime(0)) else {
+            panic!("no map")
+        };
         let expired = Value { expires_at: Some(expected), ..value };
-        assert_eq!(fields.get(&"f".to_owned()).unwrap(), &[View::Register { values: vec![expired] }]);
+        assert_eq!(
+            fields.get(&"f".to_owned()).unwrap(),
+            &[View::Register { values: vec![expired] }]
+        );
     }
 }
 
@@ -251,7 +292,10 @@ fn an_overflowing_total_is_refused_without_using_a_dot() {
         let bound = blind(&mut session, &place(1), &add(i64::MAX)).unwrap();
         session.verdict(bound.dot, Verdict::Applied);
     }
-    assert!(matches!(blind(&mut session, &place(1), &add(i64::MAX)), Err(BindError::Invalid { .. })));
+    assert!(matches!(
+        blind(&mut session, &place(1), &add(i64::MAX)),
+        Err(BindError::Invalid { .. })
+    ));
     assert_eq!(blind(&mut session, &place(1), &add(1)).unwrap().dot.n, 3);
 }
 
@@ -295,7 +339,8 @@ enum Move {
 }
 
 fn moves() -> impl Strategy<Value = Vec<Move>> {
-    let verdict = prop_oneof![Just(Verdict::Applied), Just(Verdict::Refused), Just(Verdict::Unknown)];
+    let verdict =
+        prop_oneof![Just(Verdict::Applied), Just(Verdict::Refused), Just(Verdict::Unknown)];
     let one = prop_oneof![
         4 => (0u8..2, -9i64..10).prop_map(|(key, by)| Move::Add(key, by)),
         2 => (0u8..2).prop_map(Move::Put),
@@ -335,18 +380,25 @@ impl World {
     fn bind(&mut self, session: &mut Session, key: u8, operation: Operation) {
         let reset = operation == Operation::CounterReset;
         let (object, saw) = if reset {
-            (self.replica.get(&key).cloned().unwrap_or_default(), self.held.get(&key).cloned().unwrap_or_default())
+            (
+                self.replica.get(&key).cloned().unwrap_or_default(),
+                self.held.get(&key).cloned().unwrap_or_default(),
+            )
         } else {
             (Object::default(), BTreeSet::new())
         };
         let open = |o: &Known| o.key == key && o.operation.binds_counters() && o.verdict.is_none();
         let must_wait = operation.binds_counters() && self.operations.iter().any(open);
-        let bound = bind_on(session, &place(key), &operation, &Observed { object, contexts: vec![] });
+        let bound =
+            bind_on(session, &place(key), &operation, &Observed { object, contexts: vec![] });
         match bound {
             Err(error) => assert!(must_wait && error == BindError::EarlierOpen, "{error}"),
             Ok(bound) => {
                 assert!(!must_wait, "bound while another one was open");
-                assert!(self.operations.iter().all(|o| o.bound.dot != bound.dot), "a dot was used twice");
+                assert!(
+                    self.operations.iter().all(|o| o.bound.dot != bound.dot),
+                    "a dot was used twice"
+                );
                 self.operations.push(Known { bound, key, operation, saw, verdict: None });
             }
         }
@@ -361,7 +413,9 @@ impl World {
         if known.by().is_some() {
             held.extend((0..index).filter(|n| {
                 let earlier = &self.operations[*n];
-                earlier.key == known.key && earlier.by().is_some() && earlier.verdict != Some(Verdict::Refused)
+                earlier.key == known.key
+                    && earlier.by().is_some()
+                    && earlier.verdict != Some(Verdict::Refused)
             }));
         }
     }
@@ -375,14 +429,17 @@ impl World {
     }
 
     fn nth(&self, n: prop::sample::Index, verdict: Option<Verdict>) -> Option<usize> {
-        let found: Vec<usize> = (0..self.operations.len()).filter(|i| self.operations[*i].verdict == verdict).collect();
+        let found: Vec<usize> =
+            (0..self.operations.len()).filter(|i| self.operations[*i].verdict == verdict).collect();
         (!found.is_empty()).then(|| found[n.index(found.len())])
     }
 
     fn check(&self) {
         for (key, held) in &self.held {
-            let gone: BTreeSet<usize> = held.iter().flat_map(|i| &self.operations[*i].saw).copied().collect();
-            let expected: i64 = held.difference(&gone).filter_map(|i| self.operations[*i].by()).sum();
+            let gone: BTreeSet<usize> =
+                held.iter().flat_map(|i| &self.operations[*i].saw).copied().collect();
+            let expected: i64 =
+                held.difference(&gone).filter_map(|i| self.operations[*i].by()).sum();
             assert_eq!(count(&self.replica[key]), expected, "key {key}");
         }
     }

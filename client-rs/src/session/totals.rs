@@ -29,7 +29,10 @@ impl TotalsTable {
     }
 
     pub(super) fn places(&self) -> impl Iterator<Item = &Place> {
-        self.0.iter().filter(|(_, running)| running.totals != Totals::default()).map(|((place, _), _)| place)
+        self.0
+            .iter()
+            .filter(|(_, running)| running.totals != Totals::default())
+            .map(|((place, _), _)| place)
     }
 
     /// Returns whether there is capacity for this counter's total.
@@ -57,7 +60,8 @@ impl TotalsTable {
 
     /// Subtracts `by`, which the latest operation on this counter had added.
     pub(super) fn take_back(&mut self, place: &Place, path: &Path, by: i64) {
-        if let Some(Running { totals: total, .. }) = self.0.get_mut(&(place.clone(), path.clone())) {
+        if let Some(Running { totals: total, .. }) = self.0.get_mut(&(place.clone(), path.clone()))
+        {
             let part = if by >= 0 { &mut total.p } else { &mut total.n };
             *part -= by.unsigned_abs();
         }
@@ -84,8 +88,11 @@ mod tests {
 
     #[test]
     fn a_full_table_has_capacity_only_for_its_own_counters() {
-        let place =
-            |n: usize| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::from(format!("k{n}")) };
+        let place = |n: usize| Place {
+            keyspace: KeyspaceId(1),
+            collection: Bytes::new(),
+            key: Bytes::from(format!("k{n}")),
+        };
         let mut table = TotalsTable::default();
         for n in 0..COUNTERS_MAX {
             assert!(table.has_capacity(&place(n), &vec![]));

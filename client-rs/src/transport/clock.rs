@@ -48,8 +48,14 @@ impl Clock {
     }
 }
 
-#[expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "the client's one reading of the wall clock")]
+#[expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "the client's one reading of the wall clock"
+)]
 pub(crate) fn wall() -> WallTime {
-    let since = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since = std::time::SystemTime::now()
+        .duration_since(std::time::SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -16,7 +16,9 @@ use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, Welcome};
 use shoal_protocol::codec;
 use shoal_protocol::distance::Distance;
 use shoal_protocol::error::{RequestError, decode_response};
-use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
+use shoal_protocol::frame::{
+    CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame,
+};
 use shoal_protocol::id::RequestId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -79,22 +81,35 @@ impl Connection {
         let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
         let first = match next_frame(&mut stream.reader, &mut frames).await {
             Ok(Some(frame)) => frame,
-            Ok(None) => return Err(OpenError::Broken("the connection was closed by the node".into())),
+            Ok(None) => {
+                return Err(OpenError::Broken("the connection was closed by the node".into()));
+            }
             Err(reason) => return Err(OpenError::Broken(reason)),
         };
         let malformed = |error: codec::CodecError| OpenError::Broken(error.to_string());
         let welcome = match first.kind {
             FrameKind::Welcome => codec::decode::<Welcome>(&first.body).map_err(malformed)?,
-            FrameKind::Goodbye => return Err(OpenError::Refused(codec::decode(&first.body).map_err(malformed)?)),
-            FrameKind::Hello | FrameKind::Request | FrameKind::Response | FrameKind::Gossip | FrameKind::Trace => {
-                return Err(OpenError::Broken(format!("expected a welcome, got a {:?} frame", first.kind)));
+            FrameKind::Goodbye => {
+                return Err(OpenError::Refused(codec::decode(&first.body).map_err(malformed)?));
+            }
+            FrameKind::Hello
+            | FrameKind::Request
+            | FrameKind::Response
+            | FrameKind::Gossip
+            | FrameKind::Trace => {
+                return Err(OpenError::Broken(format!(
+                    "expected a welcome, got a {:?} frame",
+                    first.kind
+                )));
             }
         };
 
         let capacity = Semaphore::new(IN_FLIGHT_KIB_MAX);
-        let shared = Arc::new(Shared { state: Mutex::default(), wake_writer: Notify::new(), capacity });
+        let shared =
+            Arc::new(Shared { state: Mutex::default(), wake_writer: Notify::new(), capacity });
         let writer = tokio::spawn(write_all(Arc::clone(&shared), stream.writer)).abort_handle();
-        let reader = tokio::spawn(read_all(Arc::clone(&shared), stream.reader, frames)).abort_handle();
+        let reader =
+            tokio::spawn(read_all(Arc::clone(&shared), stream.reader, frames)).abort_handle();
         Ok(Self {
             welcome,
             token: Token::default(),
@@ -144,7 +159,11 @@ impl Connection {
     }
 
     /// Sends `call` and waits for the response. Sets `left` once the request may reach the node.
-    pub(crate) async fn call(&self, call: &ClientCall, left: &AtomicBool) -> Result<ClientResponse, End> {
+    pub(crate) async fn call(
+        &self,
+        call: &ClientCall,
+        left: &AtomicBool,
+    ) -> Result<ClientResponse, End> {
         let mut body = BytesMut::with_capacity(USUAL_REQUEST_BYTES);
         codec::encode_to(call, &mut body);
         let bytes_max = CLIENT_FRAME_BYTES_MAX as usize - FRAME_HEADER_BYTES;
@@ -247,7 +266,11 @@ async fn write_all(shared: Arc<Shared>, mut writer: Box<dyn AsyncWrite + Send + 
     }
 }
 
-async fn read_all(shared: Arc<Shared>, mut reader: Box<dyn AsyncRead + Send + Unpin>, mut frames: FrameReader) {
+async fn read_all(
+    shared: Arc<Shared>,
+    mut reader: Box<dyn AsyncRead + Send + Unpin>,
+    mut frames: FrameReader,
+) {
     let reason = loop {
         let frame = match next_frame(&mut reader, &mut frames).await {
             Ok(Some(frame)) => frame,
@@ -261,10 +284,15 @@ async fn read_all(shared: Arc<Shared>, mut reader: Box<dyn AsyncRead + Send + Un
                 }
             }
             FrameKind::Goodbye => {
-                let reason = codec::decode::<RequestError>(&frame.body).map(|error| error.to_string());
+                let reason =
+                    codec::decode::<RequestError>(&frame.body).map(|error| error.to_string());
                 break reason.unwrap_or_else(|error| error.to_string());
             }
-            FrameKind::Hello | FrameKind::Welcome | FrameKind::Request | FrameKind::Gossip | FrameKind::Trace => {
+            FrameKind::Hello
+            | FrameKind::Welcome
+            | FrameKind::Request
+            | FrameKind::Gossip
+            | FrameKind::Trace => {
                 break format!("unexpected {:?} frame", frame.kind);
             }
         }

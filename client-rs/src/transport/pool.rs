@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
-use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionGrant};
+use shoal_protocol::client::{
+    ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionGrant,
+};
 use shoal_protocol::distance::Distance;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
@@ -78,13 +80,22 @@ struct Slot {
 
 impl Slot {
     fn live(&self) -> Option<Arc<Connection>> {
-        locked(&self.current).clone().filter(|connection| !connection.is_closed() && !connection.is_retired())
+        locked(&self.current)
+            .clone()
+            .filter(|connection| !connection.is_closed() && !connection.is_retired())
     }
 }
 
 impl Pool {
     pub(crate) fn new(dial: Arc<dyn Dial>, greeting: Greeting, clock: Clock) -> Self {
-        Self { dial, greeting, clock, nodes: Mutex::default(), regions: Mutex::default(), failure: Mutex::default() }
+        Self {
+            dial,
+            greeting,
+            clock,
+            nodes: Mutex::default(),
+            regions: Mutex::default(),
+            failure: Mutex::default(),
+        }
     }
 
     /// Locks the order of the regions, to which every new connection reports.
@@ -93,8 +104,14 @@ impl Pool {
     }
 
     /// Returns a connection of `grant`'s session to the node. Opens one if necessary.
-    pub(crate) async fn connection(&self, target: &Target, grant: SessionGrant) -> Result<Arc<Connection>, End> {
-        let live = locked(&self.nodes).get(target.name()).and_then(|node| node.slots.get(&grant.actor)?.live());
+    pub(crate) async fn connection(
+        &self,
+        target: &Target,
+        grant: SessionGrant,
+    ) -> Result<Arc<Connection>, End> {
+        let live = locked(&self.nodes)
+            .get(target.name())
+            .and_then(|node| node.slots.get(&grant.actor)?.live());
         match live {
             Some(live) => Ok(live),
             // Boxed, because every request would otherwise copy the size of this future.
@@ -132,8 +149,12 @@ impl Pool {
     ) -> Result<ClientResponse, End> {
         let connection = self.connection(target, grant).await?;
         match connection.call(&call(), left).await {
-            Err(End::Responded(RequestError::Unauthenticated { .. })) if self.greeting.tokens.are_renewed() => {
-                Box::pin(self.greeting.tokens.present(Some(connection.token()))).await.map_err(End::Responded)?;
+            Err(End::Responded(RequestError::Unauthenticated { .. }))
+                if self.greeting.tokens.are_renewed() =>
+            {
+                Box::pin(self.greeting.tokens.present(Some(connection.token())))
+                    .await
+                    .map_err(End::Responded)?;
                 connection.retire();
                 self.connection(target, grant).await?.call(&call(), left).await
             }
@@ -146,7 +167,11 @@ impl Pool {
         let connection = self.open(target, None).await?;
         let grant = connection.welcome().session;
         let slot = Slot { current: Mutex::new(Some(Arc::new(connection))), ..Slot::default() };
-        locked(&self.nodes).entry(target.name().into()).or_default().slots.insert(grant.actor, Arc::new(slot));
+        locked(&self.nodes)
+            .entry(target.name().into())
+            .or_default()
+            .slots
+            .insert(grant.actor, Arc::new(slot));
         Ok(grant)
     }
 
@@ -166,7 +191,9 @@ impl Pool {
     pub(crate) fn cost(&self, target: &Target, actor: Actor) -> (Distance, usize) {
         let mut nodes = locked(&self.nodes);
         let Some(node) = nodes.get_mut(target.name()) else { return (Distance::NEAR, 0) };
-        let Some(connection) = node.slots.get(&actor).and_then(|slot| slot.live()) else { return (node.distance, 0) };
+        let Some(connection) = node.slots.get(&actor).and_then(|slot| slot.live()) else {
+            return (node.distance, 0);
+        };
         // The shortest round trip of a connection can only fall.
         if node.distance != Distance::NEAR {
             node.distance = connection.distance();
@@ -176,17 +203,28 @@ impl Pool {
 
     /// Returns whether the node has lately responded to no request at all.
     pub(crate) fn is_avoided(&self, target: &Target) -> bool {
-        locked(&self.nodes).get(target.name()).is_some_and(|node| node.breaker.open_until().is_some())
+        locked(&self.nodes)
+            .get(target.name())
+            .is_some_and(|node| node.breaker.open_until().is_some())
     }
 
     /// Returns whether an avoided node may be tried again.
     pub(crate) fn has_due(&self) -> bool {
-        locked(&self.nodes).values().filter_map(|node| node.breaker.open_until()).any(|at| at <= self.clock.instant())
+        locked(&self.nodes)
+            .values()
+            .filter_map(|node| node.breaker.open_until())
+            .any(|at| at <= self.clock.instant())
     }
 
     /// Returns whether an avoided node may be tried again and has no connection of `actor`. Returns true to
     /// only one caller, which must then try the node.
-    pub(crate) fn is_lost(&self, target: &Target, actor: Actor, now: Instant, rng: &mut ChaCha8Rng) -> bool {
+    pub(crate) fn is_lost(
+        &self,
+        target: &Target,
+        actor: Actor,
+        now: Instant,
+        rng: &mut ChaCha8Rng,
+    ) -> bool {
         let mut nodes = locked(&self.nodes);
         let Some(node) = nodes.get_mut(target.name()) else { return false };
         let is_connected = node.slots.get(&actor).is_some_and(|slot| slot.live().is_some());
@@ -206,9 +244,11 @@ impl Pool {
         }
         let mut nodes = locked(&self.nodes);
         let left = (0..targets.len()).filter(|at| !tried.contains(at));
-        let admitted =
-            left.clone().find(|at| nodes.get_mut(targets[*at].name()).is_none_or(|node| node.breaker.admit(now, rng)));
-        let reopens = |at: &usize| nodes.get(targets[*at].name()).and_then(|node| node.breaker.open_until());
+        let admitted = left.clone().find(|at| {
+            nodes.get_mut(targets[*at].name()).is_none_or(|node| node.breaker.admit(now, rng))
+        });
+        let reopens =
+            |at: &usize| nodes.get(targets[*at].name()).and_then(|node| node.breaker.open_until());
         let at = admitted.or_else(|| left.min_by_key(|at| reopens(at)))?;
         tried.push(at);
         targets.get(at).cloned()
@@ -244,7 +284,11 @@ impl Pool {
         locked(&self.failure).clone()
     }
 
-    async fn open(&self, target: &Target, session: Option<SessionGrant>) -> Result<Connection, End> {
+    async fn open(
+        &self,
+        target: &Target,
+        session: Option<SessionGrant>,
+    ) -> Result<Connection, End> {
         let tokens = &self.greeting.tokens;
         let token = tokens.present(None).await.map_err(End::Responded)?;
         match self.open_with(target, session, &token).await {
@@ -275,7 +319,8 @@ impl Pool {
             let error = match opened {
                 Ok(Ok(connection)) => {
                     self.clock.set(connection.welcome().wall);
-                    self.regions().reached(&connection.welcome().region, connection.distance().round_trip());
+                    self.regions()
+                        .reached(&connection.welcome().region, connection.distance().round_trip());
                     let mut nodes = locked(&self.nodes);
                     for known in [address.as_str(), target.name()] {
                         let node = nodes.entry(known.into()).or_default();
@@ -286,9 +331,10 @@ impl Pool {
                 }
                 Ok(Err(Failed::Refused(error))) => return Err(End::Responded(error)),
                 Ok(Err(Failed::NoStream(error))) => error,
-                Err(_elapsed) => {
-                    DialError::Unreachable { address: address.clone(), reason: "no response in time".into() }
-                }
+                Err(_elapsed) => DialError::Unreachable {
+                    address: address.clone(),
+                    reason: "no response in time".into(),
+                },
             };
             tracing::debug!(%error, "connection failed");
             *locked(&self.failure) = Some(error);
@@ -300,7 +346,9 @@ impl Pool {
         let stream = self.dial.dial(address).await.map_err(Failed::NoStream)?;
         Connection::open(stream, hello).await.map_err(|error| match error {
             OpenError::Refused(error) => Failed::Refused(error),
-            OpenError::Broken(reason) => Failed::NoStream(DialError::Unreachable { address: address.into(), reason }),
+            OpenError::Broken(reason) => {
+                Failed::NoStream(DialError::Unreachable { address: address.into(), reason })
+            }
         })
     }
 }

@@ -36,7 +36,8 @@ impl RegionOrder {
             return;
         }
         let may_move = !self.is_fixed || self.keyspaces.is_empty();
-        let farther = self.measured.iter().position(|(_, other)| may_move && round_trip + MARGIN < *other);
+        let farther =
+            self.measured.iter().position(|(_, other)| may_move && round_trip + MARGIN < *other);
         self.measured.insert(farther.unwrap_or(self.measured.len()), (region.into(), round_trip));
     }
 
@@ -46,12 +47,19 @@ impl RegionOrder {
 
     /// Returns whether no measurement can change the choice among these regions.
     pub(crate) fn is_decided(&self, area: &[String]) -> bool {
-        let near = self.measured.iter().filter(|(_, round_trip)| *round_trip <= MARGIN).map(|(region, _)| region);
+        let near = self
+            .measured
+            .iter()
+            .filter(|(_, round_trip)| *round_trip <= MARGIN)
+            .map(|(region, _)| region);
         area.len() < 2 || self.preferred.iter().chain(near).any(|region| area.contains(region))
     }
 
     pub(crate) fn learn(&mut self, info: &KeyspaceInfo) {
-        self.keyspaces.insert(info.id, (info.spec.class, info.area.as_ref().is_some_and(|area| area.is_confined)));
+        self.keyspaces.insert(
+            info.id,
+            (info.spec.class, info.area.as_ref().is_some_and(|area| area.is_confined)),
+        );
     }
 
     pub(crate) fn class_of(&self, keyspace: KeyspaceId) -> Option<ReplicationClass> {
@@ -66,7 +74,9 @@ impl RegionOrder {
     /// Removes the nodes that must not see the data of a keyspace. Replicas are never among them.
     pub(crate) fn confine(&self, keyspace: KeyspaceId, candidates: &mut Candidates) {
         let Candidates { targets, area, .. } = candidates;
-        if !area.is_empty() && self.keyspaces.get(&keyspace).is_some_and(|(_, is_confined)| *is_confined) {
+        if !area.is_empty()
+            && self.keyspaces.get(&keyspace).is_some_and(|(_, is_confined)| *is_confined)
+        {
             targets.retain(|target| area.contains(&target.region));
         }
     }
@@ -84,7 +94,8 @@ impl RegionOrder {
         if self.is_fixed
             && let Some(home) = self.first(area, now)
         {
-            *replicas_count = targets[..*replicas_count].iter().filter(|target| target.region == *home).count();
+            *replicas_count =
+                targets[..*replicas_count].iter().filter(|target| target.region == *home).count();
             targets.retain(|target| target.region == *home);
         }
     }

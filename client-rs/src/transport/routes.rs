@@ -48,15 +48,28 @@ pub(crate) struct Candidates {
 
 impl RouteTable {
     pub(crate) fn new(seeds: &[String]) -> Self {
-        let target = |seed: &String| Arc::new(Target { addresses: vec![seed.clone()], region: String::new() });
-        Self { seeds: seeds.iter().map(target).collect(), classes: Mutex::default(), in_flight: Mutex::default() }
+        let target = |seed: &String| {
+            Arc::new(Target { addresses: vec![seed.clone()], region: String::new() })
+        };
+        Self {
+            seeds: seeds.iter().map(target).collect(),
+            classes: Mutex::default(),
+            in_flight: Mutex::default(),
+        }
     }
 
     /// Stores the routes that a node reported.
-    pub(crate) fn learn(&self, class: ReplicationClass, routes: Arc<Routes>, pool: &Pool, now: Instant) {
+    pub(crate) fn learn(
+        &self,
+        class: ReplicationClass,
+        routes: Arc<Routes>,
+        pool: &Pool,
+        now: Instant,
+    ) {
         let seeds = || self.seeds.iter().flat_map(|seed| &seed.addresses);
         // An address where a node has responded before certainly works from here, so it comes first.
-        let proven: Vec<(Option<NodeId>, &String)> = seeds().map(|seed| (pool.id_at(seed), seed)).collect();
+        let proven: Vec<(Option<NodeId>, &String)> =
+            seeds().map(|seed| (pool.id_at(seed), seed)).collect();
         let target_of = |node: &NodeEndpoint| {
             let own = proven.iter().filter(|(id, _)| *id == Some(node.node)).map(|(_, seed)| *seed);
             let mut addresses: Vec<String> = Vec::new();
@@ -68,16 +81,21 @@ impl RouteTable {
             Arc::new(Target { addresses, region: node.region.clone() })
         };
         let nodes: Vec<Arc<Target>> = routes.nodes.iter().map(target_of).collect();
-        let is_known = |seed: &Arc<Target>| nodes.iter().any(|node| node.addresses.contains(&seed.addresses[0]));
+        let is_known = |seed: &Arc<Target>| {
+            nodes.iter().any(|node| node.addresses.contains(&seed.addresses[0]))
+        };
         let others = self.seeds.iter().filter(|seed| !is_known(seed)).cloned().collect();
         let mut area = Vec::new();
-        for holder in routes.preference.iter().flatten().filter_map(|index| nodes.get(usize::from(*index))) {
+        for holder in
+            routes.preference.iter().flatten().filter_map(|index| nodes.get(usize::from(*index)))
+        {
             if !holder.region.is_empty() && !area.contains(&holder.region) {
                 area.push(holder.region.clone());
             }
         }
         let area = area.into();
-        locked(&self.classes).insert(class, Known { routes, nodes, others, area, since: Some(now), learned: now });
+        locked(&self.classes)
+            .insert(class, Known { routes, nodes, others, area, since: Some(now), learned: now });
         locked(&self.in_flight).remove(&class);
     }
 
@@ -106,25 +124,42 @@ impl RouteTable {
     /// Returns the nodes for a request to `partition`: its replicas in order, then all other nodes, then the
     /// configured addresses.
     pub(crate) fn candidates(&self, partition: Option<Partition>) -> Candidates {
-        self.candidates_in(partition.map(|partition| partition.class), partition.map(|partition| partition.index))
+        self.candidates_in(
+            partition.map(|partition| partition.class),
+            partition.map(|partition| partition.index),
+        )
     }
 
     /// Does the same for a request that may concern all partitions of a class.
-    pub(crate) fn candidates_in(&self, class: Option<ReplicationClass>, index: Option<u16>) -> Candidates {
+    pub(crate) fn candidates_in(
+        &self,
+        class: Option<ReplicationClass>,
+        index: Option<u16>,
+    ) -> Candidates {
         let classes = locked(&self.classes);
         let known = match class {
             Some(class) => classes.get(&class),
             None => classes.values().next(),
         };
         let Some(known) = known else {
-            return Candidates { targets: self.seeds.clone(), replicas_count: 0, area: Arc::default() };
+            return Candidates {
+                targets: self.seeds.clone(),
+                replicas_count: 0,
+                area: Arc::default(),
+            };
         };
         let preference = index.and_then(|index| known.routes.preference.get(usize::from(index)));
-        let replicas: Vec<usize> = preference.into_iter().flatten().map(|index| usize::from(*index)).collect();
-        let reachable = |index: usize| known.nodes.get(index).filter(|node| !node.addresses.is_empty()).cloned();
-        let mut targets: Vec<Arc<Target>> = replicas.iter().filter_map(|index| reachable(*index)).collect();
+        let replicas: Vec<usize> =
+            preference.into_iter().flatten().map(|index| usize::from(*index)).collect();
+        let reachable = |index: usize| {
+            known.nodes.get(index).filter(|node| !node.addresses.is_empty()).cloned()
+        };
+        let mut targets: Vec<Arc<Target>> =
+            replicas.iter().filter_map(|index| reachable(*index)).collect();
         let replicas_count = targets.len();
-        targets.extend((0..known.nodes.len()).filter(|index| !replicas.contains(index)).filter_map(reachable));
+        targets.extend(
+            (0..known.nodes.len()).filter(|index| !replicas.contains(index)).filter_map(reachable),
+        );
         targets.extend(known.others.iter().cloned());
         Candidates { targets, replicas_count, area: Arc::clone(&known.area) }
     }
@@ -168,7 +203,10 @@ mod tests {
 
     fn names(table: &RouteTable, index: u16) -> (Vec<String>, usize) {
         let candidates = table.candidates(Some(Partition { class: CLASS, index }));
-        (candidates.targets.iter().map(|target| target.name().to_owned()).collect(), candidates.replicas_count)
+        (
+            candidates.targets.iter().map(|target| target.name().to_owned()).collect(),
+            candidates.replicas_count,
+        )
     }
 
     fn table() -> (RouteTable, Pool) {
@@ -192,7 +230,11 @@ mod tests {
             "the partition does not exist"
         );
         table.learn(CLASS, routes(&["a"], vec![0, 9]), &pool, Instant(0));
-        assert_eq!(names(&table, 0), (["a", "b", "x"].map(String::from).into(), 1), "an index out of range");
+        assert_eq!(
+            names(&table, 0),
+            (["a", "b", "x"].map(String::from).into(), 1),
+            "an index out of range"
+        );
     }
 
     #[test]

@@ -60,18 +60,24 @@ impl Tokens {
     pub(crate) async fn present(&self, refused: Option<&Token>) -> Result<Token, RequestError> {
         let fetch = match &self.source {
             TokenSource::None => return Ok(Token { text: None, renew_at: None }),
-            TokenSource::Fixed(text) => return Ok(Token { text: Some(text.clone()), renew_at: None }),
+            TokenSource::Fixed(text) => {
+                return Ok(Token { text: Some(text.clone()), renew_at: None });
+            }
             TokenSource::Fetched(fetch) => fetch,
         };
         let mut latest = self.latest.lock().await;
-        if let Some(token) = latest.as_ref().filter(|token| !token.is_due() && Some(*token) != refused) {
+        if let Some(token) =
+            latest.as_ref().filter(|token| !token.is_due() && Some(*token) != refused)
+        {
             return Ok(token.clone());
         }
-        let none =
-            |reason: String| RequestError::Unauthenticated { reason: format!("cannot get an access token: {reason}") };
+        let none = |reason: String| RequestError::Unauthenticated {
+            reason: format!("cannot get an access token: {reason}"),
+        };
         let text = fetch().await.map_err(none)?;
         let now = wall();
-        let renew_at = ends_at(&text).map(|end| WallTime(now.0 + end.0.saturating_sub(now.0) / 10 * 9));
+        let renew_at =
+            ends_at(&text).map(|end| WallTime(now.0 + end.0.saturating_sub(now.0) / 10 * 9));
         let token = Token { text: Some(text), renew_at };
         *latest = Some(token.clone());
         Ok(token)
@@ -117,7 +123,10 @@ mod tests {
     fn the_expiry_of_a_signed_token_is_read_and_other_tokens_have_none() {
         let key = SigningKey::generate().unwrap();
         let left = |token: &str| ends_at(token).map(|end| end.0.saturating_sub(wall().0) / 1_000);
-        assert!(left(&key.sign("ada", &[], Duration::from_mins(1))).is_some_and(|seconds| (1..=60).contains(&seconds)));
+        assert!(
+            left(&key.sign("ada", &[], Duration::from_mins(1)))
+                .is_some_and(|seconds| (1..=60).contains(&seconds))
+        );
         for other in ["", "shoal_AAAA", "a.b.c", "a.e30.c"] {
             assert_eq!(left(other), None, "{other}");
         }

@@ -43,7 +43,11 @@ impl Serializer for Finite {
     type SerializeStructVariant = Self;
 
     fn serialize_f64(self, number: f64) -> Result<()> {
-        if number.is_finite() { Ok(()) } else { Err(Error::custom(format!("JSON has no number {number}"))) }
+        if number.is_finite() {
+            Ok(())
+        } else {
+            Err(Error::custom(format!("JSON has no number {number}")))
+        }
     }
 
     fn serialize_f32(self, number: f32) -> Result<()> {
@@ -58,7 +62,13 @@ impl Serializer for Finite {
         inner.serialize(self)
     }
 
-    fn serialize_newtype_variant<T: Serialize + ?Sized>(self, _: &str, _: u32, _: &str, inner: &T) -> Result<()> {
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &str,
+        _: u32,
+        _: &str,
+        inner: &T,
+    ) -> Result<()> {
         inner.serialize(self)
     }
 

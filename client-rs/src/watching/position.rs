@@ -57,7 +57,9 @@ impl FromStr for WatchPosition {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let position = bytes_of(text.trim()).and_then(|bytes| codec::decode(&bytes).ok());
-        position.ok_or_else(|| Error::Config { reason: "the position is damaged; start the watch without it".into() })
+        position.ok_or_else(|| Error::Config {
+            reason: "the position is damaged; start the watch without it".into(),
+        })
     }
 }
 
@@ -66,12 +68,16 @@ fn text_of(bytes: &[u8]) -> String {
         return URL_SAFE_NO_PAD.encode(bytes);
     }
     let mut compressed = Vec::new();
-    ZlibEncoder::new(bytes, Compression::default()).read_to_end(&mut compressed).expect("a slice can be read");
+    ZlibEncoder::new(bytes, Compression::default())
+        .read_to_end(&mut compressed)
+        .expect("a slice can be read");
     format!("{COMPRESSED}{}", URL_SAFE_NO_PAD.encode(compressed))
 }
 
 fn bytes_of(text: &str) -> Option<Vec<u8>> {
-    let Some(text) = text.strip_prefix(COMPRESSED) else { return URL_SAFE_NO_PAD.decode(text).ok() };
+    let Some(text) = text.strip_prefix(COMPRESSED) else {
+        return URL_SAFE_NO_PAD.decode(text).ok();
+    };
     let compressed = URL_SAFE_NO_PAD.decode(text).ok()?;
     let mut bytes = Vec::new();
     ZlibDecoder::new(&compressed[..]).take(POSITION_BYTES_MAX).read_to_end(&mut bytes).ok()?;

@@ -64,7 +64,8 @@ pub trait WatchSender {
     type Error: Send + 'static;
 
     /// Sends a request to any node; after a pause if it has failed before.
-    fn send(&self, request: PartRequest) -> BoxFuture<'static, Result<ClientResponse, Self::Error>>;
+    fn send(&self, request: PartRequest)
+    -> BoxFuture<'static, Result<ClientResponse, Self::Error>>;
 
     /// Returns how long requests may fail before this error is reported.
     fn patience(&self, error: &Self::Error) -> Duration;
@@ -104,23 +105,42 @@ impl<S: WatchSender> Watcher<S> {
     ///
     /// # Errors
     /// `config`: the position belongs to another watch.
-    pub fn new(sender: S, name: KeyspaceName, place: Place, below: bool, from: WatchFrom) -> Result<Self, Error> {
+    pub fn new(
+        sender: S,
+        name: KeyspaceName,
+        place: Place,
+        below: bool,
+        from: WatchFrom,
+    ) -> Result<Self, Error> {
         let keyspace = place.keyspace;
         let mut position = WatchPosition::new(name, place, below, from != WatchFrom::Now);
         let mut must_restart = false;
         if let WatchFrom::Position(stored) = from {
             if !stored.has_address_of(&position) {
                 return Err(Error::Config {
-                    reason: "the position belongs to another watch; start this one without it".into(),
+                    reason: "the position belongs to another watch; start this one without it"
+                        .into(),
                 });
             }
-            must_restart = stored.place.keyspace != keyspace || stored.stages.iter().any(lacks_cursor);
+            must_restart =
+                stored.place.keyspace != keyspace || stored.stages.iter().any(lacks_cursor);
             position = stored;
         }
         let idle = all_idle(&position);
         let began = Instant::now();
         let (in_flight, preparing, failing, receipts) = Default::default();
-        Ok(Self { sender, keyspace, idle, position, must_restart, in_flight, preparing, failing, receipts, began })
+        Ok(Self {
+            sender,
+            keyspace,
+            idle,
+            position,
+            must_restart,
+            in_flight,
+            preparing,
+            failing,
+            receipts,
+            began,
+        })
     }
 
     /// Returns the position after the events that were returned.
@@ -147,7 +167,8 @@ impl<S: WatchSender> Watcher<S> {
             return Poll::Ready(Ok(self.restart()));
         }
         self.send_due();
-        let response = ready!(self.in_flight.poll_next_unpin(cx)).expect("at least one request stays in flight");
+        let response = ready!(self.in_flight.poll_next_unpin(cx))
+            .expect("at least one request stays in flight");
         Poll::Ready(self.on_response(response))
     }
 
@@ -159,12 +180,18 @@ impl<S: WatchSender> Watcher<S> {
             let stage = self.position.stages[usize::from(part)].clone();
             let is_due = lacks_cursor(&stage) == is_beginning;
             if is_due && is_listed(&stage) {
-                let stage = self.receipts.get(&part).cloned().map_or(stage, |cursor| Stage::Following { cursor });
+                let stage = self
+                    .receipts
+                    .get(&part)
+                    .cloned()
+                    .map_or(stage, |cursor| Stage::Following { cursor });
                 self.send(part, stage, Some((now - self.began).clamp(WAIT, 4 * WAIT)));
             } else if is_due && self.preparing.len() < preparing_max {
                 self.preparing.insert(part);
                 self.send(part, stage, None);
-            } else if let (true, Stage::Listing { cursor, .. }) = (is_due && refresh_at <= now, stage) {
+            } else if let (true, Stage::Listing { cursor, .. }) =
+                (is_due && refresh_at <= now, stage)
+            {
                 self.send(part, Stage::Following { cursor }, Some(REFRESH_WAIT));
             } else {
                 self.idle.insert(part, refresh_at);
@@ -184,17 +211,25 @@ impl<S: WatchSender> Watcher<S> {
         }
         let failures_count = self.failing.get(&part).map_or(0, |failed| failed.count);
         let result = self.sender.send(PartRequest { partition, request, wait, failures_count });
-        self.in_flight.push(Box::pin(async move { PartResponse { part, watching, result: result.await } }));
+        self.in_flight
+            .push(Box::pin(async move { PartResponse { part, watching, result: result.await } }));
     }
 
-    fn on_response(&mut self, response: PartResponse<S::Error>) -> Result<Vec<WatchEvent>, S::Error> {
+    fn on_response(
+        &mut self,
+        response: PartResponse<S::Error>,
+    ) -> Result<Vec<WatchEvent>, S::Error> {
         let PartResponse { part, mut watching, result } = response;
         let was_preparing = self.preparing.remove(&part);
         self.idle.insert(part, Instant::now());
         let reason = "a page of the content is incomplete: a row is too large";
         let incomplete = || S::error_of(RequestError::NotServing { reason: reason.into() });
-        let mut events = match result.and_then(|response| watching.on_response(response).ok_or_else(incomplete)) {
-            Ok(events) if events.last() == Some(&WatchEvent::Restarted) => return Ok(self.restart()),
+        let mut events = match result
+            .and_then(|response| watching.on_response(response).ok_or_else(incomplete))
+        {
+            Ok(events) if events.last() == Some(&WatchEvent::Restarted) => {
+                return Ok(self.restart());
+            }
             Ok(events) => events,
             Err(error) => return self.on_error(part, error).map(|()| Vec::new()),
         };
@@ -204,7 +239,9 @@ impl<S: WatchSender> Watcher<S> {
             self.idle.insert(part, Instant::now() + REFRESH_EVERY);
         }
         match (&mut self.position.stages[usize::from(part)], watching.stage) {
-            (Stage::Listing { cursor, .. }, Stage::Following { cursor: newer }) if !was_preparing => {
+            (Stage::Listing { cursor, .. }, Stage::Following { cursor: newer })
+                if !was_preparing =>
+            {
                 *cursor = without_receipt(&newer)
             }
             (Stage::Following { cursor }, Stage::Following { cursor: newer }) => {
@@ -213,7 +250,9 @@ impl<S: WatchSender> Watcher<S> {
             }
             (stage, next) => *stage = next,
         }
-        events.pop_if(|event| *event == WatchEvent::CaughtUp && !self.position.stages.iter().all(is_listed));
+        events.pop_if(|event| {
+            *event == WatchEvent::CaughtUp && !self.position.stages.iter().all(is_listed)
+        });
         Ok(events)
     }
 
@@ -282,14 +321,31 @@ mod tests {
     impl WatchSender for Scripted {
         type Error = RequestError;
 
-        fn send(&self, request: PartRequest) -> BoxFuture<'static, Result<ClientResponse, RequestError>> {
+        fn send(
+            &self,
+            request: PartRequest,
+        ) -> BoxFuture<'static, Result<ClientResponse, RequestError>> {
             let response = if let DataRequest::Watch(watch) = request.request {
                 assert_eq!(watch.partition, request.partition);
-                if watch.cursor.is_none() { Some(changes(Some("first"))) } else { locked(&self.0).pop() }
+                if watch.cursor.is_none() {
+                    Some(changes(Some("first")))
+                } else {
+                    locked(&self.0).pop()
+                }
             } else {
                 let key = request.partition.unwrap().to_string().into();
-                let rows = vec![Row { collection: Bytes::new(), key, object: Bytes::new(), context: None }];
-                Some(ClientResponse::Page(Page { rows, complete: true, horizon: Day::NONE, ..Page::default() }))
+                let rows = vec![Row {
+                    collection: Bytes::new(),
+                    key,
+                    object: Bytes::new(),
+                    context: None,
+                }];
+                Some(ClientResponse::Page(Page {
+                    rows,
+                    complete: true,
+                    horizon: Day::NONE,
+                    ..Page::default()
+                }))
             };
             match response {
                 Some(response) => Box::pin(ready(Ok(response))),
@@ -317,25 +373,39 @@ mod tests {
 
     fn watcher(from: WatchFrom, responses: Vec<ClientResponse>) -> Watcher<Scripted> {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-        Watcher::new(Scripted(responses.into()), KeyspaceName::new("app").unwrap(), place, true, from).unwrap()
+        Watcher::new(
+            Scripted(responses.into()),
+            KeyspaceName::new("app").unwrap(),
+            place,
+            true,
+            from,
+        )
+        .unwrap()
     }
 
     /// Returns the events of at most `polls_max` responses.
     fn events(watcher: &mut Watcher<Scripted>, polls_max: usize) -> Vec<WatchEvent> {
         let mut cx = Context::from_waker(Waker::noop());
         let polls = (0..polls_max).map(|_| watcher.poll_events(&mut cx));
-        polls.flat_map(|poll| if let Poll::Ready(events) = poll { events.unwrap() } else { Vec::new() }).collect()
+        polls
+            .flat_map(
+                |poll| if let Poll::Ready(events) = poll { events.unwrap() } else { Vec::new() },
+            )
+            .collect()
     }
 
     #[track_caller]
     fn assert_all_rows_then_caught_up(events: &[WatchEvent]) {
-        let key = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { Some(row.key.clone()) } else { None };
+        let key = |event: &WatchEvent| {
+            if let WatchEvent::Changed(row) = event { Some(row.key.clone()) } else { None }
+        };
         assert_eq!(events.iter().filter_map(key).collect::<BTreeSet<_>>().len(), 256);
         assert_eq!((events.len(), events.last()), (257, Some(&WatchEvent::CaughtUp)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_that_continues_in_the_middle_of_its_listing_has_every_row_before_it_has_caught_up() {
+    async fn a_watch_that_continues_in_the_middle_of_its_listing_has_every_row_before_it_has_caught_up()
+     {
         let mut first = watcher(WatchFrom::Current, Vec::new());
         let mut all = events(&mut first, 356);
         assert!(!all.is_empty() && all.len() <= 100 && first.preparing.len() <= LISTING_MAX);
@@ -344,14 +414,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn all_partitions_have_cursors_before_the_first_row_and_renew_them_until_they_are_listed() {
+    async fn all_partitions_have_cursors_before_the_first_row_and_renew_them_until_they_are_listed()
+    {
         let mut watcher = watcher(WatchFrom::Current, vec![changes(Some("newer")); 256]);
         assert_eq!(events(&mut watcher, 256), []);
         assert!(!watcher.position.stages.iter().any(lacks_cursor));
 
         tokio::time::advance(REFRESH_EVERY).await;
         let mut all = events(&mut watcher, 256);
-        assert_eq!(watcher.position.stages[255], Stage::Listing { cursor: "newer".into(), page: None });
+        assert_eq!(
+            watcher.position.stages[255],
+            Stage::Listing { cursor: "newer".into(), page: None }
+        );
         all.extend(events(&mut watcher, 2_000));
         assert_all_rows_then_caught_up(&all);
     }
@@ -359,8 +433,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_receipt_is_not_stored_and_does_not_outlast_a_listing() {
         let cursor = Some([&[RECEIPT_TAG; RECEIPT_BYTES][..], b"newer"].concat().into());
-        let response =
-            ClientResponse::Changes(Changes { rows: Vec::new(), cursor, horizon: Day::NONE, has_more: false });
+        let response = ClientResponse::Changes(Changes {
+            rows: Vec::new(),
+            cursor,
+            horizon: Day::NONE,
+            has_more: false,
+        });
         for (from, has_receipt) in [(WatchFrom::Now, true), (WatchFrom::Current, false)] {
             let mut watcher = watcher(from, vec![response.clone(); 256]);
             watcher.begin().await.unwrap();

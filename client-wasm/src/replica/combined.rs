@@ -11,9 +11,8 @@ pub(super) fn combined(earlier: &Operation, later: &Operation) -> Option<Operati
         (Operation::CounterAdd { by: a }, Operation::CounterAdd { by: b }) => {
             Some(Operation::CounterAdd { by: a.checked_add(*b)? })
         }
-        (Operation::Replace { .. }, Operation::Replace { .. }) | (Operation::Put { .. }, Operation::Put { .. }) => {
-            Some(later.clone())
-        }
+        (Operation::Replace { .. }, Operation::Replace { .. })
+        | (Operation::Put { .. }, Operation::Put { .. }) => Some(later.clone()),
         (
             Operation::MapUpdate { field: a, operation: earlier },
             Operation::MapUpdate { field: b, operation: later },
@@ -21,7 +20,9 @@ pub(super) fn combined(earlier: &Operation, later: &Operation) -> Option<Operati
             let operation = Box::new(combined(earlier, later)?);
             Some(Operation::MapUpdate { field: a.clone(), operation })
         }
-        (Operation::Patch(a), Operation::Patch(b)) if a.is_whole() && b.is_whole() => Some(later.clone()),
+        (Operation::Patch(a), Operation::Patch(b)) if a.is_whole() && b.is_whole() => {
+            Some(later.clone())
+        }
         (Operation::Patch(a), Operation::Patch(b))
             if !a.is_whole() && !b.is_whole() && earlier.dots_count() == later.dots_count() =>
         {
@@ -30,7 +31,10 @@ pub(super) fn combined(earlier: &Operation, later: &Operation) -> Option<Operati
                 parts.push((path.clone(), combined(earlier, later).filter(|_| path == other)?));
             }
             // Additions with lifetimes have further dots. They stay apart, because the field may expire between them.
-            Patch::new(parts).ok().map(Operation::Patch).filter(|both| both.dots_count() == later.dots_count())
+            Patch::new(parts)
+                .ok()
+                .map(Operation::Patch)
+                .filter(|both| both.dots_count() == later.dots_count())
         }
         _ => None,
     }

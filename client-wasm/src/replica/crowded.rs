@@ -21,11 +21,15 @@ use super::{EntryId, Replica};
 impl Replica {
     /// Handles a refusal after which a bound entry is sent in another form. Returns whether it did.
     pub(super) fn fall_back(&mut self, now: Instant, id: EntryId, refusal: &RequestError) -> bool {
-        let Some(entry) = self.outbox.entry(id).filter(|entry| entry.is_bound()) else { return false };
+        let Some(entry) = self.outbox.entry(id).filter(|entry| entry.is_bound()) else {
+            return false;
+        };
         match Fallback::after(refusal, &entry.operation, self.delivery.may_have_happened(id)) {
             // Without the session, a replica gives the value a date that wins.
             Some(Fallback::WithoutSession | Fallback::DateAfter(_)) => self.crowded_out(now, id),
-            Some(Fallback::KeepDate) if self.delivery.waive_winning(id) => self.delivery.pause(now, id, Duration::ZERO),
+            Some(Fallback::KeepDate) if self.delivery.waive_winning(id) => {
+                self.delivery.pause(now, id, Duration::ZERO)
+            }
             Some(Fallback::KeepDate) | None => return false,
         }
         true
@@ -70,7 +74,8 @@ impl Replica {
 /// Returns the request for a sessionless entry that is the first of its place.
 pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
     let mut seen = Seen::default();
-    let is_offline = !is_written_online && (entry.reads.is_some() || entry.operation.value().is_some());
+    let is_offline =
+        !is_written_online && (entry.reads.is_some() || entry.operation.value().is_some());
     // A read of a busy key is outdated at once, so the node reads instead.
     let has_read = entry.reads.is_some_and(|reads| reads.count > 0);
     let removes = !has_read && (entry.operation.observes() || entry.operation.is_blind_put());

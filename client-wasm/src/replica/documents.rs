@@ -36,10 +36,16 @@ impl Replica {
     pub(super) fn read_again(&mut self, now: Now, id: EntryId, error: &RequestError) -> bool {
         let Some(entry) = self.outbox.entry(id) else { return false };
         // An addition to a field must reset the earlier ones of its session that have expired.
-        let revives = matches!(error, RequestError::CounterChanged) && entry.operation.counter_by().is_some();
-        let Some(reads) = entry.reads.or(revives.then_some(Reads { is_due: true, count: 0 })) else { return false };
+        let revives =
+            matches!(error, RequestError::CounterChanged) && entry.operation.counter_by().is_some();
+        let Some(reads) = entry.reads.or(revives.then_some(Reads { is_due: true, count: 0 }))
+        else {
+            return false;
+        };
         let is_superseded = matches!(error, RequestError::Superseded { .. });
-        if !is_superseded && !matches!(error, RequestError::WrongType { .. } | RequestError::CounterChanged) {
+        if !is_superseded
+            && !matches!(error, RequestError::WrongType { .. } | RequestError::CounterChanged)
+        {
             return false;
         }
 
@@ -56,7 +62,10 @@ impl Replica {
         self.delivery.withdraw(id);
         self.outbox.unbind(id, Stage::Waiting);
         if let Some(entry) = self.outbox.entry(id) {
-            self.outbox.rebase(id, Entry { reads: Some(Reads { is_due: true, ..reads }), ..entry.clone() });
+            self.outbox.rebase(
+                id,
+                Entry { reads: Some(Reads { is_due: true, ..reads }), ..entry.clone() },
+            );
         }
         self.journal.note(Record::Entry(id));
         true
@@ -72,27 +81,34 @@ impl Replica {
             return self.delivery.pause(now.instant, id, Duration::ZERO);
         };
 
-        let mut entry = Entry { reads: Some(Reads { is_due: false, count: reads.count + 1 }), ..entry.clone() };
+        let mut entry =
+            Entry { reads: Some(Reads { is_due: false, count: reads.count + 1 }), ..entry.clone() };
         let is_online = self.delivery.is_written_online(id);
         let session = self.minter.grant().map_or(PREVIEW, |grant| grant.actor);
         let mut rebase = || -> Result<(), BindError> {
             entry.seen.proofs.add(found.context(), &got.context);
             if is_online {
                 entry.hlc = entry.hlc.max(found.hlc_before(&entry.operation).next_write(now.wall));
-                entry.seen.object = Seen::by(&entry.operation, entry.hlc, &found, &entry.seen.proofs)?.object;
-            } else if let Some(last) = last_date_of(session, &found).filter(|last| !last.is_implausible(now.wall)) {
+                entry.seen.object =
+                    Seen::by(&entry.operation, entry.hlc, &found, &entry.seen.proofs)?.object;
+            } else if let Some(last) =
+                last_date_of(session, &found).filter(|last| !last.is_implausible(now.wall))
+            {
                 // The session's writes came before this one, even if the clock has gone back since.
                 entry.hlc = entry.hlc.max(last.next(last.wall()));
             }
-            entry.overtaken = entry.offline_write(session).overtaken(&found, got.horizon, now.wall)?;
+            entry.overtaken =
+                entry.offline_write(session).overtaken(&found, got.horizon, now.wall)?;
             Ok(())
         };
-        let mut verdict = rebase().map_err(|error| RequestError::BadRequest { reason: error.to_string() });
+        let mut verdict =
+            rebase().map_err(|error| RequestError::BadRequest { reason: error.to_string() });
 
         // An offline patch of a document that its device showed is concurrent with a delete, and is no error.
         if is_online || entry.changes.first().is_some_and(Path::is_empty) {
             found.merge_into(&entry.acked.object);
-            verdict = found.check_target(&entry.operation, info.spec.conflict(), now.wall).and(verdict);
+            verdict =
+                found.check_target(&entry.operation, info.spec.conflict(), now.wall).and(verdict);
         }
         if let Err(error) = verdict {
             return self.refused(id, error, out);

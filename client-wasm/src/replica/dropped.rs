@@ -46,7 +46,8 @@ impl Replica {
     /// Gives up all writes to a keyspace, except those in flight: the node's response will decide about them.
     fn give_up_all(&mut self, keyspace: KeyspaceId, out: &mut Vec<Effect>) {
         let is_there = |id: &EntryId| {
-            let is_in = self.outbox.entry(*id).is_some_and(|entry| entry.place.keyspace == keyspace);
+            let is_in =
+                self.outbox.entry(*id).is_some_and(|entry| entry.place.keyspace == keyspace);
             is_in && !self.delivery.is_flying(*id)
         };
         let open: Vec<EntryId> = self.outbox.open().filter(is_there).collect();

@@ -112,11 +112,15 @@ pub(super) struct Held {
 impl Held {
     /// Returns whether `place` lies in the range of a held collection.
     pub(super) fn holds(&self, place: &Place) -> bool {
-        self.collections.get(&Collection::of(place)).is_some_and(|progress| progress.range.contains(&place.key))
+        self.collections
+            .get(&Collection::of(place))
+            .is_some_and(|progress| progress.range.contains(&place.key))
     }
 
     fn is_listed(&self, place: &Place) -> bool {
-        self.collections.get(&Collection::of(place)).is_some_and(|progress| progress.listed.contains(&place.key))
+        self.collections
+            .get(&Collection::of(place))
+            .is_some_and(|progress| progress.listed.contains(&place.key))
     }
 
     /// Returns whether this replica knows the server's state at `place`, which may be that the key is absent.
@@ -140,7 +144,8 @@ impl Held {
 
     /// Returns all that this replica has of `place`, whether it may be shown or not.
     pub(super) fn seen(&self, place: &Place) -> Option<Seen> {
-        let fetched = || self.fetched.iter().find(|(known, _)| known == place).map(|(_, seen)| seen.clone());
+        let fetched =
+            || self.fetched.iter().find(|(known, _)| known == place).map(|(_, seen)| seen.clone());
         // The key may have been deleted between that read and a listing.
         self.row(place).or_else(|| if self.is_listed(place) { None } else { fetched() })
     }
@@ -156,7 +161,8 @@ impl Held {
         let mut seen = Seen { object: decoded.1.clone(), proofs: Proofs::default() };
         match proofs.split_last()? {
             (&VERBATIM, sealed) => {
-                seen.proofs.add(seen.object.context(), &EncodedContext(Bytes::copy_from_slice(sealed)));
+                seen.proofs
+                    .add(seen.object.context(), &EncodedContext(Bytes::copy_from_slice(sealed)));
             }
             (_, proofs) => seen.proofs = codec::decode(proofs).ok()?,
         }
@@ -164,7 +170,13 @@ impl Held {
     }
 
     /// Merges the state of a key that a node sent. It is not decoded if there is nothing to merge it with.
-    pub(super) fn learn(&mut self, place: &Place, object: &Bytes, proof: &EncodedContext, horizon: Day) {
+    pub(super) fn learn(
+        &mut self,
+        place: &Place,
+        object: &Bytes,
+        proof: &EncodedContext,
+        horizon: Day,
+    ) {
         let is_held = self.holds(place);
         if is_held && self.pages.get(place).is_none_or(|(known, _)| known == object) {
             return self.store(place, object, &proof.0, VERBATIM);
@@ -180,7 +192,13 @@ impl Held {
     }
 
     /// Merges newer server state into the state that is already here. A whole state has a `horizon`, a delta has none.
-    pub(super) fn merge(&mut self, place: &Place, state: &Object, proof: &EncodedContext, horizon: Option<Day>) {
+    pub(super) fn merge(
+        &mut self,
+        place: &Place,
+        state: &Object,
+        proof: &EncodedContext,
+        horizon: Option<Day>,
+    ) {
         let merge = |seen: &mut Seen| {
             seen.object.drop_purged(state, horizon.unwrap_or(Day::NONE));
             seen.object.merge_into(state);
@@ -189,7 +207,8 @@ impl Held {
         if self.holds(place) {
             let mut seen = self.row(place).unwrap_or_default();
             merge(&mut seen);
-            let kind = if horizon.is_some() || self.is_told(place) == Some(true) { TOLD } else { UNTOLD };
+            let kind =
+                if horizon.is_some() || self.is_told(place) == Some(true) { TOLD } else { UNTOLD };
             self.store(place, &seen.object.encode(), &codec::encode(&seen.proofs), kind);
         } else if let Some((_, seen)) = self.fetched.iter_mut().find(|(known, _)| known == place) {
             merge(seen);

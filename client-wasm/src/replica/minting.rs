@@ -8,7 +8,9 @@
 //! twice.
 
 use serde::{Deserialize, Serialize};
-use shoal_client::session::{BindError, BoundOperation, Intent, Observed, Session, StoredSession, Verdict};
+use shoal_client::session::{
+    BindError, BoundOperation, Intent, Observed, Session, StoredSession, Verdict,
+};
 use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::{KeyspaceSpec, SessionGrant};
 use shoal_protocol::id::Actor;
@@ -58,7 +60,10 @@ pub(super) struct Minter {
 impl Minter {
     /// Restores the stored session. If the witness shows that the store is an older copy, there is no session,
     /// and the returned id is that of the last outbox entry that may have been sent.
-    pub(super) fn load(stored: StoredIdentity, witness: Option<Witness>) -> (Self, Option<EntryId>) {
+    pub(super) fn load(
+        stored: StoredIdentity,
+        witness: Option<Witness>,
+    ) -> (Self, Option<EntryId>) {
         let session = stored.session.map(StoredSession::reopen);
         let is_current = match (&session, witness) {
             (Some(session), Some(witness)) if session.grant().actor == witness.actor => {
@@ -83,7 +88,12 @@ impl Minter {
 
     pub(super) fn stored(&self) -> StoredIdentity {
         let Self { witnessed, correction_ms, last_entry, .. } = *self;
-        StoredIdentity { session: self.session.clone().map(Session::suspend), witnessed, correction_ms, last_entry }
+        StoredIdentity {
+            session: self.session.clone().map(Session::suspend),
+            witnessed,
+            correction_ms,
+            last_entry,
+        }
     }
 
     /// Returns the time of the cluster when the browser's clock shows `wall`.
@@ -130,7 +140,9 @@ impl Minter {
     /// Returns whether `context` has dots of this session that this replica never minted. Then a copy of
     /// the replica uses the same session.
     pub(super) fn is_doubled_in(&self, context: &Context) -> bool {
-        self.session.as_ref().is_some_and(|session| context.max(session.grant().actor) > session.last_dot())
+        self.session
+            .as_ref()
+            .is_some_and(|session| context.max(session.grant().actor) > session.last_dot())
     }
 
     /// Binds an entry. `before` is the joint effect of the earlier entries on its place.
@@ -150,12 +162,22 @@ impl Minter {
         let seen = apart.as_mut().unwrap_or(before);
         seen.drop_unproven(session.grant().actor);
         entry.forget_lifetimes(&mut seen.object);
-        let observed = Observed { object: std::mem::take(&mut seen.object), contexts: seen.proofs.sealed() };
+        let observed =
+            Observed { object: std::mem::take(&mut seen.object), contexts: seen.proofs.sealed() };
         let Entry { place, operation, hlc, .. } = entry;
-        let intent = Intent { place, spec, operation, observed: &observed, w: None, quorum: None, level: entry.level };
+        let intent = Intent {
+            place,
+            spec,
+            operation,
+            observed: &observed,
+            w: None,
+            quorum: None,
+            level: entry.level,
+        };
         // Between concurrent values, the time of writing decides, not the time of binding. But a date in the future
         // is from a clock that was set wrongly, and a node would refuse it. Later writes must follow the new date.
-        let plausible = |hlc: Hlc| if hlc.is_implausible(wall) { Hlc::default().next(wall) } else { hlc };
+        let plausible =
+            |hlc: Hlc| if hlc.is_implausible(wall) { Hlc::default().next(wall) } else { hlc };
         let hlc = plausible(*hlc).max(plausible(observed.object.hlc_before(operation)));
         let bound = session.bind_at(hlc.wall(), hlc, &intent);
         seen.object = observed.object;
@@ -167,7 +189,9 @@ impl Minter {
         // The replica's own state counts as a read.
         bound.has_read = matches!(operation, Operation::Patch(_));
         // A delta that speaks only of its own session needs no proof.
-        if delta.purged_through().is_none() && delta.reach().actors().all(|actor| actor == bound.grant.actor) {
+        if delta.purged_through().is_none()
+            && delta.reach().actors().all(|actor| actor == bound.grant.actor)
+        {
             bound.contexts.clear();
         }
         Ok(bound)
@@ -184,10 +208,15 @@ impl Minter {
     }
 
     /// Returns the witness for the stored operations `bound` of this session, if it is newer than `last`.
-    pub(super) fn witness_after(&mut self, last: Option<Witness>, bound: &[(EntryId, Dot)]) -> Option<Witness> {
+    pub(super) fn witness_after(
+        &mut self,
+        last: Option<Witness>,
+        bound: &[(EntryId, Dot)],
+    ) -> Option<Witness> {
         let actor = self.session.as_ref()?.grant().actor;
         let known = last.filter(|last| last.actor == actor).map_or(0, |last| last.dot);
-        let newer: Vec<_> = bound.iter().copied().filter(|(_, dot)| dot.actor == actor && dot.n > known).collect();
+        let newer: Vec<_> =
+            bound.iter().copied().filter(|(_, dot)| dot.actor == actor && dot.n > known).collect();
         self.witness(&newer)
     }
 

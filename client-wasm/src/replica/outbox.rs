@@ -28,7 +28,11 @@ use super::{OUTBOX_BYTES_MAX, OUTBOX_COUNT_MAX, WriteError, WriteId};
 pub struct EntryId(pub u64);
 
 /// Binds an operation under the actor of previews.
-pub(super) fn preview(operation: &Operation, hlc: Hlc, observed: &Object) -> Result<Object, BindError> {
+pub(super) fn preview(
+    operation: &Operation,
+    hlc: Hlc,
+    observed: &Object,
+) -> Result<Object, BindError> {
     let prev = observed.context().max(PREVIEW);
     let dot = Dot { actor: PREVIEW, n: prev + operation.dots_count() };
     bind(operation, &Mint { dot, prev, hlc, total: None }, observed)
@@ -190,7 +194,8 @@ impl Outbox {
         let last = self.queues.get(&entry.place).and_then(|queue| queue.open.last().copied());
         let waits = last.filter(|id| self.waiting.contains(id));
         let combined = waits.and_then(|id| {
-            let earlier = self.entries.get(&id).filter(|earlier| earlier.writes.len() < COMBINED_MAX)?;
+            let earlier =
+                self.entries.get(&id).filter(|earlier| earlier.writes.len() < COMBINED_MAX)?;
             let operation = combined(&earlier.operation, &entry.operation)
                 .filter(|_| earlier.level == entry.level)
                 .filter(|_| earlier.reads == entry.reads && earlier.changes == entry.changes)?;
@@ -263,7 +268,8 @@ impl Outbox {
         let mut is_changed = false;
         for id in self.queues.get(place).map(|queue| queue.open.clone()).unwrap_or_default() {
             if let Some(entry) = self.entries.get(&id).filter(|entry| entry.is_unread())
-                && let Ok(overtaken) = entry.offline_write(PREVIEW).overtaken(state, Day::NONE, WallTime(u64::MAX))
+                && let Ok(overtaken) =
+                    entry.offline_write(PREVIEW).overtaken(state, Day::NONE, WallTime(u64::MAX))
             {
                 self.replace(id, Entry { overtaken, ..entry.clone() });
                 is_changed = true;
@@ -285,7 +291,9 @@ impl Outbox {
 
     fn earlier(&self, id: EntryId) -> impl Iterator<Item = EntryId> {
         let queue = self.entries.get(&id).and_then(|entry| self.queues.get(&entry.place));
-        queue.into_iter().flat_map(move |queue| queue.open.iter().copied().take_while(move |open| *open < id))
+        queue
+            .into_iter()
+            .flat_map(move |queue| queue.open.iter().copied().take_while(move |open| *open < id))
     }
 
     /// Marks an entry as bound.
@@ -367,7 +375,9 @@ impl Outbox {
             !entry.is_bound() && (is_whole || matches!(entry.operation, Operation::Delete))
         };
         let open = &self.queues.get(&self.entries.get(&id)?.place)?.open;
-        open.starting_at(&id).copied().find(|later| *later != id && self.entries.get(later).is_some_and(replaces))
+        open.starting_at(&id)
+            .copied()
+            .find(|later| *later != id && self.entries.get(later).is_some_and(replaces))
     }
 
     pub(super) fn set_unstored(&mut self, id: EntryId, is_unstored: bool) {
@@ -407,7 +417,8 @@ impl Outbox {
         let Some(queue) = self.queues.get_mut(place) else { return Left { writes, heir: None } };
         queue.open.remove(&id);
         queue.frozen = None;
-        let is_unbound = |id: &&EntryId| self.entries.get(id).is_some_and(|entry| !entry.is_bound());
+        let is_unbound =
+            |id: &&EntryId| self.entries.get(id).is_some_and(|entry| !entry.is_bound());
         let heir = queue.open.starting_at(&id).find(is_unbound).copied();
         self.due.extend(heir.filter(|heir| self.waiting.contains(heir)));
         queue.acked.push((id, acked.clone()));

@@ -84,8 +84,13 @@ impl Pages {
     }
 
     /// Returns the pages of a collection with their starts, in order.
-    pub(super) fn of<'a>(&'a self, collection: &'a Collection) -> impl Iterator<Item = (&'a Place, &'a Blob)> {
-        self.by_start.starting_at(&collection.start()).take_while(|(start, _)| collection.has(start))
+    pub(super) fn of<'a>(
+        &'a self,
+        collection: &'a Collection,
+    ) -> impl Iterator<Item = (&'a Place, &'a Blob)> {
+        self.by_start
+            .starting_at(&collection.start())
+            .take_while(|(start, _)| collection.has(start))
     }
 
     /// Calls `visit` with each row of a collection, in order.
@@ -125,7 +130,9 @@ impl Pages {
 
     fn start_of(&self, place: &Place) -> Place {
         match self.by_start.last_up_to(place) {
-            Some((start, _)) if start.keyspace == place.keyspace && start.collection == place.collection => {
+            Some((start, _))
+                if start.keyspace == place.keyspace && start.collection == place.collection =>
+            {
                 start.clone()
             }
             Some(_) | None => Collection::of(place).start(),
@@ -148,7 +155,10 @@ impl Pages {
         if cut == 0 {
             return self.publish(start, &bytes);
         }
-        self.publish(Place { key: Bytes::copy_from_slice(first_key), ..start.clone() }, &bytes[cut..]);
+        self.publish(
+            Place { key: Bytes::copy_from_slice(first_key), ..start.clone() },
+            &bytes[cut..],
+        );
         self.publish(start, &bytes[..cut]);
     }
 
@@ -177,7 +187,8 @@ pub(super) fn blob(bytes: &[u8]) -> Blob {
 
 /// Returns the bytes of a page that the row of `key` takes, or the empty range where it belongs.
 fn find(page: &[u8], key: &[u8], hint: usize) -> Range<usize> {
-    let mut at = if row_at(page, hint).is_some_and(|([found, ..], _)| found <= key) { hint } else { 0 };
+    let mut at =
+        if row_at(page, hint).is_some_and(|([found, ..], _)| found <= key) { hint } else { 0 };
     while let Some(([found, ..], end)) = row_at(page, at) {
         if found >= key {
             return at..if found == key { end } else { at };
@@ -189,7 +200,8 @@ fn find(page: &[u8], key: &[u8], hint: usize) -> Range<usize> {
 
 /// Returns the row at an offset, and the offset of the next one.
 fn row_at(page: &[u8], at: usize) -> Option<(EncodedRow<'_>, usize)> {
-    let (&[k0, k1, k2, k3, o0, o1, o2, o3, p0, p1, p2, p3], rest) = page.get(at..)?.split_first_chunk()?;
+    let (&[k0, k1, k2, k3, o0, o1, o2, o3, p0, p1, p2, p3], rest) =
+        page.get(at..)?.split_first_chunk()?;
     let (key, rest) = rest.split_at_checked(u32::from_le_bytes([k0, k1, k2, k3]) as usize)?;
     let (object, rest) = rest.split_at_checked(u32::from_le_bytes([o0, o1, o2, o3]) as usize)?;
     let (proofs, rest) = rest.split_at_checked(u32::from_le_bytes([p0, p1, p2, p3]) as usize)?;
@@ -241,13 +253,22 @@ mod tests {
 
     #[test]
     fn a_change_rewrites_one_page_of_bounded_size() {
-        let place = |key: u8| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![key].into() };
+        let place = |key: u8| Place {
+            keyspace: KeyspaceId(1),
+            collection: Bytes::new(),
+            key: vec![key].into(),
+        };
         let mut pages = Pages::default();
         for key in 0..200 {
             pages.set(&place(key), Some([&[key], b"old", b""]));
         }
         pages.take_changed();
-        assert!(pages.by_start.values().all(|page| (PAGE_BYTES_MAX / 3..=PAGE_BYTES_MAX).contains(&page.len())));
+        assert!(
+            pages
+                .by_start
+                .values()
+                .all(|page| (PAGE_BYTES_MAX / 3..=PAGE_BYTES_MAX).contains(&page.len()))
+        );
 
         pages.set(&place(99), Some([&[99], b"new", b""]));
         assert_eq!(pages.take_changed().len(), 1);

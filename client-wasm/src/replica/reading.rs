@@ -64,7 +64,10 @@ impl Replica {
     }
 
     /// Returns the pages of a collection with their starts, in order.
-    pub fn pages<'a>(&'a self, collection: &'a Collection) -> impl Iterator<Item = (&'a Place, &'a Blob)> {
+    pub fn pages<'a>(
+        &'a self,
+        collection: &'a Collection,
+    ) -> impl Iterator<Item = (&'a Place, &'a Blob)> {
         self.held.pages.of(collection)
     }
 
@@ -77,13 +80,21 @@ impl Replica {
     /// Returns the range of a collection that is held; an empty one if there is none.
     #[must_use]
     pub fn range(&self, collection: &Collection) -> KeyRange {
-        self.held.collections.get(collection).map(|progress| progress.range.clone()).unwrap_or_default()
+        self.held
+            .collections
+            .get(collection)
+            .map(|progress| progress.range.clone())
+            .unwrap_or_default()
     }
 
     /// Returns the part of that range that has arrived whole, unless it is empty.
     #[must_use]
     pub fn listed(&self, collection: &Collection) -> Option<&KeyRange> {
-        self.held.collections.get(collection).map(|progress| &progress.listed).filter(|listed| !listed.is_empty())
+        self.held
+            .collections
+            .get(collection)
+            .map(|progress| &progress.listed)
+            .filter(|listed| !listed.is_empty())
     }
 
     /// Returns the keys of a collection that a node has sent, or has acknowledged a write to.
@@ -97,11 +108,18 @@ impl Replica {
     pub fn own_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
         let mut keys = SortedSet::new();
         if let Some(session) = &self.minter.session {
-            for place in session.counter_places().filter(|place| collection.has(place) && self.held.holds(place)) {
+            for place in session
+                .counter_places()
+                .filter(|place| collection.has(place) && self.held.holds(place))
+            {
                 keys.insert(place.key.clone());
             }
         }
-        for (place, _) in self.held.written.iter().filter(|(place, _)| collection.has(place) && self.held.holds(place))
+        for (place, _) in self
+            .held
+            .written
+            .iter()
+            .filter(|(place, _)| collection.has(place) && self.held.holds(place))
         {
             keys.insert(place.key.clone());
         }
@@ -114,13 +132,20 @@ impl Replica {
             info.area.as_ref().is_some_and(|area| area.regions.len() > 1)
                 && info.spec.ttl_max_s().is_none()
                 && !info.spec.kind.has_versions()
-                && self.held.seen(place).is_some_and(|seen| !seen.object.is_absent(info.spec.conflict(), wall))
+                && self
+                    .held
+                    .seen(place)
+                    .is_some_and(|seen| !seen.object.is_absent(info.spec.conflict(), wall))
         })
     }
 
     /// Returns the context of the latest write to a place, if a region may lack it.
     pub(crate) fn own_write(&self, place: &Place) -> Option<EncodedContext> {
-        self.held.written.iter().find(|(known, _)| known == place).map(|(_, context)| context.clone())
+        self.held
+            .written
+            .iter()
+            .find(|(known, _)| known == place)
+            .map(|(_, context)| context.clone())
     }
 
     /// Lets reads go on without that write.
@@ -187,7 +212,8 @@ impl Replica {
     /// while its bound writes are not acknowledged.
     #[must_use]
     pub fn session(&self, wall: WallTime) -> Option<SessionGrant> {
-        let is_needed = self.minter.may_bind(wall) || self.outbox.iter().any(|(_, entry)| entry.is_bound());
+        let is_needed =
+            self.minter.may_bind(wall) || self.outbox.iter().any(|(_, entry)| entry.is_bound());
         self.minter.grant().filter(|_| is_needed)
     }
 

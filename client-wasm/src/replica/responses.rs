@@ -74,7 +74,9 @@ impl Replica {
         let Some(id) = self.delivery.landed(request) else { return };
 
         match response {
-            Ok(ClientResponse::Got(got)) if self.delivery.is_reading(id) => self.on_read(now, id, &got, out),
+            Ok(ClientResponse::Got(got)) if self.delivery.is_reading(id) => {
+                self.on_read(now, id, &got, out)
+            }
             Ok(ClientResponse::Written(written)) => self.acked(id, &written, out),
             Ok(_) => {
                 self.delivery.doubt(id);
@@ -88,7 +90,9 @@ impl Replica {
                 out.push(Effect::Reconnect);
             }
             Err(error) if self.read_again(now, id, &error) => {}
-            Err(error @ RequestError::QuotaExceeded { .. }) if !error.is_retryable() => self.over_quota(now, id),
+            Err(error @ RequestError::QuotaExceeded { .. }) if !error.is_retryable() => {
+                self.over_quota(now, id)
+            }
             Err(error) if self.fall_back(now.instant, id, &error) => {}
             Err(error) => self.not_taken(now, id, error, out),
         }
@@ -104,10 +108,14 @@ impl Replica {
             self.minter.verdict(bound.dot, Verdict::Applied);
             delta = &bound.delta;
         }
-        let Ok(delta) = Object::decode_shared(delta) else { return self.give_up(id, Failure::Uncertain, out) };
+        let Ok(delta) = Object::decode_shared(delta) else {
+            return self.give_up(id, Failure::Uncertain, out);
+        };
 
         self.held.merge(&place, &delta, &written.context, None);
-        if written.fallbacks == 0 && self.keyspace(place.keyspace).is_some_and(|info| info.area.is_some()) {
+        if written.fallbacks == 0
+            && self.keyspace(place.keyspace).is_some_and(|info| info.area.is_some())
+        {
             self.held.set_written(&place, Some(&written.context));
         }
         self.journal.note(Record::Entry(id));
@@ -133,7 +141,8 @@ impl Replica {
         if matches!(error, RequestError::Unavailable { .. } | RequestError::WrongRegion { .. }) {
             self.stall(id);
         }
-        let is_replaced = matches!(&error, RequestError::KeyspaceGone { id } if self.keyspace(*id).is_none());
+        let is_replaced =
+            matches!(&error, RequestError::KeyspaceGone { id } if self.keyspace(*id).is_none());
         let may_pass = is_passing(&error) || (is_gapped(&error) && !self.holds_up_renewal(now, id));
         if may_pass && !is_replaced {
             let at_least = if matches!(error, RequestError::KeyspaceGone { .. }) {
@@ -148,9 +157,13 @@ impl Replica {
 
     /// Lets the writes to other collections pass those to the collection of `id`.
     fn stall(&mut self, id: EntryId) {
-        let Some(failed) = self.outbox.entry(id).filter(|_| self.delivery.stall(id)) else { return };
+        let Some(failed) = self.outbox.entry(id).filter(|_| self.delivery.stall(id)) else {
+            return;
+        };
         for (id, entry) in self.outbox.iter() {
-            if entry.place.collection == failed.place.collection && entry.place.keyspace == failed.place.keyspace {
+            if entry.place.collection == failed.place.collection
+                && entry.place.keyspace == failed.place.keyspace
+            {
                 self.delivery.stall(id);
             }
         }
@@ -169,7 +182,9 @@ impl Replica {
             let left = self.outbox.absorb(id, later);
             self.journal.note(Record::Entry(later));
             self.note_heir(&left);
-        } else if !self.minter.may_bind(now.wall) && self.outbox.entry(id).is_some_and(Entry::is_bound) {
+        } else if !self.minter.may_bind(now.wall)
+            && self.outbox.entry(id).is_some_and(Entry::is_bound)
+        {
             // A bound entry would end with its session, and no new session begins before that.
             self.crowded_out(now.instant, id);
         } else {
@@ -192,7 +207,8 @@ impl Replica {
 
     /// Tells the session that a node has refused an entry. Returns the verdict that may be reported.
     pub(super) fn close(&mut self, id: EntryId) -> Verdict {
-        let verdict = if self.delivery.may_have_happened(id) { Verdict::Unknown } else { Verdict::Refused };
+        let verdict =
+            if self.delivery.may_have_happened(id) { Verdict::Unknown } else { Verdict::Refused };
         let Some(dot) = self.outbox.entry(id).and_then(Entry::dot) else { return verdict };
         self.journal.note(Record::Identity);
         self.minter.verdict(dot, verdict)
@@ -212,7 +228,12 @@ impl Replica {
             let body = if let Some(bound) = entry.bound() {
                 DataRequest::Write(bound.request_with_fallback(self.delivery.is_written_online(id)))
             } else if entry.is_unread() {
-                DataRequest::Get(Get { place: entry.place.clone(), r: None, min_ctx: None, level: entry.level })
+                DataRequest::Get(Get {
+                    place: entry.place.clone(),
+                    r: None,
+                    min_ctx: None,
+                    level: entry.level,
+                })
             } else {
                 let operate = crowded::request(entry, self.delivery.is_written_online(id));
                 self.freeze(&operate.place);
@@ -223,7 +244,11 @@ impl Replica {
     }
 
     /// Handles the states of keys from a node.
-    pub(super) fn told(&mut self, Told { collection, rows, horizon, cursor }: Told, out: &mut Vec<Effect>) {
+    pub(super) fn told(
+        &mut self,
+        Told { collection, rows, horizon, cursor }: Told,
+        out: &mut Vec<Effect>,
+    ) {
         let mut place = collection.start();
         for Row { key, object, context: proof, .. } in rows {
             // An unreadable row is skipped. Otherwise it would end the subscription again and again.
@@ -284,7 +309,9 @@ impl Replica {
         if self.listed(collection).is_some() || self.held.pages.of(collection).next().is_some() {
             let range = self.range(collection);
             self.release(collection, out);
-            self.held.collections.insert(collection.clone(), Progress { range, ..Progress::default() });
+            self.held
+                .collections
+                .insert(collection.clone(), Progress { range, ..Progress::default() });
         }
     }
 
@@ -324,7 +351,10 @@ impl Replica {
         for (collection, progress) in self.held.collections.iter_mut() {
             if progress.again_at.is_some_and(|at| at <= now) {
                 progress.again_at = None;
-                out.push(Effect::Watch { collection: collection.clone(), cursor: progress.cursor.clone() });
+                out.push(Effect::Watch {
+                    collection: collection.clone(),
+                    cursor: progress.cursor.clone(),
+                });
             }
         }
     }
@@ -334,7 +364,9 @@ impl Replica {
 /// be sent nowhere else. A node may not have heard of a new keyspace yet. The host leaves a wrong region.
 fn is_passing(error: &RequestError) -> bool {
     let is_unheard_of = matches!(error, RequestError::KeyspaceGone { .. });
-    error.is_retryable() || is_unheard_of || matches!(error, RequestError::DiskFull | RequestError::WrongRegion { .. })
+    error.is_retryable()
+        || is_unheard_of
+        || matches!(error, RequestError::DiskFull | RequestError::WrongRegion { .. })
 }
 
 /// Returns whether a write was refused for gaps, which usually close when earlier writes arrive.

@@ -22,11 +22,19 @@ pub(super) struct Seen {
 impl Seen {
     /// Returns the part of `base` that `operation` can remove or depends on. With this part, the operation has the same effect as
     /// with all of `base`.
-    pub(super) fn by(operation: &Operation, hlc: Hlc, base: &Object, proofs: &Proofs) -> Result<Self, BindError> {
+    pub(super) fn by(
+        operation: &Operation,
+        hlc: Hlc,
+        base: &Object,
+        proofs: &Proofs,
+    ) -> Result<Self, BindError> {
         let delta = preview(operation, hlc, base)?;
         let mut removed = base.removed_by(&delta);
         removed.join(&base.lifetime_dots(operation));
-        if removed.is_empty() && !operation.resets_counters() && !base.resets_more_than(operation, 0) {
+        if removed.is_empty()
+            && !operation.resets_counters()
+            && !base.resets_more_than(operation, 0)
+        {
             return Ok(Self::default());
         }
         // At a crowded key, only the context tells the node which additions the writer had seen.
@@ -34,8 +42,11 @@ impl Seen {
             (base.context().clone(), patch.is_whole())
         } else {
             let own = Context::from_iter([Dot { actor: PREVIEW, n: 1 }]);
-            let known =
-                if base.resets_more_than(operation, 0) { base.context().clone() } else { delta.reach().minus(&own) };
+            let known = if base.resets_more_than(operation, 0) {
+                base.context().clone()
+            } else {
+                delta.reach().minus(&own)
+            };
             (known, matches!(operation, Operation::Replace { .. } | Operation::Delete))
         };
         // An operation that replaces everything uses only the context and the counters.

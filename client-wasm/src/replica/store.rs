@@ -60,7 +60,10 @@ impl Replica {
         // Find the format first, because the records of another one cannot be read.
         let (table, key) = Record::Format.key();
         let stored = records.iter().find(|record| record.table == table && record.key == key);
-        let format = stored.and_then(|record| record.value.as_ref()).map(|value| read(table, value)).transpose()?;
+        let format = stored
+            .and_then(|record| record.value.as_ref())
+            .map(|value| read(table, value))
+            .transpose()?;
         match format {
             None | Some(FORMAT) => {}
             Some(found @ ..FORMAT) => return Err(StoreError::Older { found }),
@@ -73,7 +76,9 @@ impl Replica {
                 Record::Format => {}
                 Record::Identity => identity = read(table, &value)?,
                 Record::Keyspace(_) => keyspaces.push(read(table, &value)?),
-                Record::Collection(collection) => drop(held.collections.insert(collection, read(table, &value)?)),
+                Record::Collection(collection) => {
+                    drop(held.collections.insert(collection, read(table, &value)?))
+                }
                 Record::Page(start) => drop(held.pages.by_start.insert(start, value)),
                 Record::Entry(id) => drop(entries.insert(id, entry(table, &value)?)),
             }
@@ -96,13 +101,16 @@ impl Replica {
         let mut journal = Journal::default();
 
         // The tab that led before may have closed before it reported these failures.
-        let given_up = outbox.failed().filter_map(|(_, entry)| Some((&entry.writes, entry.failure()?)));
-        let told =
-            given_up.flat_map(|(writes, why)| writes.iter().map(|write| (*write, Outcome::GivenUp(why.clone()))));
+        let given_up =
+            outbox.failed().filter_map(|(_, entry)| Some((&entry.writes, entry.failure()?)));
+        let told = given_up.flat_map(|(writes, why)| {
+            writes.iter().map(|write| (*write, Outcome::GivenUp(why.clone())))
+        });
         journal.next.outcomes.extend(told);
 
         let clock = Hlc::default();
-        let mut replica = Self { keyspaces, held, outbox, minter, delivery, journal, clock, loaded };
+        let mut replica =
+            Self { keyspaces, held, outbox, minter, delivery, journal, clock, loaded };
         if format.is_none() {
             replica.journal.note(Record::Format);
         }
@@ -110,7 +118,8 @@ impl Replica {
             replica.lose_session(doubtful, out);
         } else {
             // The page may have closed after the commit of a bound entry, and before the witness was stored.
-            let bound: Vec<_> = replica.outbox.iter().filter_map(|(id, entry)| Some((id, entry.dot()?))).collect();
+            let bound: Vec<_> =
+                replica.outbox.iter().filter_map(|(id, entry)| Some((id, entry.dot()?))).collect();
             out.extend(replica.minter.witness_after(witness, &bound).map(Effect::Keep));
         }
         Ok(replica)

@@ -69,7 +69,9 @@ fn field(name: &str, operation: Operation) -> Operation {
 }
 
 fn patch(parts: [(&str, Operation); 2]) -> Operation {
-    Operation::Patch(Patch::new(parts.map(|(name, part)| (vec![name.to_owned()], part)).into()).unwrap())
+    Operation::Patch(
+        Patch::new(parts.map(|(name, part)| (vec![name.to_owned()], part)).into()).unwrap(),
+    )
 }
 
 fn replace(text: &'static str) -> Operation {
@@ -89,7 +91,11 @@ fn a_key_is_called_absent_only_after_a_node_has_said_so() {
     let (mut server, mut browser) = pair();
     assert_eq!(browser.view(&note()), Err(NotAvailableOffline));
     browser.write(&note(), add(1));
-    assert_eq!(browser.view(&note()), Err(NotAvailableOffline), "an own write says nothing of the rest");
+    assert_eq!(
+        browser.view(&note()),
+        Err(NotAvailableOffline),
+        "an own write says nothing of the rest"
+    );
     browser.settle(&mut server);
     assert_eq!(browser.view(&note()), Ok(View::Counter(1)));
     assert_eq!(browser.view(&place("notes", "b")), Ok(View::Absent));
@@ -110,8 +116,13 @@ fn a_hundred_clicks_without_a_connection_are_one_request() {
     browser.settle_store();
     assert_eq!(browser.flying.len(), 1);
     browser.settle(&mut server);
-    assert_eq!(server.object(&note()).view(Conflict::Siblings, browser.now.wall), View::Counter(100));
-    assert!(browser.outcomes.values().all(|outcomes| *outcomes == [Outcome::Durable, Outcome::Acked]));
+    assert_eq!(
+        server.object(&note()).view(Conflict::Siblings, browser.now.wall),
+        View::Counter(100)
+    );
+    assert!(
+        browser.outcomes.values().all(|outcomes| *outcomes == [Outcome::Durable, Outcome::Acked])
+    );
 }
 
 #[test]
@@ -197,7 +208,9 @@ fn a_removal_reaches_the_older_entry_of_a_node_that_missed_its_replacement() {
     browser.settle(&mut server);
     browser.write(&note(), Operation::SetRemove { element: Element::Int(1) });
     browser.settle_store();
-    let Some((_, DataRequest::Write(removal))) = browser.flying.front() else { panic!("nothing was sent") };
+    let Some((_, DataRequest::Write(removal))) = browser.flying.front() else {
+        panic!("nothing was sent")
+    };
     let removed = merge(&older, &Object::decode(&removal.delta).unwrap());
     assert_eq!(removed.view(Conflict::Siblings, browser.now.wall), View::Absent);
 }
@@ -215,7 +228,9 @@ fn a_reading_replaces_what_it_read_and_what_this_replica_wrote() {
     browser.settle(&mut server);
     browser.write_on(&note(), replace("4"), Basis::Reading(reading.context));
     browser.settle(&mut server);
-    let View::Register { mut values } = browser.view(&note()).unwrap() else { panic!("no register") };
+    let View::Register { mut values } = browser.view(&note()).unwrap() else {
+        panic!("no register")
+    };
     values.sort();
     assert_eq!(values, [Value::json("3"), Value::json("4")]);
 }
@@ -246,7 +261,10 @@ fn a_reset_does_not_take_an_addition_that_its_tab_had_not_shown() {
     let old = add_and_read(5);
     let new = add_and_read(3);
     let refused = browser.write_on(&note(), Operation::CounterReset, old);
-    assert_eq!(browser.outcomes[&refused], [Outcome::NotTaken(WriteError::Unmet(RequestError::CounterChanged))]);
+    assert_eq!(
+        browser.outcomes[&refused],
+        [Outcome::NotTaken(WriteError::Unmet(RequestError::CounterChanged))]
+    );
     browser.write_on(&note(), Operation::CounterReset, new);
     assert_eq!(browser.view(&note()), Ok(View::Absent));
 }
@@ -268,7 +286,10 @@ fn a_refused_write_leaves_the_view_and_stays_in_the_outbox_with_its_value() {
     assert_eq!(given_up.len(), 1);
     assert_eq!(given_up[0].operation, element(1));
     assert!(matches!(given_up[0].failure, Failure::Refused(_)));
-    assert_eq!(browser.outcomes[&write].last(), Some(&Outcome::GivenUp(given_up[0].failure.clone())));
+    assert_eq!(
+        browser.outcomes[&write].last(),
+        Some(&Outcome::GivenUp(given_up[0].failure.clone()))
+    );
 
     browser.restart(true, 0);
     assert_eq!(browser.replica.given_up(), given_up);
@@ -351,7 +372,10 @@ fn a_write_that_is_refused_for_gaps_waits_until_other_writes_need_a_new_session(
     browser.connect(&mut server);
     assert_eq!(refuse(&mut browser), 1);
     browser.settle(&mut server);
-    assert_eq!(server.object(&private).view(Conflict::Siblings, browser.now.wall), View::Counter(2));
+    assert_eq!(
+        server.object(&private).view(Conflict::Siblings, browser.now.wall),
+        View::Counter(2)
+    );
 }
 
 #[test]
@@ -404,8 +428,10 @@ fn a_value_that_is_dated_ahead_changes_the_dates_of_later_writes_to_its_own_key_
 #[test]
 fn a_full_outbox_takes_no_more_and_changes_nothing() {
     let mut browser = Browser::holding(start(), &keyspace(), &collection("notes"));
-    let large = |n: usize| Operation::SetAdd { element: Element::Text(format!("{n:0>2}").repeat(500_000)) };
-    let keys: Vec<Place> = (0..40).map(|n| Place { key: Bytes::from(format!("{n}")), ..note() }).collect();
+    let large =
+        |n: usize| Operation::SetAdd { element: Element::Text(format!("{n:0>2}").repeat(500_000)) };
+    let keys: Vec<Place> =
+        (0..40).map(|n| Place { key: Bytes::from(format!("{n}")), ..note() }).collect();
     let taken = keys.iter().enumerate().filter(|(n, place)| {
         let write = browser.write(place, large(*n));
         browser.settle_store();
@@ -434,7 +460,10 @@ fn an_invalid_write_is_refused_before_anything_changes() {
     let wrong = browser.write(&note(), element(1));
     assert!(matches!(browser.outcomes[&wrong][..], [Outcome::NotTaken(WriteError::Refused(_))]));
     let unknown = browser.write(&Place { keyspace: KeyspaceId(9), ..note() }, add(1));
-    assert!(matches!(browser.outcomes[&unknown][..], [Outcome::NotTaken(WriteError::UnknownKeyspace { .. })]));
+    assert!(matches!(
+        browser.outcomes[&unknown][..],
+        [Outcome::NotTaken(WriteError::UnknownKeyspace { .. })]
+    ));
     assert_eq!(browser.commit, None);
 }
 
@@ -446,5 +475,8 @@ fn a_hundred_clicks_are_two_requests() {
     for _ in 0..100 {
         browser.write(&note(), add(1));
     }
-    assert_eq!((browser.replica.pending_count(), browser.view(&note())), (2, Ok(View::Counter(100))));
+    assert_eq!(
+        (browser.replica.pending_count(), browser.view(&note())),
+        (2, Ok(View::Counter(100)))
+    );
 }

@@ -17,14 +17,23 @@ use super::{Basis, Effect, EntryId, Failure, LocalWrite, Outcome, Replica, Write
 
 impl Replica {
     /// Takes a write, or refuses it. If it is taken, the entry `retried` is discarded.
-    pub(super) fn write(&mut self, now: Now, write: LocalWrite, retried: Option<EntryId>, out: &mut Vec<Effect>) {
+    pub(super) fn write(
+        &mut self,
+        now: Now,
+        write: LocalWrite,
+        retried: Option<EntryId>,
+        out: &mut Vec<Effect>,
+    ) {
         let id = write.id;
         let place = write.place.clone();
         // A tab shows the replica's state a moment later. What has arrived in between must not make a document's write fail.
         let again = matches!(write.basis, Basis::Document(Some(_)))
             .then(|| LocalWrite { basis: Basis::Document(None), ..write.clone() });
         let is_retry = retried.is_some();
-        match self.take(now, write, is_retry).or_else(|error| self.take(now, again.ok_or(error)?, is_retry)) {
+        match self
+            .take(now, write, is_retry)
+            .or_else(|error| self.take(now, again.ok_or(error)?, is_retry))
+        {
             Ok(entry) => {
                 self.delivery.written(entry);
                 self.journal.note(Record::Entry(entry));
@@ -34,20 +43,26 @@ impl Replica {
                     self.discard(retried);
                 }
             }
-            Err(error) => out.push(Effect::Resolved { write: id, outcome: Outcome::NotTaken(error) }),
+            Err(error) => {
+                out.push(Effect::Resolved { write: id, outcome: Outcome::NotTaken(error) })
+            }
         }
     }
 
     pub(super) fn retry(&mut self, now: Now, failed: EntryId, id: WriteId, out: &mut Vec<Effect>) {
-        let Some(entry) = self.outbox.entry(failed).filter(|entry| entry.failure().is_some()) else {
+        let Some(entry) = self.outbox.entry(failed).filter(|entry| entry.failure().is_some())
+        else {
             let outcome = Outcome::NotTaken(WriteError::Unmet(RequestError::NoDocument));
             return out.push(Effect::Resolved { write: id, outcome });
         };
         let mut place = entry.place.clone();
-        place.keyspace =
-            self.keyspaces().find(|info| info.name == entry.keyspace).map_or(place.keyspace, |info| info.id);
+        place.keyspace = self
+            .keyspaces()
+            .find(|info| info.name == entry.keyspace)
+            .map_or(place.keyspace, |info| info.id);
         let basis = if entry.reads.is_some() { Basis::Document(None) } else { Basis::Now };
-        let write = LocalWrite { id, place, operation: entry.operation.clone(), basis, level: entry.level };
+        let write =
+            LocalWrite { id, place, operation: entry.operation.clone(), basis, level: entry.level };
         self.write(now, write, Some(failed), out);
     }
 
@@ -58,7 +73,8 @@ impl Replica {
         let info = self.keyspace(place.keyspace).ok_or(unknown)?;
         let keyspace = info.name.clone();
         let spec = info.spec;
-        spec.prepare(&mut operation, now.wall).map_err(|error| WriteError::Invalid { reason: error.to_string() })?;
+        spec.prepare(&mut operation, now.wall)
+            .map_err(|error| WriteError::Invalid { reason: error.to_string() })?;
         self.clock = self.clock.next_write(now.wall);
 
         let is_told = self.held.knows(&place);
@@ -86,7 +102,10 @@ impl Replica {
         }
         let is_due = !changes.is_empty() && (!is_told || !self.delivery.is_connected());
         let reads = (is_document || is_due).then_some(Reads { is_due, count: 0 });
-        if is_told && (matches!(operation, Operation::Patch(_)) || operation.needs_document(spec.conflict())) {
+        if is_told
+            && (matches!(operation, Operation::Patch(_))
+                || operation.needs_document(spec.conflict()))
+        {
             shown.check_target(&operation, spec.conflict(), now.wall).map_err(WriteError::Unmet)?;
         }
 
@@ -133,17 +152,24 @@ impl Replica {
 
         let mut states: SortedMap<Place, PlaceState> = SortedMap::new();
         // A stalled write, as one at `each` after a failover, delays the next session. Other keys go on in this one.
-        while self.minter.may_bind(now.wall) || self.delivery.has_stalled() && self.minter.is_live(now.wall) {
+        while self.minter.may_bind(now.wall)
+            || self.delivery.has_stalled() && self.minter.is_live(now.wall)
+        {
             let Some(id) = self.outbox.next_due() else { break };
             let Some(entry) = self.outbox.entry(id) else { continue };
-            let Some(spec) = self.keyspace(entry.place.keyspace).map(|info| info.spec) else { continue };
+            let Some(spec) = self.keyspace(entry.place.keyspace).map(|info| info.spec) else {
+                continue;
+            };
 
             let counts = entry.operation.binds_counters();
             let is_first = !states.contains_key(&entry.place);
             let state = states.or_default(&entry.place);
-            state.is_counting |= is_first && self.outbox.has_before(id, |earlier| earlier.operation.binds_counters());
-            state.is_blocked |= is_first && self.outbox.has_before(id, |earlier| earlier.reads.is_some());
-            state.is_blocked |= counts && state.is_counting || self.outbox.first_sessionless(&entry.place).is_some();
+            state.is_counting |= is_first
+                && self.outbox.has_before(id, |earlier| earlier.operation.binds_counters());
+            state.is_blocked |=
+                is_first && self.outbox.has_before(id, |earlier| earlier.reads.is_some());
+            state.is_blocked |= counts && state.is_counting
+                || self.outbox.first_sessionless(&entry.place).is_some();
             if !state.is_blocked && entry.is_unread() {
                 self.delivery.read(id);
                 state.is_blocked = true;
@@ -211,7 +237,8 @@ impl Replica {
     pub(super) fn note_heir(&mut self, left: &Left) {
         let Some(heir) = left.heir else { return };
         self.journal.note(Record::Entry(heir));
-        let first = self.outbox.entry(heir).and_then(|entry| self.outbox.first_sessionless(&entry.place));
+        let first =
+            self.outbox.entry(heir).and_then(|entry| self.outbox.first_sessionless(&entry.place));
         self.journal.next.ready.extend(first.filter(|first| *first == heir));
     }
 
@@ -231,7 +258,12 @@ impl Replica {
 
     pub(super) fn committed(&mut self, out: &mut Vec<Effect>) {
         let promises = self.journal.committed();
-        out.extend(promises.outcomes.into_iter().map(|(write, outcome)| Effect::Resolved { write, outcome }));
+        out.extend(
+            promises
+                .outcomes
+                .into_iter()
+                .map(|(write, outcome)| Effect::Resolved { write, outcome }),
+        );
         // Some of them may have been given up or unbound since.
         let mut bound = promises.bound;
         bound.retain(|(id, dot)| self.outbox.entry(*id).and_then(Entry::dot) == Some(*dot));
@@ -241,7 +273,12 @@ impl Replica {
         }
         for id in promises.ready {
             let is_durable = self.journal.next.bound.iter().all(|(bound, _)| *bound != id);
-            if is_durable && self.outbox.entry(id).is_some_and(|entry| entry.is_sessionless() || entry.is_bound()) {
+            if is_durable
+                && self
+                    .outbox
+                    .entry(id)
+                    .is_some_and(|entry| entry.is_sessionless() || entry.is_bound())
+            {
                 self.delivery.may_go(id);
             }
         }

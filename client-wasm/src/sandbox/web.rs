@@ -16,8 +16,11 @@ impl WebSandbox {
     #[wasm_bindgen(constructor)]
     #[must_use]
     pub fn new(lww: Vec<String>, delete_wins: Vec<String>) -> Self {
-        let with = |names: Vec<String>, conflict| names.into_iter().map(move |name| (name, conflict));
-        Self(super::Sandbox::new(with(delete_wins, Conflict::DeleteWins).chain(with(lww, Conflict::Lww)).collect()))
+        let with =
+            |names: Vec<String>, conflict| names.into_iter().map(move |name| (name, conflict));
+        Self(super::Sandbox::new(
+            with(delete_wins, Conflict::DeleteWins).chain(with(lww, Conflict::Lww)).collect(),
+        ))
     }
 
     /// Returns an array for each key of a keyspace: its collection, its name, and the parts of its reading.
@@ -26,7 +29,13 @@ impl WebSandbox {
         let rows = self.0.readings(keyspace).map(|(place, object, conflict)| {
             let text = |text| JsValue::from_str(&String::from_utf8_lossy(text));
             let object = Uint8Array::from(&object.encode()[..]);
-            Array::of5(&text(&place.collection), &text(&place.key), &object, &(conflict as u8).into(), &wall.into())
+            Array::of5(
+                &text(&place.collection),
+                &text(&place.key),
+                &object,
+                &(conflict as u8).into(),
+                &wall.into(),
+            )
         });
         rows.collect()
     }

@@ -24,7 +24,11 @@ impl Tab {
     pub(super) fn enter_region(&mut self, region: String, out: &mut Vec<Action>) {
         self.replica.set_region(region.clone());
         self.residency = Residency { region, withheld: Vec::new() };
-        let confined: Vec<_> = self.replica.keyspaces().filter_map(|info| confinement(info).map(|_| info.id)).collect();
+        let confined: Vec<_> = self
+            .replica
+            .keyspaces()
+            .filter_map(|info| confinement(info).map(|_| info.id))
+            .collect();
         for id in confined {
             self.look_for_successor(id, out);
         }
@@ -33,7 +37,8 @@ impl Tab {
     /// Returns what may be sent for a request.
     pub(super) fn withhold(&mut self, request: RequestId, body: BrowserRequest) -> BrowserRequest {
         if let BrowserRequest::Data(data) = &body
-            && let Some(info) = self.replica.keyspaces().find(|info| info.id == data.subject().keyspace)
+            && let Some(info) =
+                self.replica.keyspaces().find(|info| info.id == data.subject().keyspace)
             && confinement(info).is_some_and(|area| !area.lists(&self.residency.region))
         {
             self.residency.withheld.push((request, info.id));
@@ -50,13 +55,18 @@ impl Residency {
         request: RequestId,
         response: Result<ClientResponse, RequestError>,
     ) -> Result<ClientResponse, RequestError> {
-        let Some(at) = self.withheld.iter().position(|(open, _)| *open == request) else { return response };
+        let Some(at) = self.withheld.iter().position(|(open, _)| *open == request) else {
+            return response;
+        };
         let (_, id) = self.withheld.swap_remove(at);
         if !matches!(response, Err(RequestError::UnknownKeyspace { .. }))
             && let ClientResponse::Keyspace(info) = response?
             && let Some(area) = confinement(&info).filter(|area| !area.lists(&self.region))
         {
-            return Err(RequestError::WrongRegion { regions: area.regions.clone(), addresses: Vec::new() });
+            return Err(RequestError::WrongRegion {
+                regions: area.regions.clone(),
+                addresses: Vec::new(),
+            });
         }
         Err(RequestError::KeyspaceGone { id })
     }

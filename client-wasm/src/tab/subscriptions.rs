@@ -51,8 +51,17 @@ pub(super) struct Subscription {
 }
 
 impl Tab {
-    pub(super) fn subscribe(&mut self, collection: Collection, cursor: Option<Bytes>, out: &mut Vec<Action>) {
-        let place = Place { keyspace: collection.keyspace, collection: collection.name.clone(), key: Bytes::new() };
+    pub(super) fn subscribe(
+        &mut self,
+        collection: Collection,
+        cursor: Option<Bytes>,
+        out: &mut Vec<Action>,
+    ) {
+        let place = Place {
+            keyspace: collection.keyspace,
+            collection: collection.name.clone(),
+            key: Bytes::new(),
+        };
         let kept = cursor.and_then(|cursor| codec::decode::<Watching>(&cursor).ok());
         let is_new = kept.is_none();
         let watching = kept.unwrap_or_else(|| Watching::new(place, true));
@@ -85,7 +94,8 @@ impl Tab {
 
     /// Keeps a listing in progress from dropping a key that has changed locally.
     pub(super) fn note_change(&mut self, place: &Place) {
-        if let Some(Subscription { unnamed: Some(unnamed), to_read, .. }) = self.subscription(&Collection::of(place))
+        if let Some(Subscription { unnamed: Some(unnamed), to_read, .. }) =
+            self.subscription(&Collection::of(place))
             && unnamed.contains(&place.key)
         {
             to_read.insert(place.key.clone());
@@ -119,7 +129,8 @@ impl Tab {
             Some(place) => DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }),
             None => subscription.watching.request_within(Some(from), Some(to)),
         });
-        let request = self.send_request(RequestPurpose::Subscription(collection.clone()), body, out);
+        let request =
+            self.send_request(RequestPurpose::Subscription(collection.clone()), body, out);
         if let Some(subscription) = self.subscription(&collection) {
             subscription.request = request;
         }
@@ -138,10 +149,13 @@ impl Tab {
 
         let response = match response {
             Ok(response) => response,
-            Err(error) => return self.subscription_failed(now, collection, QueryError::Refused(error), out),
+            Err(error) => {
+                return self.subscription_failed(now, collection, QueryError::Refused(error), out);
+            }
         };
         let horizon = response.horizon();
-        let has_caught_up = !subscription.is_live && subscription.watching.is_waiting() && ends_backlog(&response);
+        let has_caught_up =
+            !subscription.is_live && subscription.watching.is_waiting() && ends_backlog(&response);
         let events = match (subscription.reading.take(), response) {
             (Some(Place { collection, key, .. }), ClientResponse::Got(got)) => {
                 let row = Row { collection, key, object: got.object, context: Some(got.context) };
@@ -163,7 +177,8 @@ impl Tab {
 
         // While the whole collection is sent again, no cursor is stored, because the list `unnamed` is not
         // stored either.
-        let cursor = subscription.unnamed.is_none().then(|| codec::encode(&subscription.watching).freeze());
+        let cursor =
+            subscription.unnamed.is_none().then(|| codec::encode(&subscription.watching).freeze());
         let mut rows = Vec::with_capacity(events.len());
         let mut end = None;
         for event in events {
@@ -178,7 +193,11 @@ impl Tab {
         // The cursor of a range also passes the changes of other keys. The next connection should not read these again.
         if !rows.is_empty() || is_partial && subscription.watching.is_waiting() {
             let cursor = cursor.filter(|_| end.is_none());
-            self.handle(now, Input::Told(Told { collection: collection.clone(), rows, horizon, cursor }), out);
+            self.handle(
+                now,
+                Input::Told(Told { collection: collection.clone(), rows, horizon, cursor }),
+                out,
+            );
         }
         match end {
             Some(WatchEvent::CaughtUp) => self.caught_up(now, collection, out),
@@ -189,7 +208,13 @@ impl Tab {
         self.continue_subscription(collection.clone(), out);
     }
 
-    fn subscription_failed(&mut self, now: Now, collection: &Collection, error: QueryError, out: &mut Vec<Action>) {
+    fn subscription_failed(
+        &mut self,
+        now: Now,
+        collection: &Collection,
+        error: QueryError,
+        out: &mut Vec<Action>,
+    ) {
         self.unsubscribe(collection);
         if matches!(error, QueryError::Refused(RequestError::Forbidden { .. })) {
             self.handle(now, Input::WatchForbidden(collection.clone()), out);
@@ -204,7 +229,9 @@ impl Tab {
     }
 
     fn caught_up(&mut self, now: Now, collection: &Collection, out: &mut Vec<Action>) {
-        let Some(subscription) = self.subscriptions.iter_mut().find(|open| open.collection == *collection) else {
+        let Some(subscription) =
+            self.subscriptions.iter_mut().find(|open| open.collection == *collection)
+        else {
             return;
         };
         // Only a read tells a key that was deleted from one that has not reached this region.

@@ -8,7 +8,9 @@ use bytes::BytesMut;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
 use shoal_protocol::client::ClientRequest::{self, Data};
-use shoal_protocol::client::{ClientCall, Got, KeyspaceInfo, KeyspaceRequest, Page, Row, SessionGrant, Welcome};
+use shoal_protocol::client::{
+    ClientCall, Got, KeyspaceInfo, KeyspaceRequest, Page, Row, SessionGrant, Welcome,
+};
 use shoal_protocol::codec;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
@@ -43,7 +45,8 @@ fn place(key: &'static str) -> Place {
 
 fn object(n: u64) -> Object {
     let mint = Mint { dot: Dot { actor: Actor(7), n }, prev: n - 1, hlc: Hlc(n), total: None };
-    bind(&Operation::Replace { value: Value::json(n.to_string()) }, &mint, &Object::default()).unwrap()
+    bind(&Operation::Replace { value: Value::json(n.to_string()) }, &mint, &Object::default())
+        .unwrap()
 }
 
 fn row(key: &'static str, n: u64) -> Row {
@@ -140,8 +143,12 @@ impl Rig {
         assert!(
             matches!(self.changes(vec![], Some("begin")), Data(DataRequest::Watch(watch)) if watch.cursor.is_none())
         );
-        let request =
-            self.respond(ClientResponse::Page(Page { rows, complete: true, horizon: Day::NONE, ..Page::default() }));
+        let request = self.respond(ClientResponse::Page(Page {
+            rows,
+            complete: true,
+            horizon: Day::NONE,
+            ..Page::default()
+        }));
         assert!(matches!(request, Data(DataRequest::Scan(_))));
     }
 
@@ -155,8 +162,9 @@ impl Rig {
 
     /// Returns the last state of a subscription that was reported.
     fn state(&self) -> SubscriptionState {
-        let state =
-            |action: &Action| if let Action::Subscription(_, state) = action { Some(state.clone()) } else { None };
+        let state = |action: &Action| {
+            if let Action::Subscription(_, state) = action { Some(state.clone()) } else { None }
+        };
         self.told.iter().rev().find_map(state).unwrap()
     }
 
@@ -214,7 +222,10 @@ fn a_first_listing_continues_where_it_was_interrupted() {
         ..Page::default()
     }));
     assert!(matches!(request, Data(DataRequest::Scan(scan)) if scan.cursor == Some("a".into())));
-    assert_eq!((rig.view("a"), rig.view("b"), rig.view("c")), (shown(1), shown(2), Some(View::Absent)));
+    assert_eq!(
+        (rig.view("a"), rig.view("b"), rig.view("c")),
+        (shown(1), shown(2), Some(View::Absent))
+    );
     // Changes during the listing come after the first cursor.
     assert!(
         matches!(rig.changes(vec![], Some("next")), Data(DataRequest::Watch(watch)) if watch.cursor == Some("begin".into()))
@@ -239,7 +250,10 @@ fn a_query_without_a_response_fails_with_its_connection() {
     rig.act(|tab, out| tab.closed(now(), out));
     rig.act(|tab, out| tab.fetch(6, place("a"), None, out));
     for query in [5, 6] {
-        assert!(rig.told.contains(&Action::Responded { query, response: Err(QueryError::ConnectionLost) }));
+        assert!(
+            rig.told
+                .contains(&Action::Responded { query, response: Err(QueryError::ConnectionLost) })
+        );
     }
 }
 
@@ -258,14 +272,19 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
             horizon: Day::NONE,
         }));
         let read = rig.told.iter().find_map(|action| {
-            let Action::Responded { response: Ok(QueryResult::Object(_, reading)), .. } = action else { return None };
+            let Action::Responded { response: Ok(QueryResult::Object(_, reading)), .. } = action
+            else {
+                return None;
+            };
             Some(reading.context.clone())
         });
         let basis = if has_read { Basis::Reading(read.unwrap()) } else { Basis::Now };
         let operation = Operation::Replace { value: Value::json("4") };
         let write = LocalWrite { id: WriteId(1), place: place("a"), operation, basis, level: None };
         rig.act(|tab, out| tab.write(now(), write, out));
-        let Some((_, Data(DataRequest::Write(sent)))) = rig.in_flight.first() else { panic!("{:?}", rig.in_flight) };
+        let Some((_, Data(DataRequest::Write(sent)))) = rig.in_flight.first() else {
+            panic!("{:?}", rig.in_flight)
+        };
         let removed: Context = Object::decode(&sent.delta).unwrap().context().clone();
         assert_eq!(removed.covers(Dot { actor: Actor(7), n: 3 }), has_read);
     }
@@ -276,7 +295,8 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
 fn dropped() -> Rig {
     let mut rig = Rig::holding();
     let operation = Operation::CounterAdd { by: 4 };
-    let write = LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now, level: None };
+    let write =
+        LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now, level: None };
     rig.act(|tab, out| tab.write(now(), write, out));
     let gone = || Err(RequestError::KeyspaceGone { id: KeyspaceId(1) });
     assert!(matches!(rig.respond_with(gone()), Data(DataRequest::Watch(_))));
@@ -295,7 +315,10 @@ fn a_dropped_keyspace_is_replaced_by_its_successor_and_its_open_writes_are_given
     let mut rig = dropped();
     let successor = KeyspaceInfo { id: KeyspaceId(2), ..keyspace() };
     let request = rig.respond(ClientResponse::Keyspace(successor.clone()));
-    assert_eq!(request, ClientRequest::Keyspace(KeyspaceRequest::Show { name: successor.name.clone() }));
+    assert_eq!(
+        request,
+        ClientRequest::Keyspace(KeyspaceRequest::Show { name: successor.name.clone() })
+    );
     assert!(gave_up(&rig));
     assert!(rig.tab.replica().keyspaces().eq([&successor]));
     let held = Collection { keyspace: KeyspaceId(2), ..collection() };
@@ -311,7 +334,8 @@ fn a_write_in_flight_to_a_dropped_keyspace_is_given_up_only_after_its_response()
     let mut rig = Rig::new();
     rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
     let operation = Operation::CounterAdd { by: 4 };
-    let write = LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now, level: None };
+    let write =
+        LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now, level: None };
     rig.act(|tab, out| tab.write(now(), write, out));
     let successor = KeyspaceInfo { id: KeyspaceId(2), ..keyspace() };
     rig.act(|tab, out| tab.handle(now(), Input::Keyspace(successor), out));
@@ -332,7 +356,9 @@ fn a_keyspace_without_a_successor_is_empty_and_waits_for_one() {
     assert!(rig.in_flight.is_empty());
     let later = Now { instant: rig.tab.next_deadline().unwrap(), ..now() };
     rig.act(|tab, out| tab.handle(later, Input::Tick, out));
-    assert!(matches!(&rig.in_flight[..], [(_, Data(DataRequest::Watch(watch)))] if watch.cursor.is_none()));
+    assert!(
+        matches!(&rig.in_flight[..], [(_, Data(DataRequest::Watch(watch)))] if watch.cursor.is_none())
+    );
 }
 
 #[test]
@@ -351,13 +377,16 @@ fn a_node_that_has_not_heard_of_a_keyspace_yet_changes_nothing() {
 /// Writes a register while the browser's clock shows `wall`.
 fn write_at(rig: &mut Rig, wall: WallTime) {
     let operation = Operation::Replace { value: Value::json("4") };
-    let write = LocalWrite { id: WriteId(1), place: place("a"), operation, basis: Basis::Now, level: None };
+    let write =
+        LocalWrite { id: WriteId(1), place: place("a"), operation, basis: Basis::Now, level: None };
     rig.act(|tab, out| tab.write(Now { wall, ..now() }, write, out));
 }
 
 /// Returns the date of the first write that was sent.
 fn date_sent(rig: &Rig) -> WallTime {
-    let Some((_, Data(DataRequest::Write(sent)))) = rig.in_flight.first() else { panic!("{:?}", rig.in_flight) };
+    let Some((_, Data(DataRequest::Write(sent)))) = rig.in_flight.first() else {
+        panic!("{:?}", rig.in_flight)
+    };
     Object::decode(&sent.delta).unwrap().hlc_max().wall()
 }
 
@@ -387,8 +416,14 @@ fn a_value_whose_removal_the_cluster_has_purged_leaves_the_copy() {
     let mut rig = Rig::holding();
 
     // The key was deleted, purged, and written again by an actor that never saw the first value.
-    let mint = Mint { dot: Dot { actor: Actor::session(20_000, 9), n: 1 }, prev: 0, hlc: Hlc(2), total: None };
-    let again = bind(&Operation::AddSibling { value: Value::json("2") }, &mint, &Object::default()).unwrap();
+    let mint = Mint {
+        dot: Dot { actor: Actor::session(20_000, 9), n: 1 },
+        prev: 0,
+        hlc: Hlc(2),
+        total: None,
+    };
+    let again = bind(&Operation::AddSibling { value: Value::json("2") }, &mint, &Object::default())
+        .unwrap();
     let rows = vec![Row { object: again.encode(), ..row("a", 2) }];
     rig.respond(ClientResponse::Changes(Changes {
         rows,
@@ -417,12 +452,16 @@ fn a_subscription_reports_its_failure_and_is_live_again_after_its_backlog() {
 
     rig.told.clear();
     rig.connect();
-    let filtered = Changes { rows: vec![], cursor: Some("full".into()), horizon: Day::NONE, has_more: true };
+    let filtered =
+        Changes { rows: vec![], cursor: Some("full".into()), horizon: Day::NONE, has_more: true };
     rig.respond(ClientResponse::Changes(filtered));
     assert_eq!(rig.state(), SubscriptionState::Behind);
     rig.changes(vec![row("c", 1)], Some("rest"));
     assert_eq!(rig.state(), SubscriptionState::Live);
-    assert!(!rig.told.contains(&Action::CollectionChanged(collection())), "the page would read all rows again");
+    assert!(
+        !rig.told.contains(&Action::CollectionChanged(collection())),
+        "the page would read all rows again"
+    );
     rig.changes(vec![], None);
     assert_eq!(rig.state(), SubscriptionState::Behind);
 }
@@ -430,8 +469,13 @@ fn a_subscription_reports_its_failure_and_is_live_again_after_its_backlog() {
 #[test]
 fn a_witness_that_the_last_page_did_not_store_is_stored_on_loading() {
     let mut rig = Rig::new();
-    let write =
-        LocalWrite { id: WriteId(1), place: place("a"), operation: Operation::Enable, basis: Basis::Now, level: None };
+    let write = LocalWrite {
+        id: WriteId(1),
+        place: place("a"),
+        operation: Operation::Enable,
+        basis: Basis::Now,
+        level: None,
+    };
     rig.act(|tab, out| tab.write(now(), write, out));
 
     let mut actions = Vec::new();
@@ -458,7 +502,10 @@ fn a_forbidden_collection_loses_its_rows_and_is_listed_again_on_request() {
     let number = rig.forbid();
     assert_eq!(rig.view("a"), shown(1), "a newer token may allow it");
     rig.act(|tab, out| tab.confirm_refusal(now(), number, out));
-    assert_eq!((rig.view("a"), rig.state(), rig.tab.next_deadline()), (None, failed(forbidden()), None));
+    assert_eq!(
+        (rig.view("a"), rig.state(), rig.tab.next_deadline()),
+        (None, failed(forbidden()), None)
+    );
 
     rig.act(|tab, out| tab.handle(now(), Input::Hold(collection(), KeyRange::all()), out));
     rig.list(vec![row("a", 1)]);

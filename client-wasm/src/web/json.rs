@@ -2,7 +2,10 @@
 
 use crate::plain;
 
-pub(super) fn list<T>(items: impl Iterator<Item = T>, mut write: impl FnMut(T, &mut String)) -> String {
+pub(super) fn list<T>(
+    items: impl Iterator<Item = T>,
+    mut write: impl FnMut(T, &mut String),
+) -> String {
     let mut out = String::from("[");
     for (at, item) in items.enumerate() {
         if at > 0 {

@@ -14,15 +14,17 @@ pub(crate) fn print(options: &Options) {
     let mut plain = [FalsePositives::default(); 2];
     for (name, config) in configs() {
         let count = options.anomaly_members;
-        let found =
-            [Stop::Network, Stop::Process].map(|stop| sum(options, stop, |count, seed| cluster(&config, count, seed)));
+        let found = [Stop::Network, Stop::Process]
+            .map(|stop| sum(options, stop, |count, seed| cluster(&config, count, seed)));
         if rows.is_empty() {
             plain = found;
         }
-        let deaths: Vec<_> =
-            (0..20).filter_map(|seed| kill_one(&mut cluster(&config, count, seed), config.probe_period)).collect();
-        let middle =
-            |part: fn(&Detection) -> f64| format!("{:.1}", median(&deaths.iter().map(part).collect::<Vec<_>>()));
+        let deaths: Vec<_> = (0..20)
+            .filter_map(|seed| kill_one(&mut cluster(&config, count, seed), config.probe_period))
+            .collect();
+        let middle = |part: fn(&Detection) -> f64| {
+            format!("{:.1}", median(&deaths.iter().map(part).collect::<Vec<_>>()))
+        };
 
         let mut row = vec![name.to_owned()];
         for (found, plain) in found.into_iter().zip(plain) {
@@ -44,7 +46,9 @@ pub(crate) fn print(options: &Options) {
     ];
     let cells = Anomaly::grid(Stop::Network).len().div_ceil(options.every_cell);
     let count = options.anomaly_members;
-    let title = format!("Healthy members believed down while others stop and resume, {cells} cells, {count} members");
+    let title = format!(
+        "Healthy members believed down while others stop and resume, {cells} cells, {count} members"
+    );
     table::print(&title, &head, &rows);
 }
 
@@ -57,7 +61,8 @@ pub(crate) fn sum<P: Protocol>(
     let mut total = FalsePositives::default();
     for (seed, cell) in Anomaly::grid(stop).into_iter().step_by(options.every_cell).enumerate() {
         let count = (cell.count * options.anomaly_members).div_ceil(128);
-        let found = Anomaly { count, ..cell }.play(&mut make(options.anomaly_members, seed as u64), TIME);
+        let found =
+            Anomaly { count, ..cell }.play(&mut make(options.anomaly_members, seed as u64), TIME);
         total.all += found.all;
         total.at_healthy += found.at_healthy;
     }
@@ -65,7 +70,11 @@ pub(crate) fn sum<P: Protocol>(
 }
 
 fn share(part: usize, whole: usize) -> String {
-    if whole == 0 { part.to_string() } else { format!("{part} ({:.2} %)", part as f64 * 100.0 / whole as f64) }
+    if whole == 0 {
+        part.to_string()
+    } else {
+        format!("{part} ({:.2} %)", part as f64 * 100.0 / whole as f64)
+    }
 }
 
 fn configs() -> Vec<(&'static str, GossipConfig)> {

@@ -22,14 +22,26 @@ pub(crate) fn print(options: &Options) {
         row.extend(cells(busy));
         row
     });
-    let head =
-        ["members", "messages/s", "bytes/s", "on the wire", "messages/s, busy", "bytes/s, busy", "on the wire, busy"];
-    let title = "Sent per member and second; busy: the description of every member changes once a minute";
+    let head = [
+        "members",
+        "messages/s",
+        "bytes/s",
+        "on the wire",
+        "messages/s, busy",
+        "bytes/s, busy",
+        "on the wire, busy",
+    ];
+    let title =
+        "Sent per member and second; busy: the description of every member changes once a minute";
     table::print(title, &head, &rows.collect::<Vec<_>>());
 }
 
 fn cells(load: Load) -> [String; 3] {
-    [format!("{:.2}", load.messages), format!("{:.0}", load.bytes), format!("{:.0}", load.wire_bytes())]
+    [
+        format!("{:.2}", load.messages),
+        format!("{:.0}", load.bytes),
+        format!("{:.0}", load.wire_bytes()),
+    ]
 }
 
 /// Changes the description of every member once a minute, one member after the other.

@@ -10,8 +10,9 @@ pub(crate) fn print(options: &Options) {
     let mut rows = Vec::new();
     for &count in &options.members {
         let repeats = repeats(options, count);
-        let deaths: Vec<_> =
-            (0..repeats).filter_map(|seed| kill_one(&mut cluster(&config, count, seed), config.probe_period)).collect();
+        let deaths: Vec<_> = (0..repeats)
+            .filter_map(|seed| kill_one(&mut cluster(&config, count, seed), config.probe_period))
+            .collect();
         let column = |part: fn(&shoal_gossip::simulation::detection::Detection) -> f64| {
             deaths.iter().map(part).collect::<Vec<_>>()
         };
@@ -57,7 +58,15 @@ pub(crate) fn print(options: &Options) {
         }
         rows.push(row);
     }
-    let head = ["members", "median s", "by ln n", "longest s", "without ticks: median s", "by ln n", "longest s"];
+    let head = [
+        "members",
+        "median s",
+        "by ln n",
+        "longest s",
+        "without ticks: median s",
+        "by ln n",
+        "longest s",
+    ];
     table::print("Time until all members know a new description", &head, &rows);
 }
 

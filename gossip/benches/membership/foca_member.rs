@@ -9,8 +9,8 @@ use std::num::NonZeroU32;
 
 use bytes::{Buf, BufMut, Bytes};
 use foca::{
-    AccumulatingRuntime, Codec, Config, Foca, Header, Identity, Message, NoCustomBroadcast, OwnedNotification, State,
-    Timer,
+    AccumulatingRuntime, Codec, Config, Foca, Header, Identity, Message, NoCustomBroadcast,
+    OwnedNotification, State, Timer,
 };
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
@@ -40,7 +40,12 @@ impl FocaMember {
         Self { foca, timers: BTreeMap::new(), timers_count: 0 }
     }
 
-    fn perform(&mut self, now: Instant, mut runtime: AccumulatingRuntime<Name>, out: &mut Vec<Effect>) {
+    fn perform(
+        &mut self,
+        now: Instant,
+        mut runtime: AccumulatingRuntime<Name>,
+        out: &mut Vec<Effect>,
+    ) {
         while let Some((to, bytes)) = runtime.to_send() {
             let is_probe = bytes[KIND_AT] == PING;
             out.push(Effect::Send { to: NodeId(to.node), bytes, is_stream: false, is_probe });
@@ -51,8 +56,12 @@ impl FocaMember {
         }
         while let Some(notification) = runtime.to_notify() {
             match notification {
-                OwnedNotification::MemberUp(name) => out.push(Effect::Believe(NodeId(name.node), Liveness::Alive)),
-                OwnedNotification::MemberDown(name) => out.push(Effect::Believe(NodeId(name.node), Liveness::Down)),
+                OwnedNotification::MemberUp(name) => {
+                    out.push(Effect::Believe(NodeId(name.node), Liveness::Alive))
+                }
+                OwnedNotification::MemberDown(name) => {
+                    out.push(Effect::Believe(NodeId(name.node), Liveness::Down))
+                }
                 OwnedNotification::Rename(..)
                 | OwnedNotification::Active
                 | OwnedNotification::Idle
@@ -188,7 +197,11 @@ impl Codec<Name> for Terse {
         Ok(Header { src, src_incarnation, dst, message })
     }
 
-    fn encode_member(&mut self, member: &foca::Member<Name>, mut buf: impl BufMut) -> Result<(), Unfit> {
+    fn encode_member(
+        &mut self,
+        member: &foca::Member<Name>,
+        mut buf: impl BufMut,
+    ) -> Result<(), Unfit> {
         if buf.remaining_mut() < MEMBER_BYTES {
             return Err(Unfit);
         }

@@ -14,7 +14,9 @@ use crate::{Options, cluster, table};
 
 pub(crate) fn print(options: &Options) {
     let plain = GossipConfig::plain_swim();
-    let foca = |count: usize, seed| Network::joined(seed, count, |node| FocaMember::new(node, count, seed));
+    let foca = |count: usize, seed| {
+        Network::joined(seed, count, |node| FocaMember::new(node, count, seed))
+    };
     let rows = vec![
         row("foca 2.0, LAN settings", options, foca),
         row("ours, plain SWIM", options, |count, seed| cluster(&plain, count, seed)),
@@ -43,13 +45,22 @@ pub(crate) fn print(options: &Options) {
     );
 }
 
-fn row<P: Protocol>(name: &str, options: &Options, make: impl Fn(usize, u64) -> Network<P>) -> Vec<String> {
+fn row<P: Protocol>(
+    name: &str,
+    options: &Options,
+    make: impl Fn(usize, u64) -> Network<P>,
+) -> Vec<String> {
     let quiet = |count| measure(&mut make(count, 1), Duration::from_secs(120));
     let five = quiet(5);
     let fifty = quiet(50);
-    let deaths: Vec<_> =
-        (0..20).filter_map(|seed| kill_one(&mut make(options.anomaly_members, seed), Duration::from_secs(1))).collect();
-    let middle = |part: fn(&Detection) -> f64| format!("{:.1}", median(&deaths.iter().map(part).collect::<Vec<_>>()));
+    let deaths: Vec<_> = (0..20)
+        .filter_map(|seed| {
+            kill_one(&mut make(options.anomaly_members, seed), Duration::from_secs(1))
+        })
+        .collect();
+    let middle = |part: fn(&Detection) -> f64| {
+        format!("{:.1}", median(&deaths.iter().map(part).collect::<Vec<_>>()))
+    };
     let mut row = vec![
         name.to_owned(),
         format!("{:.0}", five.bytes),

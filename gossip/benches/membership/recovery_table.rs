@@ -13,20 +13,35 @@ pub(crate) fn print(options: &Options) {
     for (name, fault, time) in faults(count) {
         let config = GossipConfig::default();
         let repeats = options.repeats.div_ceil(20);
-        let found: Vec<_> =
-            (0..repeats).map(|seed| fault.play(&mut cluster(&config, count, seed), time, BOUND)).collect();
+        let found: Vec<_> = (0..repeats)
+            .map(|seed| fault.play(&mut cluster(&config, count, seed), time, BOUND))
+            .collect();
         let recovered: Vec<_> = found.iter().flatten().collect();
         let longest = recovered.iter().map(|r| r.recovered_after).max().unwrap_or_default();
         rows.push(vec![
             name,
             format!("{} of {repeats}", recovered.len()),
-            format!("{:.1}", recovered.iter().map(|r| r.down_during).sum::<usize>() as f64 / recovered.len() as f64),
+            format!(
+                "{:.1}",
+                recovered.iter().map(|r| r.down_during).sum::<usize>() as f64
+                    / recovered.len() as f64
+            ),
             format!("{:.1}", longest.as_secs_f64()),
             recovered.iter().map(|r| r.restless).sum::<usize>().to_string(),
         ]);
     }
-    let head = ["fault", "recovered", "believed down meanwhile", "longest until all alive s", "changes in 2 min after"];
-    table::print(&format!("Recovery from faults, {count} members, without reports of lost connections"), &head, &rows);
+    let head = [
+        "fault",
+        "recovered",
+        "believed down meanwhile",
+        "longest until all alive s",
+        "changes in 2 min after",
+    ];
+    table::print(
+        &format!("Recovery from faults, {count} members, without reports of lost connections"),
+        &head,
+        &rows,
+    );
 }
 
 fn faults(count: usize) -> Vec<(String, Fault, Duration)> {
@@ -41,9 +56,9 @@ fn faults(count: usize) -> Vec<(String, Fault, Duration)> {
         ("one member cut off for 3 s of every 6 s, for 60 s".to_owned(), Fault::Flapping, minute),
         ("30 % loss for 10 min".to_owned(), Fault::Loss(0.3), minute * 10),
     ];
-    faults.extend(
-        [1, 3, 10, 30, 60].map(|s| (format!("one process stopped for {s} s"), Fault::Freeze, Duration::from_secs(s))),
-    );
+    faults.extend([1, 3, 10, 30, 60].map(|s| {
+        (format!("one process stopped for {s} s"), Fault::Freeze, Duration::from_secs(s))
+    }));
     faults
 }
 

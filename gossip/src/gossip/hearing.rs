@@ -42,7 +42,9 @@ impl Gossip {
         if claim.node == self.own.node() {
             return self.hear_of_own(now, &claim, out);
         }
-        let Some(record) = self.roster.find(claim.node) else { return self.hear_of_unknown(now, told, way, out) };
+        let Some(record) = self.roster.find(claim.node) else {
+            return self.hear_of_unknown(now, told, way, out);
+        };
 
         let believed = record.claim;
         let is_described = record.describes(claim.version);
@@ -87,8 +89,15 @@ impl Gossip {
     }
 
     /// Replaces the believed claim by a winning one.
-    fn believe(&mut self, now: Instant, claim: Claim, description: Option<Description>, out: &mut Vec<Output>) {
-        let is_new = description.is_some_and(|description| self.take_description(claim.node, description, out));
+    fn believe(
+        &mut self,
+        now: Instant,
+        claim: Claim,
+        description: Option<Description>,
+        out: &mut Vec<Output>,
+    ) {
+        let is_new = description
+            .is_some_and(|description| self.take_description(claim.node, description, out));
         if let Some(record) = self.roster.find_mut(claim.node) {
             let before = record.claim.state;
             record.claim = claim;
@@ -130,7 +139,8 @@ impl Gossip {
                 if claim.state == Liveness::Down {
                     // Others believed this node down, so it was cut off. Its list is outdated, and it may
                     // wrongly believe others down: compare lists soon.
-                    self.timers.push_pull = self.timers.push_pull.min(now + self.config.probe_timeout);
+                    self.timers.push_pull =
+                        self.timers.push_pull.min(now + self.config.probe_timeout);
                 }
             }
             Echo::Cloned { boot_nonce } => {
@@ -156,7 +166,13 @@ impl Gossip {
     }
 
     /// Adds a new member.
-    pub(super) fn add(&mut self, now: Instant, claim: Claim, description: Description, out: &mut Vec<Output>) {
+    pub(super) fn add(
+        &mut self,
+        now: Instant,
+        claim: Claim,
+        description: Description,
+        out: &mut Vec<Output>,
+    ) {
         if !self.roster.insert(claim, description) {
             self.dropped.members += 1;
             return;
@@ -190,7 +206,12 @@ impl Gossip {
     }
 
     /// Stores a description of a known member. Returns whether it differs from the old one.
-    fn take_description(&mut self, node: NodeId, description: Description, out: &mut Vec<Output>) -> bool {
+    fn take_description(
+        &mut self,
+        node: NodeId,
+        description: Description,
+        out: &mut Vec<Output>,
+    ) -> bool {
         self.wanted.remove(node);
         let is_new = self.roster.find_mut(node).is_some_and(|record| record.take(description));
         if is_new {

@@ -34,13 +34,16 @@ impl Gossip {
         if self.timers.leaving.is_none() {
             self.own.leave();
             self.broadcasts.add(self.own.node(), false);
-            self.timers.leaving = Some(Leaving { rounds_left: ROUNDS_COUNT, next: now, is_over: false });
+            self.timers.leaving =
+                Some(Leaving { rounds_left: ROUNDS_COUNT, next: now, is_over: false });
             self.go_on_leaving(now, out);
         }
     }
 
     pub(super) fn go_on_leaving(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(leaving) = self.timers.leaving.as_mut().filter(|leaving| !leaving.is_over) else { return };
+        let Some(leaving) = self.timers.leaving.as_mut().filter(|leaving| !leaving.is_over) else {
+            return;
+        };
         if leaving.next > now {
             return;
         }

@@ -28,7 +28,8 @@ impl Gossip {
         }
         self.timers.probe = now + self.health.scale(self.config.probe_period);
         let live = |node| self.roster.liveness(node).is_live() && !self.probes.is_probed(node);
-        let live: Vec<_> = self.roster.iter().map(|record| record.claim.node).filter(|node| live(*node)).collect();
+        let live: Vec<_> =
+            self.roster.iter().map(|record| record.claim.node).filter(|node| live(*node)).collect();
         let target = self.probes.next(&mut self.rng, |node| live.binary_search(&node).is_ok());
         if let Some(target) = target {
             self.probe(now, target, out);
@@ -37,7 +38,10 @@ impl Gossip {
 
     /// Probes a member at once after a connection to it was lost.
     pub(super) fn lost(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
-        if self.roster.liveness(node).is_live() && !self.probes.is_probed(node) && !self.own.has_left() {
+        if self.roster.liveness(node).is_live()
+            && !self.probes.is_probed(node)
+            && !self.own.has_left()
+        {
             self.probe(now, node, out);
         }
     }
@@ -76,7 +80,13 @@ impl Gossip {
     }
 
     /// Handles an ack: ends the probe, or passes the ack on to the node that asked for it.
-    pub(super) fn acked(&mut self, now: Instant, from: NodeId, sequence: u32, out: &mut Vec<Output>) {
+    pub(super) fn acked(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        sequence: u32,
+        out: &mut Vec<Output>,
+    ) {
         if let Some(record) = self.roster.find_mut(from) {
             record.lateness.acked(now, sequence, record.shortest_trip);
         }
@@ -87,7 +97,9 @@ impl Gossip {
                     self.roster.on_response(from, now.since(begun));
                 }
             }
-            Acked::Relayed(relay) => self.send(relay.origin, &Body::Ack { sequence: relay.origin_sequence }, out),
+            Acked::Relayed(relay) => {
+                self.send(relay.origin, &Body::Ack { sequence: relay.origin_sequence }, out)
+            }
             Acked::Nothing => {}
         }
     }
@@ -98,8 +110,10 @@ impl Gossip {
         if target == self.own.node() {
             return self.send(origin, &Body::Ack { sequence: origin_sequence }, out);
         }
-        let nack_at = self.config.lifeguard.nack.then(|| now + nack_after(self.config.probe_timeout));
-        let relay = Relay { origin, origin_sequence, target, nack_at, end: now + self.config.probe_period };
+        let nack_at =
+            self.config.lifeguard.nack.then(|| now + nack_after(self.config.probe_timeout));
+        let relay =
+            Relay { origin, origin_sequence, target, nack_at, end: now + self.config.probe_period };
         match self.probes.relay(relay) {
             Some(sequence) => self.send(target, &Body::Ping { sequence }, out),
             None => self.dropped.relays += 1,

@@ -33,7 +33,9 @@ impl Wanted {
     /// `pause`, or `WANT_COUNT_MAX` requests are open.
     pub(super) fn add(&mut self, now: Instant, node: NodeId, pause: Duration) {
         self.requested.retain(|_, at| now.since(*at) < pause);
-        if self.requested.len().max(self.to_request.len()) < WANT_COUNT_MAX && !self.requested.contains_key(&node) {
+        if self.requested.len().max(self.to_request.len()) < WANT_COUNT_MAX
+            && !self.requested.contains_key(&node)
+        {
             self.requested.insert(node, now);
             self.to_request.push(node);
         }
@@ -54,8 +56,11 @@ impl Gossip {
         }
 
         let description = Description::of(member);
-        let version =
-            Version { incarnation: 0, boot_nonce: description.member.boot_nonce, digest: description.bytes.digest() };
+        let version = Version {
+            incarnation: 0,
+            boot_nonce: description.member.boot_nonce,
+            digest: description.bytes.digest(),
+        };
         match self.roster.find(node) {
             Some(record) => {
                 let is_known = record.describes(version) && record.claim.state == Liveness::Alive;
@@ -80,7 +85,8 @@ impl Gossip {
         let rng = &mut self.rng;
         let mut chosen = Vec::new();
         if self.timers.push_pull <= now {
-            self.timers.push_pull = now + self.config.push_pull_period * push_pull_scale(self.roster.live_count() + 1);
+            self.timers.push_pull =
+                now + self.config.push_pull_period * push_pull_scale(self.roster.live_count() + 1);
             chosen.extend(self.roster.choose(rng, 1, |claim| claim.state == Liveness::Alive));
         }
         if self.timers.down_retry <= now {
@@ -113,7 +119,9 @@ impl Gossip {
         let counts = |mine: &Claim| match theirs.get(&mine.node) {
             Some(claim) => {
                 let is_other = mine.version != claim.version && !claim.overrides(mine);
-                mine.overrides(claim) || is_other || (mine.state.is_live() && claim.state == Liveness::Down)
+                mine.overrides(claim)
+                    || is_other
+                    || (mine.state.is_live() && claim.state == Liveness::Down)
             }
             None => true,
         };
@@ -122,7 +130,13 @@ impl Gossip {
 
     /// Sends the selected claims about other members. All of them fit into one message; the claim about this
     /// node is in its head.
-    fn send_claims(&self, to: NodeId, body: &Body, is_told: impl Fn(&Claim) -> bool, out: &mut Vec<Output>) {
+    fn send_claims(
+        &self,
+        to: NodeId,
+        body: &Body,
+        is_told: impl Fn(&Claim) -> bool,
+        out: &mut Vec<Output>,
+    ) {
         let mut draft = Draft::new(&self.own.claim(), body, BYTES_MAX);
         for record in self.roster.iter().filter(|record| is_told(&record.claim)) {
             draft.put(&record.claim, None);
@@ -193,7 +207,10 @@ mod tests {
         for node in 0..1000 {
             wanted.add(Instant(1_000_000), NodeId(node), pause);
         }
-        assert_eq!((wanted.requested.len(), wanted.to_request.len()), (WANT_COUNT_MAX, WANT_COUNT_MAX - 1));
+        assert_eq!(
+            (wanted.requested.len(), wanted.to_request.len()),
+            (WANT_COUNT_MAX, WANT_COUNT_MAX - 1)
+        );
     }
 
     #[test]

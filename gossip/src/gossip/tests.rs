@@ -47,7 +47,12 @@ fn tell(network: &mut Network<Gossip>, index: usize, input: Input) -> Vec<Output
                 | Output::Cloned { .. }
                 | Output::LeaveSpread => None,
             }
-            .map(|(to, bytes, is_stream)| Effect::Send { to, bytes, is_stream, is_probe: false })
+            .map(|(to, bytes, is_stream)| Effect::Send {
+                to,
+                bytes,
+                is_stream,
+                is_probe: false,
+            })
         }));
         outputs = copy;
     });
@@ -67,7 +72,8 @@ fn said(
     body: &Body,
     told: &[(Claim, Option<DescriptionBytes>)],
 ) -> Bytes {
-    let mut draft = Draft::new(&Claim::new(NodeId(node), state, version(node, incarnation)), body, BYTES_MAX);
+    let mut draft =
+        Draft::new(&Claim::new(NodeId(node), state, version(node, incarnation)), body, BYTES_MAX);
     for (claim, description) in told {
         assert!(draft.put(claim, description.as_ref()));
     }
@@ -87,7 +93,10 @@ fn news(from: u64, told: &[(Claim, Option<DescriptionBytes>)]) -> Input {
 fn a_new_list_sends_nothing_and_has_a_deadline() {
     let list = single();
     assert!(list.next_deadline().is_some_and(|at| at < Instant(0) + SECOND));
-    assert_eq!((list.members().count(), list.liveness(NodeId(9)), list.health()), (0, Liveness::Down, 0));
+    assert_eq!(
+        (list.members().count(), list.liveness(NodeId(9)), list.health()),
+        (0, Liveness::Down, 0)
+    );
 }
 
 #[test]
@@ -103,7 +112,8 @@ fn a_met_member_is_reported_changed_then_up_once() {
 
 #[test]
 fn a_member_that_joins_through_a_seed_and_all_others_learn_of_each_other() {
-    let mut network = Network::new(3, 5, |node| gossip(&GossipConfig::default(), node, 0, Instant(0), 3));
+    let mut network =
+        Network::new(3, 5, |node| gossip(&GossipConfig::default(), node, 0, Instant(0), 3));
     for other in 1..5 {
         network.introduce(other, 0);
     }
@@ -122,7 +132,10 @@ fn a_changed_description_reaches_every_member() {
     for index in (0..8).filter(|index| *index != 3) {
         assert_eq!(network.protocol(index).member(NodeId(3)), Some(&changed));
     }
-    assert_eq!(network.take_history().iter().filter(|seen| seen.at > Instant(20_000_000)).count(), 0);
+    assert_eq!(
+        network.take_history().iter().filter(|seen| seen.at > Instant(20_000_000)).count(),
+        0
+    );
 }
 
 #[test]
@@ -133,7 +146,11 @@ fn a_description_too_large_for_a_datagram_is_requested() {
     let large = Member { stores, advertise_peer: addresses, ..member(NodeId(2), 0) };
     tell(&mut network, 2, Input::Describe(large.clone()));
     network.run_for(SECOND * 5);
-    assert!((0..5).filter(|index| *index != 2).all(|index| network.protocol(index).member(NodeId(2)) == Some(&large)));
+    assert!(
+        (0..5)
+            .filter(|index| *index != 2)
+            .all(|index| network.protocol(index).member(NodeId(2)) == Some(&large))
+    );
 }
 
 #[test]
@@ -176,7 +193,10 @@ fn a_lost_connection_triggers_a_probe_but_no_suspicion() {
     let mut list = single();
     handle(&mut list, Instant(0), Input::Met(member(NodeId(1), 0)));
     let out = handle(&mut list, Instant(5), Input::Lost(NodeId(1)));
-    assert!(matches!(&out[..], [Output::Packet { to: NodeId(1), bytes }] if bytes[1] == 1), "{out:?}");
+    assert!(
+        matches!(&out[..], [Output::Packet { to: NodeId(1), bytes }] if bytes[1] == 1),
+        "{out:?}"
+    );
     assert_eq!(handle(&mut list, Instant(6), Input::Lost(NodeId(1))), []);
     assert_eq!(handle(&mut list, Instant(7), Input::Lost(NodeId(9))), []);
     assert_eq!(list.liveness(NodeId(1)), Liveness::Alive);
@@ -250,8 +270,11 @@ fn malformed_messages_are_counted_and_change_nothing() {
     let mut list = single();
     handle(&mut list, Instant(0), Input::Met(member(NodeId(1), 0)));
     for bytes in [&[][..], &[2], &[2, 99, 0], &[1, 1, 0], &[0xff; 2000]] {
-        let out =
-            handle(&mut list, Instant(0), Input::Packet { from: NodeId(1), bytes: Bytes::copy_from_slice(bytes) });
+        let out = handle(
+            &mut list,
+            Instant(0),
+            Input::Packet { from: NodeId(1), bytes: Bytes::copy_from_slice(bytes) },
+        );
         assert_eq!(out, []);
     }
     let expected = Dropped { malformed: 3, foreign_version: 2, ..Dropped::default() };
@@ -270,7 +293,10 @@ fn invented_members_are_bounded_and_make_way_for_a_real_one() {
     assert_eq!(list.members().count(), 1024);
     assert_eq!(list.dropped().members, 1990 - 1023);
     let out = handle(&mut list, Instant(0), Input::Met(member(NodeId(5000), 0)));
-    assert_eq!(out[..3], [Output::Forgotten(NodeId(10)), Output::Changed(NodeId(5000)), Output::Up(NodeId(5000))]);
+    assert_eq!(
+        out[..3],
+        [Output::Forgotten(NodeId(10)), Output::Changed(NodeId(5000)), Output::Up(NodeId(5000))]
+    );
     assert_eq!(list.members().count(), 1024);
 }
 
@@ -280,14 +306,20 @@ fn packets_stay_within_the_size_of_their_path() {
     for node in 1..200 {
         handle(&mut list, Instant(0), Input::Met(member(NodeId(node), 0)));
     }
-    for (bytes_max, told_max) in [(1100, None), (1400, Some(1400)), (256, Some(256)), (256, Some(3))] {
+    for (bytes_max, told_max) in
+        [(1100, None), (1400, Some(1400)), (256, Some(256)), (256, Some(3))]
+    {
         if let Some(bytes) = told_max {
             handle(&mut list, Instant(0), Input::PacketSize { to: NodeId(1), bytes });
         }
         let ping = said(Liveness::Alive, 1, 0, &Body::Ping { sequence: 1 }, &[]);
         let out = handle(&mut list, Instant(0), Input::Packet { from: NodeId(1), bytes: ping });
         let Some(Output::Packet { bytes, .. }) = out.last() else { panic!("{out:?}") };
-        assert!(bytes.len() <= bytes_max && bytes.len() > bytes_max - 250, "{} of {bytes_max}", bytes.len());
+        assert!(
+            bytes.len() <= bytes_max && bytes.len() > bytes_max - 250,
+            "{} of {bytes_max}",
+            bytes.len()
+        );
     }
 }
 
@@ -307,7 +339,8 @@ fn news_is_urgent_for_the_number_of_copies_in_the_swim_paper() {
 fn the_same_seed_gives_the_same_history() {
     let history = |seed| {
         let config = GossipConfig::default();
-        let mut network = Network::joined(seed, 10, |node| gossip(&config, node, 0, Instant(0), seed));
+        let mut network =
+            Network::joined(seed, 10, |node| gossip(&config, node, 0, Instant(0), seed));
         network.set_loss(0.3);
         network.run_for(SECOND * 30);
         (network.take_history(), network.take_traffic())

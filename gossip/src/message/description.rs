@@ -11,8 +11,8 @@ use shoal_protocol::id::{Actor, LayoutId, NodeId};
 use super::{Malformed, Reader};
 use crate::claim::Version;
 use crate::member::{
-    ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, Member, MemberCondition, Presence, STORES_COUNT_MAX,
-    TEXT_BYTES_MAX,
+    ADDRESS_BYTES_MAX, ADDRESSES_COUNT_MAX, LAYOUTS_COUNT_MAX, Member, MemberCondition, Presence,
+    STORES_COUNT_MAX, TEXT_BYTES_MAX,
 };
 
 /// An encoded description within its limits, with its digest.
@@ -127,7 +127,8 @@ impl Description {
         };
         // The rest are fields of a later version. They are kept, so that the digest stays valid.
         // Copied, because a slice would keep the whole received message in memory.
-        let bytes = DescriptionBytes { bytes: Bytes::copy_from_slice(bytes), digest: version.digest };
+        let bytes =
+            DescriptionBytes { bytes: Bytes::copy_from_slice(bytes), digest: version.digest };
         Ok(Self { member, bytes })
     }
 }

@@ -9,19 +9,18 @@ use crate::member::{Member, MemberCondition, Presence};
 
 fn version() -> impl Strategy<Value = Version> {
     let incarnation = prop_oneof![0..300u64, 0..=INCARNATION_MAX];
-    (incarnation, any::<u64>(), any::<u64>()).prop_map(|(incarnation, boot_nonce, digest)| Version {
-        incarnation,
-        boot_nonce,
-        digest,
-    })
+    (incarnation, any::<u64>(), any::<u64>())
+        .prop_map(|(incarnation, boot_nonce, digest)| Version { incarnation, boot_nonce, digest })
 }
 
 fn claim() -> impl Strategy<Value = Claim> {
-    (any::<u64>(), version(), 0..4u8, any::<u64>()).prop_map(|(node, version, state, by)| match state {
-        0 => Claim::new(NodeId(node), Liveness::Alive, version),
-        1 => Claim::suspect(NodeId(node), version, NodeId(by)),
-        2 => Claim::new(NodeId(node), Liveness::Down, version),
-        _ => Claim::new(NodeId(node), Liveness::Left, version),
+    (any::<u64>(), version(), 0..4u8, any::<u64>()).prop_map(|(node, version, state, by)| {
+        match state {
+            0 => Claim::new(NodeId(node), Liveness::Alive, version),
+            1 => Claim::suspect(NodeId(node), version, NodeId(by)),
+            2 => Claim::new(NodeId(node), Liveness::Down, version),
+            _ => Claim::new(NodeId(node), Liveness::Left, version),
+        }
     })
 }
 
@@ -36,7 +35,8 @@ fn body() -> impl Strategy<Value = Body> {
         any::<u64>().prop_map(|summary| Body::PushPull { summary }),
         Just(Body::Claims),
         Just(Body::NewerClaims),
-        prop::collection::vec(any::<u64>().prop_map(NodeId), 0..=WANT_COUNT_MAX).prop_map(|nodes| Body::Want { nodes }),
+        prop::collection::vec(any::<u64>().prop_map(NodeId), 0..=WANT_COUNT_MAX)
+            .prop_map(|nodes| Body::Want { nodes }),
         Just(Body::Described),
     ]
 }
@@ -81,7 +81,10 @@ fn encode(message: &(Claim, Body, Vec<(Claim, Option<Member>)>)) -> (Bytes, Vec<
     for (claim, member) in told {
         let bytes = member.clone().map(|member| DescriptionBytes::of(&member.within_limits()));
         assert!(draft.put(claim, bytes.as_ref()));
-        expected.push(Told { claim: *claim, description: bytes.map(|bytes| Bytes::copy_from_slice(&bytes)) });
+        expected.push(Told {
+            claim: *claim,
+            description: bytes.map(|bytes| Bytes::copy_from_slice(&bytes)),
+        });
     }
     (draft.finish(), expected)
 }
@@ -173,8 +176,16 @@ proptest! {
 /// The example of docs/formats/gossip.md.
 #[test]
 fn a_ping_has_the_bytes_that_are_documented() {
-    let own = Claim::new(NodeId(3), Liveness::Alive, Version { incarnation: 1, boot_nonce: 2, digest: 3 });
-    let suspect = Claim::suspect(NodeId(5), Version { incarnation: 300, boot_nonce: 8, digest: 9 }, NodeId(6));
+    let own = Claim::new(
+        NodeId(3),
+        Liveness::Alive,
+        Version { incarnation: 1, boot_nonce: 2, digest: 3 },
+    );
+    let suspect = Claim::suspect(
+        NodeId(5),
+        Version { incarnation: 300, boot_nonce: 8, digest: 9 },
+        NodeId(6),
+    );
     let mut draft = Draft::new(&own, &Body::Ping { sequence: 7 }, BYTES_MAX);
     draft.put(&suspect, None);
     let hex: String = draft.finish().iter().map(|byte| format!("{byte:02x}")).collect();
@@ -185,18 +196,29 @@ fn a_ping_has_the_bytes_that_are_documented() {
 
 #[test]
 fn other_versions_and_too_large_messages_have_errors_of_their_own() {
-    let own = Claim::new(NodeId(3), Liveness::Alive, Version { incarnation: 1, boot_nonce: 2, digest: 3 });
+    let own = Claim::new(
+        NodeId(3),
+        Liveness::Alive,
+        Version { incarnation: 1, boot_nonce: 2, digest: 3 },
+    );
     let mut bytes = Draft::new(&own, &Body::News, BYTES_MAX).finish().to_vec();
     bytes[0] = 1;
-    assert_eq!(Message::decode(NodeId(3), &bytes.into()), Err(Malformed::ForeignVersion { version: 1 }));
+    assert_eq!(
+        Message::decode(NodeId(3), &bytes.into()),
+        Err(Malformed::ForeignVersion { version: 1 })
+    );
     let large = Bytes::from(vec![VERSION; BYTES_MAX + 1]);
-    assert_eq!(Message::decode(NodeId(3), &large), Err(Malformed::TooLarge { bytes: BYTES_MAX + 1 }));
+    assert_eq!(
+        Message::decode(NodeId(3), &large),
+        Err(Malformed::TooLarge { bytes: BYTES_MAX + 1 })
+    );
 }
 
 #[test]
 fn a_message_from_a_sender_that_calls_itself_suspect_or_down_is_refused() {
     for state in [Liveness::Suspect, Liveness::Down] {
-        let own = Claim::new(NodeId(3), state, Version { incarnation: 1, boot_nonce: 2, digest: 3 });
+        let own =
+            Claim::new(NodeId(3), state, Version { incarnation: 1, boot_nonce: 2, digest: 3 });
         let bytes = Draft::new(&own, &Body::News, BYTES_MAX).finish();
         assert!(matches!(Message::decode(NodeId(3), &bytes), Err(Malformed::BadValue { .. })));
     }
@@ -207,7 +229,9 @@ fn a_draft_takes_only_whole_claims_up_to_its_length() {
     let version = Version { incarnation: 1, boot_nonce: 2, digest: 3 };
     let own = Claim::new(NodeId(3), Liveness::Alive, version);
     let mut draft = Draft::new(&own, &Body::Ping { sequence: 1 }, 100);
-    let count = (0..9).filter(|&node| draft.put(&Claim::new(NodeId(node), Liveness::Down, version), None)).count();
+    let count = (0..9)
+        .filter(|&node| draft.put(&Claim::new(NodeId(node), Liveness::Down, version), None))
+        .count();
     assert!(draft.is_full());
     let bytes = draft.finish();
     assert!(bytes.len() <= 100 && bytes.len() > 100 - CLAIM_BYTES_MIN);

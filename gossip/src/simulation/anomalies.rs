@@ -59,7 +59,12 @@ impl Anomaly {
     /// Creates an experiment with `count` anomalous members; times in milliseconds.
     #[must_use]
     pub const fn of(stop: Stop, count: usize, stopped_ms: u64, released_ms: u64) -> Self {
-        Self { stop, count, stopped: Duration::from_millis(stopped_ms), released: Duration::from_millis(released_ms) }
+        Self {
+            stop,
+            count,
+            stopped: Duration::from_millis(stopped_ms),
+            released: Duration::from_millis(released_ms),
+        }
     }
 
     /// Runs the experiment for `time` in a settled network. The first `count` members are the anomalous ones.
@@ -81,7 +86,11 @@ impl Anomaly {
         }
         let is_healthy = |index: usize| index >= self.count;
         let mut wrong = network.take_history();
-        wrong.retain(|seen| seen.liveness == Liveness::Down && is_healthy(seen.subject) && network.lives(seen.subject));
+        wrong.retain(|seen| {
+            seen.liveness == Liveness::Down
+                && is_healthy(seen.subject)
+                && network.lives(seen.subject)
+        });
         let at_healthy = wrong.iter().filter(|seen| is_healthy(seen.observer)).count();
         FalsePositives { all: wrong.len(), at_healthy }
     }

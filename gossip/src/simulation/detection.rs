@@ -44,7 +44,11 @@ pub fn kill_one<P: Protocol>(network: &mut Network<P>, period: Duration) -> Opti
     let is_noticed = network.run_while(death + period * 200, |network| !network.agrees());
 
     let periods = |at: Instant| at.since(death).as_secs_f64() / period.as_secs_f64();
-    let probe = network.take_probes().into_iter().find(|(_, target)| *target == victim).map(|(at, _)| periods(at));
+    let probe = network
+        .take_probes()
+        .into_iter()
+        .find(|(_, target)| *target == victim)
+        .map(|(at, _)| periods(at));
     let history = network.take_history();
     let first = |liveness: Liveness| {
         let seen = history.iter().find(|seen| seen.subject == victim && seen.liveness == liveness);
@@ -72,7 +76,8 @@ pub fn spread(network: &mut Network<Gossip>) -> Option<f64> {
     let knows = move |network: &Network<Gossip>, other: usize| {
         network.protocol(other).member(node).is_none_or(|member| member.weight == weight)
     };
-    let all_know = |network: &Network<Gossip>| (0..network.count()).all(|other| knows(network, other));
+    let all_know =
+        |network: &Network<Gossip>| (0..network.count()).all(|other| knows(network, other));
     let is_known = network.run_while(start + Duration::from_secs(60), |network| !all_know(network));
     is_known.then(|| network.now().since(start).as_secs_f64())
 }

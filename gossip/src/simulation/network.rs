@@ -197,7 +197,9 @@ impl<P: Protocol> Network<P> {
     /// Drops all packets between members for which `side` differs.
     pub fn partition(&mut self, side: impl Fn(usize) -> bool) {
         for from in 0..self.count() {
-            self.cuts.extend((0..self.count()).filter(|to| side(from) != side(*to)).map(|to| (from, to)));
+            self.cuts.extend(
+                (0..self.count()).filter(|to| side(from) != side(*to)).map(|to| (from, to)),
+            );
         }
     }
 
@@ -257,9 +259,9 @@ impl<P: Protocol> Network<P> {
             let believed = self.protocol(observer).believes(NodeId(subject as u64));
             if self.lives(subject) { believed == Liveness::Alive } else { !believed.is_live() }
         };
-        living
-            .iter()
-            .all(|&observer| (0..self.count()).filter(|&other| other != observer).all(|other| fits(observer, other)))
+        living.iter().all(|&observer| {
+            (0..self.count()).filter(|&other| other != observer).all(|other| fits(observer, other))
+        })
     }
 
     /// Runs the network for `time`.
@@ -291,10 +293,12 @@ impl<P: Protocol> Network<P> {
                 Mode::Blocked | Mode::Frozen => self.seats[to].arrivals.push((from, bytes)),
                 Mode::Dead => {}
             },
-            Event::Wake { at } if self.seats[at].wake == Some(self.now) => match self.seats[at].mode {
-                Mode::Running | Mode::Blocked => self.wake(at),
-                Mode::Frozen | Mode::Dead => {}
-            },
+            Event::Wake { at } if self.seats[at].wake == Some(self.now) => {
+                match self.seats[at].mode {
+                    Mode::Running | Mode::Blocked => self.wake(at),
+                    Mode::Frozen | Mode::Dead => {}
+                }
+            }
             Event::Wake { .. } => {}
         }
     }
@@ -329,7 +333,9 @@ impl<P: Protocol> Network<P> {
                     let departure = Departure { to, bytes, is_stream };
                     match self.seats[index].mode {
                         Mode::Running => self.depart(index, departure),
-                        Mode::Blocked | Mode::Frozen => self.seats[index].departures.push(departure),
+                        Mode::Blocked | Mode::Frozen => {
+                            self.seats[index].departures.push(departure)
+                        }
                         Mode::Dead => {}
                     }
                 }

@@ -39,7 +39,12 @@ pub struct Recovery {
 impl Fault {
     /// Runs the fault for `time` in a settled network. Returns `None` if the members have not all found each
     /// other again within `bound` after it.
-    pub fn play<P: Protocol>(self, network: &mut Network<P>, time: Duration, bound: Duration) -> Option<Recovery> {
+    pub fn play<P: Protocol>(
+        self,
+        network: &mut Network<P>,
+        time: Duration,
+        bound: Duration,
+    ) -> Option<Recovery> {
         network.take_history();
         let end = network.now() + time;
         self.begin(network);
@@ -50,7 +55,8 @@ impl Fault {
             self.begin(network);
         }
         network.run_for(end.since(network.now()));
-        let down_during = network.take_history().iter().filter(|seen| seen.liveness == Liveness::Down).count();
+        let down_during =
+            network.take_history().iter().filter(|seen| seen.liveness == Liveness::Down).count();
 
         network.heal();
         network.set_loss(0.0);

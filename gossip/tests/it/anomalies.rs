@@ -9,7 +9,9 @@ use crate::cluster;
 
 fn play(config: &GossipConfig, stop: Stop) -> FalsePositives {
     let mut total = FalsePositives::default();
-    for (seed, (stopped, released)) in [(8192, 64), (16_384, 1024), (32_768, 4096)].into_iter().enumerate() {
+    for (seed, (stopped, released)) in
+        [(8192, 64), (16_384, 1024), (32_768, 4096)].into_iter().enumerate()
+    {
         let cell = Anomaly::of(stop, 8, stopped, released);
         let found = cell.play(&mut cluster(config, 40, seed as u64), Duration::from_secs(90));
         total.all += found.all;

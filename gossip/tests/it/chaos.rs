@@ -57,8 +57,10 @@ impl Chaos {
         let list = simulation::gossip(&GossipConfig::default(), node, boot_nonce, now, boot_nonce);
         self.network.restart(index, list);
         // The member may be cut off now, so the messages that follow from meeting the seed may be lost.
-        self.network.act(index, |list, now, out| feed(list, now, Input::Met(member(NodeId(0), 0)), out));
-        self.network.act(0, |list, now, out| feed(list, now, Input::Met(member(node, boot_nonce)), out));
+        self.network
+            .act(index, |list, now, out| feed(list, now, Input::Met(member(NodeId(0), 0)), out));
+        self.network
+            .act(0, |list, now, out| feed(list, now, Input::Met(member(node, boot_nonce)), out));
     }
 
     fn describe(&mut self, index: usize) {
@@ -72,16 +74,20 @@ impl Chaos {
 
     /// Returns whether all members agree on which members live, and know the current description of each.
     fn agrees(network: &Network<Gossip>) -> bool {
-        let living = || (0..COUNT).filter(|index| network.lives(*index)).map(|index| network.protocol(index));
+        let living = || {
+            (0..COUNT).filter(|index| network.lives(*index)).map(|index| network.protocol(index))
+        };
         let knows = |list: &Gossip, other: &Gossip| {
-            list.own() == other.own() || list.member(other.own().node).is_some_and(|known| known == other.own())
+            list.own() == other.own()
+                || list.member(other.own().node).is_some_and(|known| known == other.own())
         };
         network.agrees() && living().all(|list| living().all(|other| knows(list, other)))
     }
 }
 
 fn play(seed: u64) {
-    let mut chaos = Chaos { network: cluster(&GossipConfig::default(), COUNT, seed), lives: Vec::new() };
+    let mut chaos =
+        Chaos { network: cluster(&GossipConfig::default(), COUNT, seed), lives: Vec::new() };
     let end = chaos.network.now() + Duration::from_secs(60);
     while chaos.network.now() < end {
         chaos.step();

@@ -16,7 +16,10 @@ fn a_member_sends_about_as_much_in_a_cluster_of_fifty_as_in_one_of_five() {
     let five = load(5);
     let fifty = load(50);
     assert!(five.bytes > 20.0, "{five:?}");
-    assert!(fifty.bytes <= 1.3 * five.bytes && fifty.messages <= 1.3 * five.messages, "{five:?} {fifty:?}");
+    assert!(
+        fifty.bytes <= 1.3 * five.bytes && fifty.messages <= 1.3 * five.messages,
+        "{five:?} {fifty:?}"
+    );
     assert!(fifty.wire_bytes() <= 4096.0, "{fifty:?}");
 }
 

@@ -10,7 +10,9 @@ use crate::cluster;
 const PERIOD: Duration = Duration::from_secs(1);
 
 fn deaths(config: &GossipConfig, count: usize, repeats: u64) -> Vec<Detection> {
-    (0..repeats).map(|seed| kill_one(&mut cluster(config, count, seed), PERIOD).expect("all find out")).collect()
+    (0..repeats)
+        .map(|seed| kill_one(&mut cluster(config, count, seed), PERIOD).expect("all find out"))
+        .collect()
 }
 
 #[test]
@@ -34,8 +36,9 @@ fn every_member_is_probed_within_two_rounds() {
 #[test]
 fn lifeguard_detects_a_death_as_soon_as_plain_swim() {
     let plain = GossipConfig::plain_swim();
-    let down =
-        |config: &GossipConfig| median(&deaths(config, 32, 15).iter().map(|death| death.down).collect::<Vec<_>>());
+    let down = |config: &GossipConfig| {
+        median(&deaths(config, 32, 15).iter().map(|death| death.down).collect::<Vec<_>>())
+    };
     let lifeguard = down(&GossipConfig::default());
     let plain = down(&plain);
     assert!(lifeguard <= plain * 1.1, "{lifeguard} against {plain} periods");

@@ -10,7 +10,8 @@ use crate::{RECOVERY_BOUND, cluster};
 fn play(fault: Fault, seconds: u64, count: usize, seed: u64) -> Recovery {
     let mut network = cluster(&GossipConfig::default(), count, seed);
     let recovery = fault.play(&mut network, Duration::from_secs(seconds), RECOVERY_BOUND);
-    let recovery = recovery.unwrap_or_else(|| panic!("{fault:?}, seed {seed}: not all were found again"));
+    let recovery =
+        recovery.unwrap_or_else(|| panic!("{fault:?}, seed {seed}: not all were found again"));
     assert_eq!(recovery.restless, 0, "{fault:?}, seed {seed}: {recovery:?}");
     recovery
 }

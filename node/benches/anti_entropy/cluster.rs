@@ -50,7 +50,8 @@ impl Keys {
         let keys = Self { keys: keys.collect::<Result<_, _>>()?, value_bytes: options.value_bytes };
         let tasks = keys.keys.chunks(keys.keys.len().div_ceil(CONCURRENCY)).map(async |chunk| {
             for key in chunk {
-                key.operate(Operation::Put { value: value::bytes(vec![0; keys.value_bytes]) }).await?;
+                key.operate(Operation::Put { value: value::bytes(vec![0; keys.value_bytes]) })
+                    .await?;
             }
             Ok::<(), shoal_client::Error>(())
         });
@@ -67,7 +68,10 @@ impl Keys {
         let is_over = Cell::new(false);
         let start = Instant::now();
         let cpu_before = cpu().others;
-        let all = join_all(kinds.map(|(kind, count)| join_all((0..count).map(|_| self.closed_loop(kind, &is_over)))));
+        let all =
+            join_all(kinds.map(|(kind, count)| {
+                join_all((0..count).map(|_| self.closed_loop(kind, &is_over)))
+            }));
         let end = async {
             let end = end.await;
             is_over.set(true);
@@ -105,7 +109,9 @@ impl Keys {
             let done = match kind {
                 Kind::Put => {
                     bytes[..8].copy_from_slice(&rng.next_u64().to_be_bytes());
-                    key.operate(Operation::Put { value: value::bytes(bytes.clone()) }).await.map(drop)
+                    key.operate(Operation::Put { value: value::bytes(bytes.clone()) })
+                        .await
+                        .map(drop)
                 }
                 Kind::Get => key.read().await.map(drop),
             };
@@ -144,7 +150,8 @@ pub(crate) fn metric(status: &Status, name: &str) -> Outcome<u64> {
     Ok(found.ok_or_else(|| format!("metric `{name}` not found"))?.1)
 }
 
-const KEYSPACE: KeyspaceSpec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww));
+const KEYSPACE: KeyspaceSpec =
+    KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww));
 /// Concurrent requests while the keys are first written.
 const CONCURRENCY: usize = 64;
 /// One minute; no request takes longer.

@@ -82,7 +82,9 @@ pub(crate) fn rows(options: &Options, count: u32) -> Outcome<Vec<(RowKey, Bytes)
 /// Returns new values for `count` keys, evenly spread over all.
 fn changes(options: &Options, count: u32, run: u64) -> Outcome<Vec<(RowKey, Object)>> {
     let step = options.keys / count.clamp(1, options.keys);
-    (0..count.min(options.keys)).map(|index| Ok((key(index * step), object(options, index * step, 1 + run)?))).collect()
+    (0..count.min(options.keys))
+        .map(|index| Ok((key(index * step), object(options, index * step, 1 + run)?)))
+        .collect()
 }
 
 fn object(options: &Options, number: u32, n: u64) -> Outcome<Object> {
@@ -107,8 +109,11 @@ fn context(actor: Actor, n: u64) -> Context {
 }
 
 fn key(number: u32) -> RowKey {
-    let place =
-        Place { keyspace: KEYSPACES[0], collection: Bytes::new(), key: format!("key-{number:08}").into_bytes().into() };
+    let place = Place {
+        keyspace: KEYSPACES[0],
+        collection: Bytes::new(),
+        key: format!("key-{number:08}").into_bytes().into(),
+    };
     RowKey::new(place.partition(CLASS), &place)
 }
 

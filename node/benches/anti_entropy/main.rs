@@ -8,7 +8,11 @@
 //!     cargo bench -p shoal-node --bench anti_entropy               all parts
 //!     cargo bench -p shoal-node --bench anti_entropy -- --quick    few keys, to check that it works
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark uses the clock and files")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a benchmark uses the clock and files"
+)]
 #![allow(clippy::wildcard_enum_match_arm, reason = "an unexpected variant ends the benchmark")]
 
 mod cluster;

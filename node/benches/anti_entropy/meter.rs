@@ -20,7 +20,8 @@ pub(crate) struct Cpu {
 pub(crate) fn cpu() -> Cpu {
     let read = |clock| {
         let time = clock_gettime(clock);
-        Duration::from_secs(time.tv_sec.unsigned_abs()) + Duration::from_nanos(time.tv_nsec.unsigned_abs())
+        Duration::from_secs(time.tv_sec.unsigned_abs())
+            + Duration::from_nanos(time.tv_nsec.unsigned_abs())
     };
     let own = read(ClockId::ThreadCPUTime);
     let all = read(ClockId::ProcessCPUTime);

@@ -34,7 +34,9 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     println!("| | puts/s | p50 us | p99 us | longest us | CPU us | errors |");
     println!("|---|---:|---:|---:|---:|---:|---:|");
     for (at, what) in ["all nodes run", "from the kill on", "one node is down"].iter().enumerate() {
-        let of = |figure: fn(&Measured) -> f64| median(rounds.iter().map(|round| figure(&round.phases[at])));
+        let of = |figure: fn(&Measured) -> f64| {
+            median(rounds.iter().map(|round| figure(&round.phases[at])))
+        };
         println!(
             "| {what} | {:.0} | {:.0} | {:.0} | {:.0} | {:.1} | {:.0} |",
             of(Measured::per_second),
@@ -46,7 +48,9 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
         );
     }
 
-    for (at, what) in [(1, "from the kill on / all nodes run"), (2, "one node is down / all nodes run")] {
+    for (at, what) in
+        [(1, "from the kill on / all nodes run"), (2, "one node is down / all nodes run")]
+    {
         let of = |figure: fn(&Measured) -> f64| {
             median(rounds.iter().map(|round| figure(&round.phases[at]) / figure(&round.phases[0])))
         };
@@ -55,7 +59,9 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
         let tail = of(|of| of.at(0.99));
         let longest = of(|of| of.at(1.0));
         let cpu = of(Measured::cpu_us);
-        println!("| **{what}** | {rate:.2} | {middle:.2} | {tail:.2} | {longest:.2} | {cpu:.2} | |");
+        println!(
+            "| **{what}** | {rate:.2} | {middle:.2} | {tail:.2} | {longest:.2} | {cpu:.2} | |"
+        );
     }
 
     let healed = median(rounds.iter().map(|round| round.healed.as_secs_f64()));
@@ -63,7 +69,12 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Options) -> Outcome<Round> {
+async fn measure(
+    cluster: &mut Cluster,
+    keys: &Keys,
+    index: usize,
+    options: &Options,
+) -> Outcome<Round> {
     let time = Duration::from_secs_f64(options.seconds);
     let clients = [(Kind::Put, options.clients)];
     let ([all], ()) = keys.loops(clients, sleep(time)).await?;

@@ -33,7 +33,8 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     let mut cluster = Cluster::start_with(3, ServerLimits::default()).await?;
     let keys = Keys::write(&cluster, options).await?;
     let mut unbound = ServerLimits::default();
-    unbound.node.repair = RepairConfig { bytes_per_s: 1 << 40, objects_per_s: 1 << 40, ..RepairConfig::default() };
+    unbound.node.repair =
+        RepairConfig { bytes_per_s: 1 << 40, objects_per_s: 1 << 40, ..RepairConfig::default() };
     let moved = join(&mut cluster, unbound).await?;
     let clients = [(Kind::Put, options.clients / 2), (Kind::Get, options.clients / 2)];
     let (before, ()) = keys.loops(clients, sleep(Duration::from_secs_f64(options.seconds))).await?;
@@ -50,9 +51,10 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     ] {
         println!("| {what} | {} |", moved.cells().join(" | "));
     }
-    for (what, waited) in
-        [("transfer / load", Duration::ZERO), ("the same, counted from the start of the node", moved.waited)]
-    {
+    for (what, waited) in [
+        ("transfer / load", Duration::ZERO),
+        ("the same, counted from the start of the node", moved.waited),
+    ] {
         let part = moved.time.as_secs_f64() / (moved.time + waited).as_secs_f64();
         let ratio = |moved: f64, loaded: f64| part * moved / loaded;
         println!(
@@ -61,17 +63,25 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
             ratio(moved.mb_per_s(), loaded.mb_per_s())
         );
     }
-    println!("\n| {} clients | puts/s | p50 us | p99 us | gets/s | p50 us | p99 us | errors |", options.clients);
+    println!(
+        "\n| {} clients | puts/s | p50 us | p99 us | gets/s | p50 us | p99 us | errors |",
+        options.clients
+    );
     println!("|---|---:|---:|---:|---:|---:|---:|---:|");
     for (what, [puts, gets]) in [("before", &before), ("while the fifth node joins", &during)] {
-        let cells = [puts, gets].map(|of| format!("{:.0} | {:.0} | {:.0}", of.per_second(), of.at(0.5), of.at(0.99)));
+        let cells = [puts, gets]
+            .map(|of| format!("{:.0} | {:.0} | {:.0}", of.per_second(), of.at(0.5), of.at(0.99)));
         println!("| {what} | {} | {} |", cells.join(" | "), puts.errors + gets.errors);
     }
-    let ratio = |figure: fn(&Measured) -> f64| [0, 1].map(|kind: usize| figure(&during[kind]) / figure(&before[kind]));
+    let ratio = |figure: fn(&Measured) -> f64| {
+        [0, 1].map(|kind: usize| figure(&during[kind]) / figure(&before[kind]))
+    };
     let rates = ratio(Measured::per_second);
     let medians = ratio(|of| of.at(0.5));
     let tails = ratio(|of| of.at(0.99));
-    let cells = [0, 1].map(|kind: usize| format!("{:.2} | {:.2} | {:.2}", rates[kind], medians[kind], tails[kind]));
+    let cells = [0, 1].map(|kind: usize| {
+        format!("{:.2} | {:.2} | {:.2}", rates[kind], medians[kind], tails[kind])
+    });
     println!("| **while / before** | {} | |", cells.join(" | "));
     Ok(())
 }

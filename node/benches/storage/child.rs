@@ -74,11 +74,16 @@ pub(crate) fn run(task: &str, directory: &Path, options: &Options) -> Outcome<()
 
 /// Writes records of different keys to the WAL without a flush.
 fn write(directory: &Path, options: &Options) -> Outcome<()> {
-    let memory = Memory { budget: StoreBudget { bytes: 8 << 30, wal_bytes: 8 << 30 }, cache_bytes: 64 << 20 };
+    let memory = Memory {
+        budget: StoreBudget { bytes: 8 << 30, wal_bytes: 8 << 30 },
+        cache_bytes: 64 << 20,
+    };
     let mut keys = Keys::new(options.keys, options.value_bytes, options.generation);
     let mut store = ShoalStore::open(&disk(directory)?, memory)?;
     let mut order = keys.shuffled().into_iter().cycle();
-    puts(&mut store, WRITERS, End::Count(options.wal_records as u64), || Some(keys.put(order.next()?)))?;
+    puts(&mut store, WRITERS, End::Count(options.wal_records as u64), || {
+        Some(keys.put(order.next()?))
+    })?;
     wait(options.wal_records as u64)
 }
 

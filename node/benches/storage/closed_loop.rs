@@ -105,7 +105,8 @@ pub(crate) fn puts(
         let durable = system.durable(held.keys().next().map(|(due, _)| *due))?;
 
         let now = Instant::now();
-        while let Some(Waiting { sequence, since, due }) = in_flight.pop_front_if(|waiting| waiting.sequence <= durable)
+        while let Some(Waiting { sequence, since, due }) =
+            in_flight.pop_front_if(|waiting| waiting.sequence <= durable)
         {
             held.insert((due, sequence), since);
         }

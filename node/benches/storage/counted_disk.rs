@@ -59,7 +59,10 @@ impl CountedDisk {
 
 impl Counters {
     pub(crate) fn now(&self) -> WrittenBytes {
-        WrittenBytes { wal: self.wal.load(Ordering::Relaxed), databases: self.databases.load(Ordering::Relaxed) }
+        WrittenBytes {
+            wal: self.wal.load(Ordering::Relaxed),
+            databases: self.databases.load(Ordering::Relaxed),
+        }
     }
 }
 

@@ -68,7 +68,8 @@ impl RedbAlone {
         while start.elapsed() < time {
             let table = self.database.begin_read()?.open_table(TABLE)?;
             for _ in 0..readers {
-                let found = table.get(keys.random_key().as_bytes())?.ok_or("a loaded key is missing")?;
+                let found =
+                    table.get(keys.random_key().as_bytes())?.ok_or("a loaded key is missing")?;
                 std::hint::black_box(found.value().to_vec());
                 count += 1;
             }
@@ -77,7 +78,10 @@ impl RedbAlone {
     }
 }
 
-fn insert<'a>(database: &Database, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Outcome<()> {
+fn insert<'a>(
+    database: &Database,
+    pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+) -> Outcome<()> {
     let transaction = database.begin_write()?;
     {
         let mut table = transaction.open_table(TABLE)?;
@@ -118,7 +122,14 @@ impl GroupCommit {
                 }
             }
         });
-        Self { groups: Some(groups), durable, thread: Some(thread), counters, pending: Vec::new(), last: 0 }
+        Self {
+            groups: Some(groups),
+            durable,
+            thread: Some(thread),
+            counters,
+            pending: Vec::new(),
+            last: 0,
+        }
     }
 }
 
@@ -126,7 +137,13 @@ impl System for GroupCommit {
     fn put(&mut self, put: Put) -> Outcome<Taken> {
         self.last += 1;
         let Put { key, delta } = put;
-        self.pending.push(WalRecord { lsn: Lsn(self.last), key, delta, heals: false, index_bytes: 0 });
+        self.pending.push(WalRecord {
+            lsn: Lsn(self.last),
+            key,
+            delta,
+            heals: false,
+            index_bytes: 0,
+        });
         Ok(Taken { sequence: self.last, hold: Duration::ZERO })
     }
 

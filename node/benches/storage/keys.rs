@@ -76,8 +76,11 @@ impl Keys {
         let mut seen = Context::default();
         seen.insert_range(SESSION, 0, prev);
         self.next_dot += 1;
-        let value =
-            Value { content_type: ContentType::Bytes, bytes: Bytes::copy_from_slice(&self.value), expires_at: None };
+        let value = Value {
+            content_type: ContentType::Bytes,
+            bytes: Bytes::copy_from_slice(&self.value),
+            expires_at: None,
+        };
         let mint = Mint { dot, prev, hlc: Hlc(dot.n), total: None };
         let delta = bind(&Operation::Replace { value }, &mint, &Object::of_context(seen))?;
         Ok(Put { key: row_key(index), delta: delta.encode() })
@@ -85,7 +88,8 @@ impl Keys {
 
     /// Returns the keys from `from` on, in row order.
     pub(crate) fn in_row_order(&self, from: usize) -> Vec<usize> {
-        let mut sorted: Vec<_> = (from..self.count()).map(|index| (row_key(index), index)).collect();
+        let mut sorted: Vec<_> =
+            (from..self.count()).map(|index| (row_key(index), index)).collect();
         sorted.sort_unstable();
         sorted.into_iter().map(|(_, index)| index).collect()
     }
@@ -105,7 +109,11 @@ impl Keys {
 }
 
 fn row_key(index: usize) -> RowKey {
-    let place = Place { keyspace: KEYSPACE, collection: Bytes::new(), key: format!("key-{index:012}").into() };
+    let place = Place {
+        keyspace: KEYSPACE,
+        collection: Bytes::new(),
+        key: format!("key-{index:012}").into(),
+    };
     RowKey::new(place.partition(CLASS), &place)
 }
 

@@ -85,13 +85,29 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Lasting> {
     let path = directory.join("lasting");
     let mut keys = Keys::new(options.keys, options.value_bytes, 0);
     let load = load(directory, &path, &mut keys, options)?;
-    println!("loaded: {:.0} keys/s sorted, {:.0} by random puts", load.sorted_per_second, load.random_per_second);
+    println!(
+        "loaded: {:.0} keys/s sorted, {:.0} by random puts",
+        load.sorted_per_second, load.random_per_second
+    );
     let overwrites = overwrite(&path, &mut keys, options)?;
-    println!("overwritten: {:.0}/s", per_second(overwrites.measured.count, overwrites.measured.time));
+    println!(
+        "overwritten: {:.0}/s",
+        per_second(overwrites.measured.count, overwrites.measured.time)
+    );
     let restart = restart(&path, options)?;
-    println!("restarted: {:?} with nothing to replay, {:?} with", restart.empty.open, restart.full.open);
+    println!(
+        "restarted: {:?} with nothing to replay, {:?} with",
+        restart.empty.open, restart.full.open
+    );
     let memory = grow(&path, options)?;
-    Ok(Lasting { keys: options.keys, pair_bytes: keys.pair_bytes(), load, overwrites, restart, memory })
+    Ok(Lasting {
+        keys: options.keys,
+        pair_bytes: keys.pair_bytes(),
+        load,
+        overwrites,
+        restart,
+        memory,
+    })
 }
 
 fn load(directory: &Path, path: &Path, keys: &mut Keys, options: &Options) -> Outcome<Load> {
@@ -110,7 +126,9 @@ fn load(directory: &Path, path: &Path, keys: &mut Keys, options: &Options) -> Ou
     let mut store = ShoalStore::open(&disk(&random_path)?, Memory::of_a_node())?;
     let before = store.written();
     let start = Instant::now();
-    puts(&mut store, BUSY_WRITERS, End::Count(options.keys as u64), || Some(random_keys.put(order.next()?)))?;
+    puts(&mut store, BUSY_WRITERS, End::Count(options.keys as u64), || {
+        Some(random_keys.put(order.next()?))
+    })?;
     store.flush()?;
     let random_time = start.elapsed();
     let load = Load {
@@ -147,7 +165,14 @@ fn overwrite(path: &Path, keys: &mut Keys, options: &Options) -> Outcome<Overwri
     drop(store);
     let file_bytes = rows_bytes(path)?;
     let allocated_bytes = allocated_bytes(path)?;
-    Ok(Overwrites { times: options.overwrites, measured, written, flushed, file_bytes, allocated_bytes })
+    Ok(Overwrites {
+        times: options.overwrites,
+        measured,
+        written,
+        flushed,
+        file_bytes,
+        allocated_bytes,
+    })
 }
 
 fn restart(path: &Path, options: &Options) -> Outcome<Restart> {

@@ -133,8 +133,12 @@ fn main() -> Outcome<()> {
         meter::load_average()
     );
 
-    let rounds = options.runs(Part::Rounds).then(|| rounds::run(directory.path(), &options)).transpose()?;
-    let lasting = options.runs(Part::Lasting).then(|| lasting::run(directory.path(), &options)).transpose()?;
+    let rounds =
+        options.runs(Part::Rounds).then(|| rounds::run(directory.path(), &options)).transpose()?;
+    let lasting = options
+        .runs(Part::Lasting)
+        .then(|| lasting::run(directory.path(), &options))
+        .transpose()?;
 
     if let Some(rounds) = &rounds {
         report::print_rounds(rounds);

@@ -40,8 +40,10 @@ impl Usage {
 fn threads_cpu_ns(name: &str) -> u64 {
     let Ok(threads) = fs::read_dir("/proc/self/task") else { return 0 };
     let of_thread = |path: std::path::PathBuf| {
-        let is_named = fs::read_to_string(path.join("comm")).is_ok_and(|comm| comm.starts_with(name));
-        let schedstat = is_named.then(|| fs::read_to_string(path.join("schedstat")).ok()).flatten()?;
+        let is_named =
+            fs::read_to_string(path.join("comm")).is_ok_and(|comm| comm.starts_with(name));
+        let schedstat =
+            is_named.then(|| fs::read_to_string(path.join("schedstat")).ok()).flatten()?;
         schedstat.split_ascii_whitespace().next()?.parse::<u64>().ok()
     };
     threads.flatten().filter_map(|thread| of_thread(thread.path())).sum()
@@ -50,8 +52,9 @@ fn threads_cpu_ns(name: &str) -> u64 {
 /// Returns the resident memory of this process.
 pub(crate) fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let kib =
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_ascii_whitespace().next()?.parse().ok());
+    let kib = status.lines().find_map(|line| {
+        line.strip_prefix("VmRSS:")?.split_ascii_whitespace().next()?.parse().ok()
+    });
     kib.unwrap_or(0_u64) * 1024
 }
 

@@ -15,8 +15,19 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
         rounds.key_making.cpu_ns as f64 / 1e3,
         rounds.key_making.allocations
     );
-    let head =
-        ["SYSTEM", "WRITERS", "OPS/S", "CPU us", "OF IT ROWS", "ALLOCS", "WAL B", "ROWS B", "P50 us", "P99", "LONGEST"];
+    let head = [
+        "SYSTEM",
+        "WRITERS",
+        "OPS/S",
+        "CPU us",
+        "OF IT ROWS",
+        "ALLOCS",
+        "WAL B",
+        "ROWS B",
+        "P50 us",
+        "P99",
+        "LONGEST",
+    ];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
     for ((who, writers), runs) in &rounds.puts {
         let totals = rounds.totals.get(who).copied().unwrap_or_default();
@@ -24,8 +35,19 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
     }
     print_table(&lines);
 
-    println!("\nbytes written per put over the whole run, and what flushes handed to redb (rows + digests + feed)");
-    let head = ["SYSTEM", "PUTS", "WAL B", "ROWS FILE B", "OF IT ROWS", "DIGESTS", "FEED", "WRITTEN / KEY+VALUE"];
+    println!(
+        "\nbytes written per put over the whole run, and what flushes handed to redb (rows + digests + feed)"
+    );
+    let head = [
+        "SYSTEM",
+        "PUTS",
+        "WAL B",
+        "ROWS FILE B",
+        "OF IT ROWS",
+        "DIGESTS",
+        "FEED",
+        "WRITTEN / KEY+VALUE",
+    ];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
     for (who, totals) in &rounds.totals {
         let per_put = |bytes: u64| format!("{:.0}", bytes as f64 / totals.puts.max(1) as f64);
@@ -37,7 +59,10 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
             per_put(totals.flushed.rows_bytes),
             per_put(totals.flushed.digests_bytes),
             per_put(totals.flushed.feed_bytes),
-            format!("{:.1}", totals.written.all() as f64 / (totals.puts.max(1) * rounds.pair_bytes) as f64),
+            format!(
+                "{:.1}",
+                totals.written.all() as f64 / (totals.puts.max(1) * rounds.pair_bytes) as f64
+            ),
         ]);
     }
     print_table(&lines);
@@ -49,19 +74,30 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
         lines.push(vec![
             who.name().into(),
             format!("{:.0}", of(&|reads| per_second(reads.count, reads.time))),
-            format!("{:.2}", of(&|reads| reads.usage.cpu_ns as f64 / 1e3 / reads.count.max(1) as f64)),
+            format!(
+                "{:.2}",
+                of(&|reads| reads.usage.cpu_ns as f64 / 1e3 / reads.count.max(1) as f64)
+            ),
             format!("{:.0} %", of(&|reads| 100.0 * reads.hits as f64 / reads.count.max(1) as f64)),
         ]);
     }
     print_table(&lines);
 }
 
-fn puts_line(rounds: &Rounds, who: Who, writers: usize, runs: &[Measured], totals: Totals) -> Vec<String> {
+fn puts_line(
+    rounds: &Rounds,
+    who: Who,
+    writers: usize,
+    runs: &[Measured],
+    totals: Totals,
+) -> Vec<String> {
     let of = |figure: &dyn Fn(&Measured) -> f64| median(runs.iter().map(figure));
     // redb alone has no other files. For Shoal, the costs of the rows are those of the whole run.
     let is_shoal = matches!(who, Who::Shoal | Who::ShoalSmall);
-    let rows_cpu = if is_shoal { totals.rows_cpu_ns as f64 / totals.puts.max(1) as f64 } else { 0.0 };
-    let own_cpu = of(&|run| (run.usage.cpu_ns - run.usage.rows_cpu_ns) as f64 / run.count.max(1) as f64);
+    let rows_cpu =
+        if is_shoal { totals.rows_cpu_ns as f64 / totals.puts.max(1) as f64 } else { 0.0 };
+    let own_cpu =
+        of(&|run| (run.usage.cpu_ns - run.usage.rows_cpu_ns) as f64 / run.count.max(1) as f64);
     let cpu = own_cpu + rows_cpu - rounds.key_making.cpu_ns as f64;
 
     let rows_bytes = if is_shoal {
@@ -70,7 +106,8 @@ fn puts_line(rounds: &Rounds, who: Who, writers: usize, runs: &[Measured], total
         of(&|run| run.written.databases as f64 / run.count.max(1) as f64)
     };
     let allocations = of(&|run| run.usage.allocations as f64 / run.count.max(1) as f64);
-    let at = |quantile: f64| format!("{:.0}", of(&|run| run.latency.value_at_quantile(quantile) as f64));
+    let at =
+        |quantile: f64| format!("{:.0}", of(&|run| run.latency.value_at_quantile(quantile) as f64));
 
     vec![
         who.name().into(),
@@ -130,7 +167,11 @@ pub(crate) fn print_lasting(lasting: &Lasting) {
         format!("open in {open:.3} s ({cpu:.3} s of CPU), first put durable at {first_put:.3} s")
     };
     println!("after SIGKILL with an empty WAL: {}", opening(&restart.empty));
-    println!("after SIGKILL with {} records in the WAL: {}", restart.wal_records, opening(&restart.full));
+    println!(
+        "after SIGKILL with {} records in the WAL: {}",
+        restart.wal_records,
+        opening(&restart.full)
+    );
     println!(
         "resident with {} MiB of budget and pages: {} MiB, with twice the keys {} MiB",
         memory.memory.bytes() >> 20,
@@ -148,17 +189,30 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
 
     if let Some(rounds) = rounds {
         if let Some(ratio) = ratio(rounds, Who::Shoal, Who::Redb, 64) {
-            goal("puts, 64 writers, over redb alone", ">= 5".into(), format!("{ratio:.2}"), ratio >= 5.0);
+            goal(
+                "puts, 64 writers, over redb alone",
+                ">= 5".into(),
+                format!("{ratio:.2}"),
+                ratio >= 5.0,
+            );
         }
-        for (who, writers) in [(Who::Shoal, 64), (Who::Shoal, 256), (Who::ShoalSmall, 64), (Who::ShoalSmall, 256)] {
+        for (who, writers) in
+            [(Who::Shoal, 64), (Who::Shoal, 256), (Who::ShoalSmall, 64), (Who::ShoalSmall, 256)]
+        {
             if let Some(ratio) = ratio(rounds, who, Who::RawWal, writers) {
                 let what = format!("puts, {writers} writers, over the WAL alone: {}", who.name());
                 goal(&what, ">= 0.4".into(), format!("{ratio:.2}"), ratio >= 0.4);
             }
         }
         for who in [Who::Shoal, Who::ShoalSmall] {
-            let longest_of =
-                |who| rounds.puts.iter().filter(|((of, _), _)| *of == who).map(|(_, runs)| longest(runs)).max();
+            let longest_of = |who| {
+                rounds
+                    .puts
+                    .iter()
+                    .filter(|((of, _), _)| *of == who)
+                    .map(|(_, runs)| longest(runs))
+                    .max()
+            };
             if let (Some(ours), Some(raw)) = (longest_of(who), longest_of(Who::RawWal)) {
                 let ratio = ours as f64 / raw.max(1) as f64;
                 let measured = format!("{ratio:.1} ({} ms of {} ms)", ours / 1000, raw / 1000);
@@ -174,21 +228,43 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
 
     if let Some(lasting) = lasting {
         let overwrites = &lasting.overwrites;
-        let amplification = overwrites.written.all() as f64 / (overwrites.measured.count * lasting.pair_bytes) as f64;
-        goal("write amplification of overwrites", "<= 6".into(), format!("{amplification:.1}"), amplification <= 6.0);
+        let amplification = overwrites.written.all() as f64
+            / (overwrites.measured.count * lasting.pair_bytes) as f64;
+        goal(
+            "write amplification of overwrites",
+            "<= 6".into(),
+            format!("{amplification:.1}"),
+            amplification <= 6.0,
+        );
         let file = overwrites.file_bytes as f64 / live_bytes(lasting);
-        goal("rows file over keys and values after them", "<= 2".into(), format!("{file:.2}"), file <= 2.0);
+        goal(
+            "rows file over keys and values after them",
+            "<= 2".into(),
+            format!("{file:.2}"),
+            file <= 2.0,
+        );
         let Restart { wal_records, full, empty } = &lasting.restart;
         let limit = 1.0 + *wal_records as f64 / 300_000.0;
         let took = full.first_put.as_secs_f64();
         let replay = full.open.saturating_sub(empty.open).as_secs_f64();
-        let measured = format!("{took:.2} s, {:.0} records/s", *wal_records as f64 / replay.max(1e-6));
-        goal("start after SIGKILL until a put is durable", format!("<= {limit:.2} s"), measured, took <= limit);
+        let measured =
+            format!("{took:.2} s, {:.0} records/s", *wal_records as f64 / replay.max(1e-6));
+        goal(
+            "start after SIGKILL until a put is durable",
+            format!("<= {limit:.2} s"),
+            measured,
+            took <= limit,
+        );
         let ratio = lasting.load.sorted_per_second / lasting.load.random_per_second;
         goal("sorted load over random load", ">= 5".into(), format!("{ratio:.1}"), ratio >= 5.0);
         let grown = lasting.memory.after_bytes as f64 - lasting.memory.before_bytes as f64;
         let per_million = grown / lasting.keys as f64;
-        goal("resident MB per 1M more keys", "<= 48".into(), format!("{per_million:.0}"), per_million <= 48.0);
+        goal(
+            "resident MB per 1M more keys",
+            "<= 48".into(),
+            format!("{per_million:.0}"),
+            per_million <= 48.0,
+        );
     }
 
     print_table(&lines);
@@ -224,9 +300,11 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 /// Prints a table with two spaces between the columns.
 fn print_table(lines: &[Vec<String>]) {
     let columns = lines.first().map_or(0, Vec::len);
-    let widths: Vec<_> = (0..columns).map(|at| lines.iter().map(|line| line[at].len()).max().unwrap_or(0)).collect();
+    let widths: Vec<_> =
+        (0..columns).map(|at| lines.iter().map(|line| line[at].len()).max().unwrap_or(0)).collect();
     for line in lines {
-        let cells: Vec<_> = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        let cells: Vec<_> =
+            line.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         println!("{}", cells.join("  ").trim_end());
     }
 }

@@ -86,18 +86,26 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
                 // each round.
                 let who = ALL[(run + round) % ALL.len()];
                 let (system, keys) = systems.select(who);
-                let measured = puts(system, *writers, End::After(time), || Some(keys.random_put()))?;
+                let measured =
+                    puts(system, *writers, End::After(time), || Some(keys.random_put()))?;
                 rounds.note(who, *writers, measured);
             }
         }
         for who in [Who::Redb, Who::Shoal, Who::ShoalSmall] {
             let reads = systems.reads(who, options.readers, time)?;
-            println!("round {} reads {}: {:.0}/s", round + 1, who.name(), per_second(reads.count, reads.time));
+            println!(
+                "round {} reads {}: {:.0}/s",
+                round + 1,
+                who.name(),
+                per_second(reads.count, reads.time)
+            );
             rounds.reads.entry(who).or_default().push(reads);
         }
     }
 
-    for (who, (store, _)) in [(Who::Shoal, &mut systems.shoal), (Who::ShoalSmall, &mut systems.small)] {
+    for (who, (store, _)) in
+        [(Who::Shoal, &mut systems.shoal), (Who::ShoalSmall, &mut systems.small)]
+    {
         let usage = Usage::now();
         let written = store.written();
         store.flush()?;
@@ -165,7 +173,12 @@ impl Systems {
             small.bytes() >> 20,
             bytes >> 20
         );
-        Ok(Self { raw_wal, redb: (redb, keys), shoal: shoal("shoal", node)?, small: shoal("small", small)? })
+        Ok(Self {
+            raw_wal,
+            redb: (redb, keys),
+            shoal: shoal("shoal", node)?,
+            small: shoal("small", small)?,
+        })
     }
 
     fn select(&mut self, who: Who) -> (&mut dyn System, &mut Keys) {

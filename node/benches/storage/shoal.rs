@@ -15,8 +15,8 @@ use shoal_server::os::storage_threads::{CommitTimes, StorageThreads};
 use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, OpenOptions};
 use shoal_storage::{
-    CellId, CellPlace, IngestId, RepairEvent, RowKey, RowsEffect, Store, StoreBudget, StoreDone, StoreEffect,
-    StoreEvent, Visible, WriteVolume, slowdown,
+    CellId, CellPlace, IngestId, RepairEvent, RowKey, RowsEffect, Store, StoreBudget, StoreDone,
+    StoreEffect, StoreEvent, Visible, WriteVolume, slowdown,
 };
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::timeout_at;
@@ -68,7 +68,10 @@ impl Memory {
     pub(crate) fn of_bytes(bytes: usize) -> Self {
         let node = Self::of_a_node();
         let pages = bytes / (node.bytes() / node.cache_bytes);
-        Self { budget: StoreBudget { bytes: bytes - pages, ..StoreBudget::default() }, cache_bytes: pages }
+        Self {
+            budget: StoreBudget { bytes: bytes - pages, ..StoreBudget::default() },
+            cache_bytes: pages,
+        }
     }
 
     pub(crate) fn bytes(self) -> usize {
@@ -93,7 +96,8 @@ impl ShoalStore {
             file_bytes_max: u64::MAX,
         };
         let (sender, done) = unbounded_channel();
-        let (threads, recovered) = StorageThreads::start(disk.clone(), options, sender, CommitTimes::default())?;
+        let (threads, recovered) =
+            StorageThreads::start(disk.clone(), options, sender, CommitTimes::default())?;
         let mut out = Vec::new();
         let mut store = Store::new(memory.budget, recovered, &mut out);
         store.set_digest_key(DigestKey([7; 32]), &mut out);
@@ -101,7 +105,17 @@ impl ShoalStore {
         let counters = disk.counters();
         let events = Vec::new();
         let flushed = WriteVolume::default();
-        Ok(Self { store, threads, done, runtime, counters, out, events, flushes_in_progress: 0, flushed })
+        Ok(Self {
+            store,
+            threads,
+            done,
+            runtime,
+            counters,
+            out,
+            events,
+            flushes_in_progress: 0,
+            flushed,
+        })
     }
 
     /// Loads these keys, which must be in row order, bypassing the WAL.
@@ -110,7 +124,8 @@ impl ShoalStore {
         for chunk in order.chunks(INGEST_ROWS) {
             let rows = chunk.iter().map(|index| keys.put(*index).map(|put| (put.key, put.delta)));
             let rows = rows.collect::<Outcome<Vec<_>>>()?;
-            in_flight.push(self.store.ingest(rows, &mut self.out).ok_or("the store does not serve")?);
+            in_flight
+                .push(self.store.ingest(rows, &mut self.out).ok_or("the store does not serve")?);
             self.submit();
             self.wait_for(&mut in_flight, 1)?;
         }
@@ -139,7 +154,12 @@ impl ShoalStore {
     }
 
     /// Reads random keys with this many readers.
-    pub(crate) fn reads(&mut self, keys: &mut Keys, readers: usize, time: Duration) -> Outcome<Reads> {
+    pub(crate) fn reads(
+        &mut self,
+        keys: &mut Keys,
+        readers: usize,
+        time: Duration,
+    ) -> Outcome<Reads> {
         self.settle()?;
         let before = Usage::now();
         let start = Instant::now();
@@ -187,7 +207,9 @@ impl ShoalStore {
     /// Creates the response to a read; false if the row must be read from disk first.
     fn respond(&mut self, key: &RowKey) -> Outcome<bool> {
         match self.store.visible(key, &mut self.out) {
-            Visible::Ready(mut visible) => std::hint::black_box((visible.digest(), visible.bytes())),
+            Visible::Ready(mut visible) => {
+                std::hint::black_box((visible.digest(), visible.bytes()))
+            }
             Visible::Loading => return Ok(false),
             Visible::Damaged | Visible::Failed => return Err("a row cannot be read".into()),
         };
@@ -199,10 +221,12 @@ impl ShoalStore {
         let done = &mut self.done;
         let mut batch = match until {
             None => done.blocking_recv(),
-            Some(until) => match self.runtime.block_on(async { timeout_at(until.into(), done.recv()).await }) {
-                Ok(batch) => batch,
-                Err(_) => return Ok(()),
-            },
+            Some(until) => {
+                match self.runtime.block_on(async { timeout_at(until.into(), done.recv()).await }) {
+                    Ok(batch) => batch,
+                    Err(_) => return Ok(()),
+                }
+            }
         };
         if batch.is_none() {
             return Err("the storage threads have ended".into());
@@ -219,11 +243,9 @@ impl ShoalStore {
             batch = self.done.try_recv().ok();
         }
 
-        match self
-            .events
-            .iter()
-            .find_map(|event| if let StoreEvent::Failed(failure) = event { Some(failure) } else { None })
-        {
+        match self.events.iter().find_map(|event| {
+            if let StoreEvent::Failed(failure) = event { Some(failure) } else { None }
+        }) {
             Some(failure) => Err(failure.clone().into()),
             None => Ok(()),
         }
@@ -241,8 +263,10 @@ impl System for ShoalStore {
         if self.out.is_empty() {
             return;
         }
-        let is_flush = |effect: &&StoreEffect| matches!(effect, StoreEffect::Rows(RowsEffect::Flush(_)));
-        self.flushes_in_progress += u32::try_from(self.out.iter().filter(is_flush).count()).unwrap_or(u32::MAX);
+        let is_flush =
+            |effect: &&StoreEffect| matches!(effect, StoreEffect::Rows(RowsEffect::Flush(_)));
+        self.flushes_in_progress +=
+            u32::try_from(self.out.iter().filter(is_flush).count()).unwrap_or(u32::MAX);
         for effect in self.out.drain(..) {
             self.threads.add(effect);
         }

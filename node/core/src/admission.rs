@@ -99,7 +99,15 @@ impl Budget {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         let (held, excess, watches_count, overdrawn, accounts, credentials) = Default::default();
-        Self(Arc::new(BudgetCounters { bytes_max, held, excess, watches_count, overdrawn, accounts, credentials }))
+        Self(Arc::new(BudgetCounters {
+            bytes_max,
+            held,
+            excess,
+            watches_count,
+            overdrawn,
+            accounts,
+            credentials,
+        }))
     }
 
     /// Returns the account of a tenant.
@@ -136,7 +144,8 @@ impl Budget {
     /// little always has capacity for one response.
     #[must_use]
     pub fn response_bytes_max(&self) -> usize {
-        (self.0.bytes_max / (2 * RESERVE_PART * SMALL_PART)).clamp(RESPONSE_BYTES_MIN, RESPONSE_BYTES_MAX)
+        (self.0.bytes_max / (2 * RESERVE_PART * SMALL_PART))
+            .clamp(RESPONSE_BYTES_MIN, RESPONSE_BYTES_MAX)
     }
 
     /// Returns the bytes to reserve for one response and for the rows of replicas from which it is merged. A client
@@ -161,7 +170,10 @@ impl Account {
 
     /// Returns the pending requests of this tenant and of its credential.
     pub(crate) fn requests(&self) -> Held {
-        Held { subject: self.requests_count(), credential: self.0.credential.requests_count.load(Relaxed) }
+        Held {
+            subject: self.requests_count(),
+            credential: self.0.credential.requests_count.load(Relaxed),
+        }
     }
 
     /// Returns the number of bytes held for this tenant.
@@ -182,7 +194,11 @@ impl Account {
         let BudgetCounters { bytes_max, held, excess, .. } = &*self.0.budget;
         // The excess of one tenant must not take the reserve of the others.
         let own = self.memory();
-        let taken = held.load(Relaxed).saturating_sub(excess.load(Relaxed)).max(own.subject).max(own.credential);
+        let taken = held
+            .load(Relaxed)
+            .saturating_sub(excess.load(Relaxed))
+            .max(own.subject)
+            .max(own.credential);
         own.admits(*bytes_max, taken, more)
     }
 
@@ -198,14 +214,16 @@ impl Account {
         let bytes_max = self.0.budget.bytes_max;
         let own = self.memory();
         let far_above = bytes_max.saturating_add(EXCESS_BYTES_MIN.max(bytes_max / 2));
-        own.subject > far_above || (own.credential / 2 > far_above && !is_small(bytes_max, own.subject))
+        own.subject > far_above
+            || (own.credential / 2 > far_above && !is_small(bytes_max, own.subject))
     }
 
     /// Returns the account for this tenant's reports. It is another subject of the same credential, so that monitoring goes
     /// on while the tenant's data fills its share.
     #[must_use]
     pub fn for_reports(&self) -> Self {
-        Budget(Arc::clone(&self.0.budget)).account(Tenant { subject: !self.0.tenant.subject, ..self.tenant() })
+        Budget(Arc::clone(&self.0.budget))
+            .account(Tenant { subject: !self.0.tenant.subject, ..self.tenant() })
     }
 
     /// Creates an empty reservation.
@@ -242,7 +260,8 @@ impl Account {
             first.credential != self.0.tenant.credential
                 && overdrawn.iter().all(|one| one.credential == first.credential)
         };
-        (overdrawn.len() < count_max || overdrawn.first().is_some_and(has_all)) && overdrawn.insert(self.0.tenant)
+        (overdrawn.len() < count_max || overdrawn.first().is_some_and(has_all))
+            && overdrawn.insert(self.0.tenant)
     }
 
     fn overdrawn(&self) -> MutexGuard<'_, BTreeSet<Tenant>> {
@@ -306,7 +325,11 @@ impl Reservation {
             let before = counter.fetch_add(more, Relaxed);
             before.wrapping_add(more).min(max).wrapping_sub(before.min(max))
         };
-        let within = add(&credential.held, add(own, more, budget.bytes_max), credential_max(budget.bytes_max));
+        let within = add(
+            &credential.held,
+            add(own, more, budget.bytes_max),
+            credential_max(budget.bytes_max),
+        );
         budget.held.fetch_add(more, Relaxed);
         if within != more {
             budget.excess.fetch_add(more.wrapping_sub(within), Relaxed);
@@ -402,7 +425,9 @@ mod tests {
     fn a_reservation_grows_within_the_budget_and_keeps_its_account_alive() {
         let budget = Budget::new(1_000);
         let mut reservation = budget.account("a").reservation();
-        assert!(reservation.grow_to(600) && reservation.grow_to(500) && !reservation.grow_to(1_001));
+        assert!(
+            reservation.grow_to(600) && reservation.grow_to(500) && !reservation.grow_to(1_001)
+        );
         assert_eq!((reservation.bytes(), budget.account("a").held()), (600, 600));
         reservation.set(2_000);
         assert_eq!(budget.held(), 2_000);
@@ -426,9 +451,13 @@ mod tests {
     fn a_thousand_subjects_of_one_credential_leave_the_reserve_and_an_overdraft_to_another() {
         let budget = Budget::new(3_200);
         let user = |subject| budget.account(Tenant { subject, ..Tenant::of(1) });
-        let mut crowd: Vec<Reservation> = (0..1_000).filter_map(|subject| user(subject).reserve(100)).collect();
+        let mut crowd: Vec<Reservation> =
+            (0..1_000).filter_map(|subject| user(subject).reserve(100)).collect();
         assert_eq!(budget.held(), 3_600);
-        assert_eq!(crowd.iter_mut().filter_map(|one| one.overdraw_to(200).then_some(())).count(), OVERDRAFTS_COUNT_MIN);
+        assert_eq!(
+            crowd.iter_mut().filter_map(|one| one.overdraw_to(200).then_some(())).count(),
+            OVERDRAFTS_COUNT_MIN
+        );
 
         // Responses to writes are counted even without capacity.
         for reservation in &mut crowd {

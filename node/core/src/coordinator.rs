@@ -48,14 +48,18 @@ use crate::quorum::flow_control::Flow;
 use crate::quorum::op::Op;
 use crate::quorum::read::hedge::Hedge;
 use crate::quorum::step::StepCounters;
-pub(crate) use crate::quorum::validate::{clock_dispute, clock_step, names, residency, session_lives};
+pub(crate) use crate::quorum::validate::{
+    clock_dispute, clock_step, names, residency, session_lives,
+};
 use crate::quorum::watch::shared::SharedPolls;
 use crate::quorum::write::hint_authors::HintAuthors;
 use crate::quorum::write::validators::FullReplicas;
 pub use crate::quorum::{ClusterView, Effect, OutgoingRequest, PendingHandoff};
 use crate::quorum::{OP_BYTES, OVERLOADED, OpContext, OpId, Step, overloaded};
 #[doc(hidden)]
-pub use crate::quorum::{scan::selection::rewrite_scan_cursor, watch::cursor::rewrite_watch_cursor};
+pub use crate::quorum::{
+    scan::selection::rewrite_scan_cursor, watch::cursor::rewrite_watch_cursor,
+};
 pub use crate::task::Call;
 pub(crate) use crate::task::groups::GroupCall;
 use crate::task::groups::gate::GroupGate;
@@ -230,7 +234,11 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let is_last = !matches!(response, PeerResponse::Validated);
-        let sent = if is_last { self.in_flight.remove(&request_id) } else { self.in_flight.get(&request_id).copied() };
+        let sent = if is_last {
+            self.in_flight.remove(&request_id)
+        } else {
+            self.in_flight.get(&request_id).copied()
+        };
         let Some(sent) = sent else { return self.abandoned.on_response(request_id) };
         let took = cluster.now.instant.since(sent.at);
         self.metrics.on_response(sent.to, &response, took);
@@ -242,11 +250,14 @@ impl<T: Copy> Coordinator<T> {
         }
         // The replica may be behind the new horizon, and show a value whose removal the others have purged.
         let is_outdated = sent.horizon != cluster.calendar.horizon && response.shows_objects();
-        let response = if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
+        let response =
+            if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
         if let PeerResponse::Refused(reason) = &response {
             tracing::debug!(node = %sent.to, %reason, "a replica refused a request");
         }
-        self.step(cluster, sent.op, out, |op, cx| op.on_response(cx, sent.to, request_id, response));
+        self.step(cluster, sent.op, out, |op, cx| {
+            op.on_response(cx, sent.to, request_id, response)
+        });
     }
 
     /// Gives up the replica requests that `node` has not responded to, because it cannot be reached any more.
@@ -254,7 +265,12 @@ impl<T: Copy> Coordinator<T> {
         self.flow.lost(node);
         self.abandoned.lost(node);
         self.shedding.reset(cluster.now.instant);
-        let lost: Vec<_> = self.in_flight.select(|_, a| a.to == node).into_iter().map(|(id, a)| (*id, a.op)).collect();
+        let lost: Vec<_> = self
+            .in_flight
+            .select(|_, a| a.to == node)
+            .into_iter()
+            .map(|(id, a)| (*id, a.op))
+            .collect();
         for (request_id, op) in lost {
             self.in_flight.remove(&request_id);
             self.metrics.of(node).lost += 1;
@@ -288,9 +304,10 @@ impl<T: Copy> Coordinator<T> {
             self.shedding.end(now, permit, PermitEnd::ClientGone);
         }
         let kept = self.forget_tasks(now, &is_gone);
-        let goes_on =
-            |origin: Origin| matches!(origin, Origin::Task { id, index } if index == UNAWAITED || kept.contains(&id));
-        self.queued.calls.extract_if(|pending| is_gone(pending.reply.caller) && !goes_on(pending.reply.origin));
+        let goes_on = |origin: Origin| matches!(origin, Origin::Task { id, index } if index == UNAWAITED || kept.contains(&id));
+        self.queued
+            .calls
+            .extract_if(|pending| is_gone(pending.reply.caller) && !goes_on(pending.reply.origin));
         for id in self.ops_of(is_gone) {
             match self.ops.get_mut(&id) {
                 Some(RunningOp { op: Op::Write(write), origin, reservation, .. }) => {
@@ -317,10 +334,20 @@ impl<T: Copy> Coordinator<T> {
 
     /// Returns the operations of the selected client requests, the oldest first.
     fn ops_of(&self, is_selected: impl Fn(T) -> bool) -> Vec<OpId> {
-        self.ops.select(|_, entry| is_selected(entry.caller)).into_iter().map(|(id, _)| *id).collect()
+        self.ops
+            .select(|_, entry| is_selected(entry.caller))
+            .into_iter()
+            .map(|(id, _)| *id)
+            .collect()
     }
 
-    fn insert(&mut self, cluster: ClusterView<'_>, reply: ReplySlot<T>, deadline: Instant, op: Op) -> OpId {
+    fn insert(
+        &mut self,
+        cluster: ClusterView<'_>,
+        reply: ReplySlot<T>,
+        deadline: Instant,
+        op: Op,
+    ) -> OpId {
         let ReplySlot { origin, caller, reservation } = reply;
         self.next_id += 1;
         let id = OpId(self.next_id);
@@ -375,7 +402,8 @@ impl<T: Copy> Coordinator<T> {
             pending_handoffs: Vec::new(),
             wake: None,
             noted: StepCounters::default(),
-            may_linger: entry.lingers || may_linger(cluster, self.lingering_count) && !self.flow.is_backed_up(),
+            may_linger: entry.lingers
+                || may_linger(cluster, self.lingering_count) && !self.flow.is_backed_up(),
             response_bytes_max: self.budget.response_bytes_max(),
             shared_polls: &mut self.shared_polls,
             op: id,
@@ -399,17 +427,29 @@ impl<T: Copy> Coordinator<T> {
             let OutgoingRequest { to, request_id, horizon, .. } = outgoing;
             let request = &outgoing.request;
             if is_awaited {
-                let waits_for_changes = matches!(request, ReplicaRequest::Watch(watch) if watch.waits_for_changes());
-                self.in_flight.insert(request_id, InFlightRequest { op: id, to, at: now, horizon, waits_for_changes });
+                let waits_for_changes =
+                    matches!(request, ReplicaRequest::Watch(watch) if watch.waits_for_changes());
+                self.in_flight.insert(
+                    request_id,
+                    InFlightRequest { op: id, to, at: now, horizon, waits_for_changes },
+                );
                 if entry.request_ids.len() == entry.request_ids.capacity() {
                     entry.request_ids.retain(|earlier| self.in_flight.get(earlier).is_some());
                     entry.request_ids.reserve(entry.request_ids.len());
                 }
                 entry.request_ids.push(request_id);
             }
-            let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::StoreHint { .. }));
+            let partition = entry
+                .op
+                .partition()
+                .filter(|_| !matches!(request, ReplicaRequest::StoreHint { .. }));
             let is_relaxed = entry.op.is_relaxed();
-            let outgoing = OutgoingRequest { partition, tenant, is_relaxed, ..outgoing.with_caller(entry.caller) };
+            let outgoing = OutgoingRequest {
+                partition,
+                tenant,
+                is_relaxed,
+                ..outgoing.with_caller(entry.caller)
+            };
             if to == cluster.me {
                 self.unsent.push_back(outgoing);
             } else if is_awaited || !self.flow.sheds(&outgoing) {
@@ -478,7 +518,9 @@ impl<T: Copy> Coordinator<T> {
 /// Returns whether one more write may wait for acks. Each 100 ms to the farthest region add `LINGERING_MAX`, up to three times.
 fn may_linger(cluster: ClusterView<'_>, lingering_count: usize) -> bool {
     let steps = (lingering_count / LINGERING_MAX) as u128;
-    steps == 0 || (steps <= 3 && cluster.far.keys().any(|node| cluster.crossing(*node).as_millis() >= 100 * steps))
+    steps == 0
+        || (steps <= 3
+            && cluster.far.keys().any(|node| cluster.crossing(*node).as_millis() >= 100 * steps))
 }
 
 /// With more open requests, a read does not wait for late replicas after its response.

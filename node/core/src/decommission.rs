@@ -88,7 +88,13 @@ pub(crate) struct OwnData {
 
 impl Decommission {
     /// Handles one input, and appends the effects to `out` in order.
-    pub(crate) fn handle(&mut self, now: Instant, view: &DecommissionView<'_>, input: Input, out: &mut Vec<Effect>) {
+    pub(crate) fn handle(
+        &mut self,
+        now: Instant,
+        view: &DecommissionView<'_>,
+        input: Input,
+        out: &mut Vec<Effect>,
+    ) {
         match input {
             Input::Drain => {
                 if !std::mem::replace(&mut self.is_draining, true) {
@@ -116,9 +122,14 @@ impl Decommission {
 
     /// Returns whether this node stays, is draining or leaving, or may be stopped.
     pub(crate) fn presence(&self, view: &DecommissionView<'_>) -> Presence {
-        if !self.is_draining && !view.rings.is_some_and(|rings| has_left_all_layouts(rings, view.me)) {
+        if !self.is_draining
+            && !view.rings.is_some_and(|rings| has_left_all_layouts(rings, view.me))
+        {
             Presence::Stays
-        } else if view.handoff.has_no_hints() && !view.data.is_searching_hints && !view.data.has_leftovers {
+        } else if view.handoff.has_no_hints()
+            && !view.data.is_searching_hints
+            && !view.data.has_leftovers
+        {
             Presence::Parted
         } else {
             Presence::Parting
@@ -126,7 +137,12 @@ impl Decommission {
     }
 
     /// Returns whether a peer has to begin its anti-entropy exchange again later.
-    pub(crate) fn is_put_off(&self, now: Instant, view: &DecommissionView<'_>, peer: NodeId) -> bool {
+    pub(crate) fn is_put_off(
+        &self,
+        now: Instant,
+        view: &DecommissionView<'_>,
+        peer: NodeId,
+    ) -> bool {
         self.returning.put_off(now, view).contains(&peer)
     }
 

@@ -72,7 +72,11 @@ pub(crate) struct TombstoneGc {
 
 impl TombstoneGc {
     /// Reads the record that the home store has kept; `None` if it has none. `flushed` says how far the rows of each store go.
-    pub(crate) fn open(config: GcConfig, stored: Option<&[u8]>, flushed: &[Lsn]) -> Result<Self, RecordError> {
+    pub(crate) fn open(
+        config: GcConfig,
+        stored: Option<&[u8]>,
+        flushed: &[Lsn],
+    ) -> Result<Self, RecordError> {
         let mut record = stored.map(Record::decode).transpose()?.unwrap_or_default();
         let written = (record.clone(), true);
         record.check_rows(flushed);
@@ -102,7 +106,9 @@ impl TombstoneGc {
             Input::StoreReopened { cell } => {
                 // The failure may have lost the write of the record.
                 let (record, is_durable) = &self.written;
-                out.extend((cell.is_home() && !is_durable).then(|| Effect::Persist(record.encode())));
+                out.extend(
+                    (cell.is_home() && !is_durable).then(|| Effect::Persist(record.encode())),
+                );
                 self.interrupt(out);
                 self.record.check_rows(&view.own.flushed);
                 self.follow_horizon(view, out);
@@ -146,7 +152,9 @@ impl TombstoneGc {
     fn follow_horizon(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
         let horizon = view.stability().horizon.day;
         let unlisted = view.rings.map(|rings| view.revision().filter(|_| !rings.lists(view.me)));
-        let follows = unlisted.is_none_or(|unlisted| self.record.follow(&view.stability().horizon, view.me, unlisted));
+        let follows = unlisted.is_none_or(|unlisted| {
+            self.record.follow(&view.stability().horizon, view.me, unlisted)
+        });
         if !follows && !self.is_outdated() && !Rule::OutdatedIsSetAside.is_broken() {
             tracing::warn!(
                 "this data directory has missed tombstone GC: the node stops serving, and sets its files aside once each \
@@ -192,7 +200,8 @@ impl TombstoneGc {
         let calendar = view.metadata.calendar();
         let is_leaving = view.past_owners().any(|node| node == view.me);
         let is_busy = self.must_purge() || is_leaving || calendar.horizon < calendar.closed();
-        let period = (Duration::from_millis(self.config.day_ms as u64) / CHECKS_PER_DAY_MIN).min(IDLE_PERIOD);
+        let period = (Duration::from_millis(self.config.day_ms as u64) / CHECKS_PER_DAY_MIN)
+            .min(IDLE_PERIOD);
         self.next_at = view.now + if is_busy { period.min(BUSY_PERIOD) } else { period };
     }
 
@@ -204,7 +213,8 @@ impl TombstoneGc {
         } else if self.must_purge() && !self.is_sweeping {
             tracing::debug!(horizon = self.horizon.0, "tombstone GC: purge started");
             self.is_sweeping = true;
-            let settled = self.record.settled.as_ref().filter(|settled| settled.day >= self.horizon);
+            let settled =
+                self.record.settled.as_ref().filter(|settled| settled.day >= self.horizon);
             out.push(Effect::Purge(
                 self.horizon,
                 settled.map(|settled| settled.partitions.clone()).unwrap_or_default(),

@@ -85,7 +85,9 @@ use crate::report::Gatherings;
 pub use crate::report::NodeMetrics;
 use shoal_storage::{CellId, Recovered, Store};
 
-use crate::cluster::metadata::{ClusterMetadata, FormationConfig, MetadataConfig, MetadataInput, StateError};
+use crate::cluster::metadata::{
+    ClusterMetadata, FormationConfig, MetadataConfig, MetadataInput, StateError,
+};
 use crate::cluster::rebalancing::Rebalancing;
 use crate::cluster::set_aside::SetAside;
 use crate::repair::RepairInput;
@@ -217,19 +219,24 @@ impl Node {
         // Read the node's own data from the home store.
         let home = recovered.first().expect("a node has a home store");
         let spreading = home.blobs.get(SPREADING_BLOB).map(AsRef::as_ref);
-        let metadata =
-            ClusterMetadata::open(metadata_config(&config, home.leases.incarnation, &mut rng), &home.blobs, spreading)?;
+        let metadata = ClusterMetadata::open(
+            metadata_config(&config, home.leases.incarnation, &mut rng),
+            &home.blobs,
+            spreading,
+        )?;
         let refills = home.blobs.get(REFILLS_BLOB).cloned();
         let scrub = home.blobs.get(SCRUB_BLOB).cloned();
         let keys = home.blobs.get(ISSUERS_BLOB).cloned();
         let notes = home.blobs.get(PROCESSES_BLOB).cloned();
-        let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
+        let flushed: Vec<_> =
+            recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
         let record = home.blobs.get(GC_BLOB).map(AsRef::as_ref);
         let tombstone_gc = TombstoneGc::open(config.limits.tombstone_gc, record, &flushed)?;
 
         // Open the stores.
         let damaged: Vec<_> = recovered.iter().map(|recovered| recovered.damaged_records).collect();
-        let memory = config.limits.storage.shared_by(u8::try_from(recovered.len()).unwrap_or(u8::MAX));
+        let memory =
+            config.limits.storage.shared_by(u8::try_from(recovered.len()).unwrap_or(u8::MAX));
         let open = |(cell, recovered)| {
             let mut effects = Vec::new();
             let store = Store::new(memory, recovered, &mut effects);
@@ -237,8 +244,11 @@ impl Node {
             store
         };
         let stores: Vec<Store> = (0..).map(CellId).zip(recovered).map(open).collect();
-        let directory_check =
-            DirectoryCheck::open(notes.as_deref(), config.boot_nonce, stores.iter().map(Store::synced).collect())?;
+        let directory_check = DirectoryCheck::open(
+            notes.as_deref(),
+            config.boot_nonce,
+            stores.iter().map(Store::synced).collect(),
+        )?;
 
         // Create the modules.
         let mut gossip_seed = [0; 32];
@@ -249,7 +259,13 @@ impl Node {
         let gossip = Gossip::new(GossipConfig::default(), own, gossip_seed, now.instant);
         let budget = Budget::new(config.limits.client_bytes_max);
         let mut node = Self {
-            cluster: ClusterState::new(config.node, metadata, gossip, &keys.unwrap_or_default(), now),
+            cluster: ClusterState::new(
+                config.node,
+                metadata,
+                gossip,
+                &keys.unwrap_or_default(),
+                now,
+            ),
             cells: Cells::new(
                 config.boot_nonce,
                 stores,
@@ -257,7 +273,13 @@ impl Node {
                 config.workers_count,
                 refills.as_deref(),
             )?,
-            workers: Workers::new(config.workers_count, rng.next_u64(), &budget, config.limits.objects, repair_seed),
+            workers: Workers::new(
+                config.workers_count,
+                rng.next_u64(),
+                &budget,
+                config.limits.objects,
+                repair_seed,
+            ),
             budget,
             cluster_work: ClusterWork::new(),
             lookups: Lookups::default(),
@@ -284,7 +306,9 @@ impl Node {
 
     /// Begins the work that the stored state calls for. `damaged` counts the damaged WAL records of each store.
     fn begin_work(&mut self, now: Now, damaged: Vec<usize>, out: &mut Vec<Effect>) {
-        for (cell, damaged_records) in (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0) {
+        for (cell, damaged_records) in
+            (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0)
+        {
             self.found_damaged(cell, damaged_records, out);
         }
         let cells: Vec<CellId> = self.cells.iter().map(|(cell, _)| cell).collect();
@@ -326,11 +350,21 @@ impl Node {
             | Input::PeerCall { .. }
             | Input::PeerResponse { .. }
             | Input::Stored { .. } => {
-                self.handle_in_worker(self.worker_for(&input).unwrap_or(WorkerId::FIRST), now, input, out);
+                self.handle_in_worker(
+                    self.worker_for(&input).unwrap_or(WorkerId::FIRST),
+                    now,
+                    input,
+                    out,
+                );
             }
             Input::ClientsGone { connections } => {
                 for id in self.worker_ids() {
-                    self.handle_in_worker(id, now, Input::ClientsGone { connections: connections.clone() }, out);
+                    self.handle_in_worker(
+                        id,
+                        now,
+                        Input::ClientsGone { connections: connections.clone() },
+                        out,
+                    );
                 }
             }
             Input::PeerUp { hello } => self.peer_up(now, *hello, out),
@@ -341,7 +375,9 @@ impl Node {
             Input::Gossip { from, parcel: Parcel::Message(bytes) } => {
                 self.gossip(now, GossipInput::Message { from, bytes }, out);
             }
-            Input::PacketSize { to, bytes } => self.gossip(now, GossipInput::PacketSize { to, bytes }, out),
+            Input::PacketSize { to, bytes } => {
+                self.gossip(now, GossipInput::PacketSize { to, bytes }, out)
+            }
             Input::Drain => self.run_decommission(now, crate::decommission::Input::Drain, out),
             Input::AntiEntropy => self.repair(now, RepairInput::FullAntiEntropy, out),
             Input::Leave => self.gossip(now, GossipInput::Leave, out),
@@ -349,9 +385,11 @@ impl Node {
                 self.cluster.peers.failed_seeds.remove(&seed);
                 self.notify_metadata(now, MetadataInput::SeedFound { seed, node }, out);
             }
-            Input::DuplicateNode => {
-                self.notify_directory(now, crate::cluster::directory_check::Input::RefusedAsDuplicate, out)
-            }
+            Input::DuplicateNode => self.notify_directory(
+                now,
+                crate::cluster::directory_check::Input::RefusedAsDuplicate,
+                out,
+            ),
             Input::IssuerKeys(fetched) => self.take_issuer_keys(fetched, out),
             Input::IssuerKeyMissing { url } => self.cluster.issuers.fetch_sooner(&url),
             Input::SeedFailed { seed, reason } => {
@@ -388,7 +426,10 @@ impl Node {
     /// Returns when the host must send the next `Tick`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let of_workers = self.workers.iter().filter_map(|(id, worker)| worker.next_deadline(self.cells.of_worker(id)));
+        let of_workers = self
+            .workers
+            .iter()
+            .filter_map(|(id, worker)| worker.next_deadline(self.cells.of_worker(id)));
         of_workers.chain(self.modules_deadline()).min()
     }
 
@@ -464,7 +505,8 @@ impl Node {
 
     fn with_view(&self, left: Duration, request: PeerRequest) -> PeerCall {
         // A request to keep a hint names no view, because it is served whatever the view.
-        let is_store_hint = matches!(request, PeerRequest::Replica(ReplicaRequest::StoreHint { .. }));
+        let is_store_hint =
+            matches!(request, PeerRequest::Replica(ReplicaRequest::StoreHint { .. }));
         let view = if is_store_hint { None } else { Some(self.cluster.metadata.view()) };
         PeerCall::new(left, view, request)
     }
@@ -472,13 +514,20 @@ impl Node {
     /// Creates a request of repair, handoff or an operator. It names no view, so it is served under any.
     fn without_view(&self, left: Duration, request: PeerRequest) -> PeerCall {
         // The other nodes refuse the rows and hints of an outdated directory by their horizon.
-        let horizon =
-            if self.tombstone_gc.is_outdated() { Day::NONE } else { self.cluster.metadata.calendar().horizon };
+        let horizon = if self.tombstone_gc.is_outdated() {
+            Day::NONE
+        } else {
+            self.cluster.metadata.calendar().horizon
+        };
         PeerCall { horizon, ..PeerCall::new(left, None, request) }
     }
 }
 
-fn metadata_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng) -> MetadataConfig {
+fn metadata_config(
+    config: &NodeConfig,
+    incarnation: Actor,
+    rng: &mut ChaCha8Rng,
+) -> MetadataConfig {
     let mut seed = [0; 32];
     rng.fill_bytes(&mut seed);
     MetadataConfig {
@@ -488,7 +537,11 @@ fn metadata_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng
         formation: FormationConfig {
             expect: config.expect,
             // No first layout is proposed before all seeds have confirmed that they have none.
-            seeds: if config.has_set_aside { vec!["of its earlier cluster".into()] } else { config.seeds.clone() },
+            seeds: if config.has_set_aside {
+                vec!["of its earlier cluster".into()]
+            } else {
+                config.seeds.clone()
+            },
             found_alone: config.found_alone,
         },
         join: config.join,

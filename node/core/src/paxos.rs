@@ -176,11 +176,18 @@ impl<T> Proposer<T> {
     }
 
     /// Handles one input, and appends the effects to `out`.
-    pub fn handle(&mut self, cluster: ClusterView<'_>, input: ProposerInput<T>, out: &mut Vec<ProposerEffect<T>>) {
+    pub fn handle(
+        &mut self,
+        cluster: ClusterView<'_>,
+        input: ProposerInput<T>,
+        out: &mut Vec<ProposerEffect<T>>,
+    ) {
         let mut at = Moment { cluster, out };
         match input {
             ProposerInput::Proposed(request) => self.enqueue(&mut at, request),
-            ProposerInput::Response { request_id, response } => self.on_response(&mut at, request_id, response),
+            ProposerInput::Response { request_id, response } => {
+                self.on_response(&mut at, request_id, response)
+            }
             ProposerInput::PeerDown(node) => {
                 for request_id in self.votes.in_flight_to(node) {
                     self.on_response(&mut at, request_id, PeerResponse::Refused(Refusal::Storage));
@@ -200,7 +207,10 @@ impl<T> Proposer<T> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let of_queues = self.timers.first().map(|(at, _)| *at);
-        [of_queues, self.votes.next_deadline(), self.remembered.timers.next_deadline()].into_iter().flatten().min()
+        [of_queues, self.votes.next_deadline(), self.remembered.timers.next_deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     #[must_use]
@@ -209,11 +219,14 @@ impl<T> Proposer<T> {
     }
 
     fn enqueue(&mut self, at: &mut Moment<'_, T>, request: ProposalRequest<T>) {
-        let ProposalRequest { from, deadline, partition, tenant, may_only_remove, proposal } = request;
+        let ProposalRequest { from, deadline, partition, tenant, may_only_remove, proposal } =
+            request;
         let bytes = REQUEST_BYTES + proposal.written_bytes();
         if !self.shares.admit(tenant, bytes) {
             let overloaded = RequestError::overloaded(Resource::Requests);
-            return at.out.push(ProposerEffect::Respond { to: from, response: refused(overloaded) });
+            return at
+                .out
+                .push(ProposerEffect::Respond { to: from, response: refused(overloaded) });
         }
 
         // The coordinator must get the response before its own deadline.
@@ -260,7 +273,10 @@ impl<T> Proposer<T> {
     }
 
     fn push(&mut self, place: Place, partition: Partition, waiter: Waiter<T>) {
-        let mut queue = self.queues.remove(&place).unwrap_or_else(|| Box::new(KeyQueue::new(place.clone(), partition)));
+        let mut queue = self
+            .queues
+            .remove(&place)
+            .unwrap_or_else(|| Box::new(KeyQueue::new(place.clone(), partition)));
         if queue.must_yield_to(waiter.tenant) {
             queue.release_permit(&mut self.shares);
         }
@@ -268,20 +284,31 @@ impl<T> Proposer<T> {
         self.put_back(place, queue);
     }
 
-    fn on_response(&mut self, at: &mut Moment<'_, T>, request_id: RequestId, response: PeerResponse) {
+    fn on_response(
+        &mut self,
+        at: &mut Moment<'_, T>,
+        request_id: RequestId,
+        response: PeerResponse,
+    ) {
         let is_granted = matches!(&response, PeerResponse::Voted(voted) if voted.vote.is_granted);
         let Some(sent) = self.votes.end(request_id) else { return };
         at.out.extend(sent.handoff.filter(|_| !is_granted).map(ProposerEffect::PendingHandoff));
 
         if self.queues.get(&sent.place).is_some_and(|queue| queue.awaits(request_id)) {
-            self.with_queue(at, &sent.place, |this, at, queue| this.count(at, queue, sent.to, response));
+            self.with_queue(at, &sent.place, |this, at, queue| {
+                this.count(at, queue, sent.to, response)
+            });
         }
     }
 
     fn tick(&mut self, at: &mut Moment<'_, T>) {
         let now = at.cluster.now.instant;
         while let Some(request_id) = self.votes.overdue(now) {
-            self.on_response(at, request_id, PeerResponse::Refused(Refusal::overloaded(Resource::Links)));
+            self.on_response(
+                at,
+                request_id,
+                PeerResponse::Refused(Refusal::overloaded(Resource::Links)),
+            );
         }
 
         while let Some((_, place)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
@@ -336,7 +363,8 @@ impl<T> Proposer<T> {
     /// Ends a request without an outcome.
     fn give_up(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, why: RequestError) {
         self.metrics.unknown += u64::from(waiter.was_proposed);
-        let error = if waiter.was_proposed { RequestError::Unknown { acked: 0, needed: 1 } } else { why };
+        let error =
+            if waiter.was_proposed { RequestError::Unknown { acked: 0, needed: 1 } } else { why };
         self.respond(at, waiter, refused(error));
     }
 }

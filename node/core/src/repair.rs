@@ -52,7 +52,8 @@ pub use self::anti_entropy::serve::{RowServer, ServeEffect, Shown};
 pub use self::heal::Holding;
 pub use self::hinted_handoff::Handoff;
 pub use self::hinted_handoff::effect::{
-    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow, HintsPage, JobId,
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow,
+    HintsPage, JobId,
 };
 pub(crate) use self::hinted_handoff::notices::{HandoffNotice, Notices};
 pub use self::input::{HeldData, RepairConfig, RepairEffect, RepairInput, RepairMetrics};
@@ -99,7 +100,10 @@ impl Repair {
                 page_bytes_max: config.page_bytes_max,
                 ..PartitionStates::default()
             },
-            schedule: Schedule::new(Duration::from_millis(config.anti_entropy_period_ms as u64), schedule_seed),
+            schedule: Schedule::new(
+                Duration::from_millis(config.anti_entropy_period_ms as u64),
+                schedule_seed,
+            ),
             exchanges: SortedMap::new(),
             exchanges_count: 0,
             calls: RepairCalls::default(),
@@ -145,18 +149,23 @@ impl Repair {
                 }
             }
             RepairInput::FullAntiEntropy => self.schedule.hurry_all(now),
-            RepairInput::LostRows(lost) => {
-                self.interrupt_walks(|of| lost.contains(&of) && !Rule::LossesHereEndWalks.is_broken())
-            }
+            RepairInput::LostRows(lost) => self
+                .interrupt_walks(|of| lost.contains(&of) && !Rule::LossesHereEndWalks.is_broken()),
             RepairInput::Restart => self.restart(Rule::SettlesByLaterWalks, out),
             RepairInput::Horizon(horizon) => {
                 self.states.horizon = horizon;
                 self.restart(Rule::HorizonsEndWalks, out);
             }
-            RepairInput::Response { request_id, response } => self.on_response(request_id, response, out),
-            RepairInput::Ingested { request_id } => self.on_response(request_id, PeerResponse::Same, out),
+            RepairInput::Response { request_id, response } => {
+                self.on_response(request_id, response, out)
+            }
+            RepairInput::Ingested { request_id } => {
+                self.on_response(request_id, PeerResponse::Same, out)
+            }
             RepairInput::Damaged { keys } => self.damaged(keys, out),
-            RepairInput::Quarantined { partition, quarantine } => self.quarantined(partition, quarantine, out),
+            RepairInput::Quarantined { partition, quarantine } => {
+                self.quarantined(partition, quarantine, out)
+            }
             RepairInput::Verified { partition, report } => {
                 self.verified(partition, *report, out);
             }
@@ -188,7 +197,12 @@ impl Repair {
     #[must_use]
     pub fn metrics(&self) -> RepairMetrics {
         let (damaged_count, healed_count) = self.heals.counts(&self.held);
-        RepairMetrics { damaged_count, healed_count, scrubbed_count: self.scrub.verified_count(), ..self.metrics }
+        RepairMetrics {
+            damaged_count,
+            healed_count,
+            scrubbed_count: self.scrub.verified_count(),
+            ..self.metrics
+        }
     }
 
     /// Returns how much anti-entropy and transfers may move in a second.
@@ -248,15 +262,23 @@ impl Repair {
 
     /// Drops all that was read so far, as `rule` demands.
     fn restart(&mut self, rule: Rule, out: &mut Vec<RepairEffect>) {
-        self.calls.take(|call| matches!(call.purpose, CallPurpose::Fetch(_) | CallPurpose::List(_)));
+        self.calls
+            .take(|call| matches!(call.purpose, CallPurpose::Fetch(_) | CallPurpose::List(_)));
         self.heals.restart();
         self.give_up_exchanges(|_| !rule.is_broken(), out);
     }
 
-    fn on_response(&mut self, request_id: RequestId, response: PeerResponse, out: &mut Vec<RepairEffect>) {
+    fn on_response(
+        &mut self,
+        request_id: RequestId,
+        response: PeerResponse,
+        out: &mut Vec<RepairEffect>,
+    ) {
         let Some(call) = self.calls.finish(request_id) else { return };
         match call.purpose {
-            CallPurpose::Exchange { .. } | CallPurpose::Ingest { .. } => self.step_ended(&call, Some(response), out),
+            CallPurpose::Exchange { .. } | CallPurpose::Ingest { .. } => {
+                self.step_ended(&call, Some(response), out)
+            }
             CallPurpose::Sizes => self.monitor.on_sizes(call.to, response),
             CallPurpose::Fetch(key) => {
                 let mut found = None;
@@ -305,7 +327,13 @@ impl Repair {
         out.extend(self.scrub.next(now, self.held.keys().copied()).map(RepairEffect::Verify));
     }
 
-    fn send_request(&mut self, to: NodeId, purpose: CallPurpose, request: PeerRequest, out: &mut Vec<RepairEffect>) {
+    fn send_request(
+        &mut self,
+        to: NodeId,
+        purpose: CallPurpose,
+        request: PeerRequest,
+        out: &mut Vec<RepairEffect>,
+    ) {
         let deadline = self.now + self.yielding.patience(to, &purpose);
         let request_id = self.calls.begin(RepairCall { to, began: self.now, deadline, purpose });
         out.push(RepairEffect::Request { to, request_id, deadline, request });

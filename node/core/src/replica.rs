@@ -60,8 +60,8 @@ use self::pages::RunningScan;
 use self::refills::Refills;
 pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
 use shoal_storage::{
-    FeedId, LookupId, PersistId, RepairEvent, RowKey, ScanId, Store, StoreDone, StoreEffect, StoreEvent, StoreFailure,
-    Visible, slowdown,
+    FeedId, LookupId, PersistId, RepairEvent, RowKey, ScanId, Store, StoreDone, StoreEffect,
+    StoreEvent, StoreFailure, Visible, slowdown,
 };
 
 use self::backpressure::amplification::DeltaAmplification;
@@ -201,7 +201,12 @@ impl<T: Clone> Replica<T> {
     ///
     /// # Errors
     /// The refill counts are damaged, or a newer version wrote them.
-    pub fn new(process: u64, store: Store, limits: Limits, refills: Option<&[u8]>) -> Result<Self, RefillsError> {
+    pub fn new(
+        process: u64,
+        store: Store,
+        limits: Limits,
+        refills: Option<&[u8]>,
+    ) -> Result<Self, RefillsError> {
         Ok(Self {
             store,
             limits,
@@ -241,7 +246,8 @@ impl<T: Clone> Replica<T> {
 
     /// Returns whether a tenant has used its share of a scarce disk.
     pub(crate) fn may_only_remove(&self, tenant: Tenant) -> bool {
-        self.store.free_space() >= shoal_storage::DiskSpace::Scarce && self.last_space.is_stopped(Some(tenant))
+        self.store.free_space() >= shoal_storage::DiskSpace::Scarce
+            && self.last_space.is_stopped(Some(tenant))
     }
 
     /// Returns the store, from which the node reads blobs, leases and statistics.
@@ -316,8 +322,12 @@ impl<T: Clone> Replica<T> {
     /// asks for the processor for requests that can go on.
     pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
         let expired = self.parked.take_expired(now.instant);
-        out.extend(expired.into_iter().map(|incoming| ReplicaEffect::Dropped { to: incoming.from }));
-        while let Some(due) = self.delayed_acks.first_entry().filter(|first| first.key().0 <= now.instant) {
+        out.extend(
+            expired.into_iter().map(|incoming| ReplicaEffect::Dropped { to: incoming.from }),
+        );
+        while let Some(due) =
+            self.delayed_acks.first_entry().filter(|first| first.key().0 <= now.instant)
+        {
             let ((_, lsn), ack) = due.remove_entry();
             self.leave_at(lsn, ack, out);
         }
@@ -348,25 +358,35 @@ impl<T: Clone> Replica<T> {
                     | ReplicaRequest::Mint { .. }
                     | ReplicaRequest::Vote { .. }
                     | ReplicaRequest::Apply {
-                        cause: ApplyCause::ReadRepair | ApplyCause::Handoff | ApplyCause::AntiEntropy,
+                        cause: ApplyCause::ReadRepair
+                            | ApplyCause::Handoff
+                            | ApplyCause::AntiEntropy,
                         ..
                     }
             )
         };
-        let writes =
-            self.writes.take_all().chain(self.parked.take_if(is_write)).chain(self.scheduler.take_if(is_write));
+        let writes = self
+            .writes
+            .take_all()
+            .chain(self.parked.take_if(is_write))
+            .chain(self.scheduler.take_if(is_write));
         out.extend(writes.map(|incoming| refuse(incoming.from, Refusal::UnknownView)));
     }
 
     /// Handles a completion of the storage engine.
     pub fn stored(&mut self, now: Now, done: StoreDone, out: &mut Vec<ReplicaEffect<T>>) {
         let mut events = Vec::new();
-        let scanner = if let StoreDone::Scanned(read) = &done { Some(self.scanner(read.id)) } else { None };
+        let scanner =
+            if let StoreDone::Scanned(read) = &done { Some(self.scanner(read.id)) } else { None };
         self.store.take_used_bytes();
         let unsynced_bytes = self.store.unsynced_bytes();
         self.store.handle(done, &mut self.store_effects, &mut events);
         if self.store.unsynced_bytes() < unsynced_bytes {
-            self.writes.window.synced(now.instant, self.store.synced(), unsynced_bytes - self.store.unsynced_bytes());
+            self.writes.window.synced(
+                now.instant,
+                self.store.synced(),
+                unsynced_bytes - self.store.unsynced_bytes(),
+            );
         }
         let joined_bytes = self.store.take_used_bytes();
         if scanner.is_some() {
@@ -403,7 +423,8 @@ impl<T: Clone> Replica<T> {
                             self.scheduler.scan_ended(tenant);
                         }
                         let mut weight = 0;
-                        let response = pages::response(&request, page, self.store.digest_key(), &mut weight);
+                        let response =
+                            pages::response(&request, page, self.store.digest_key(), &mut weight);
                         if weight > 0 {
                             self.charge(tenant, weight);
                         }
@@ -413,7 +434,9 @@ impl<T: Clone> Replica<T> {
                 });
             }
             StoreEvent::Changed(found) => self.watch_found(found, out),
-            StoreEvent::Repair(RepairEvent::Feed { id, page }) => out.push(self.on_feed_page(id, page)),
+            StoreEvent::Repair(RepairEvent::Feed { id, page }) => {
+                out.push(self.on_feed_page(id, page))
+            }
             StoreEvent::Repair(event) => out.push(ReplicaEffect::Repair(event)),
             StoreEvent::LookedUp { id, page } => out.extend(self.looked_up(id, page)),
             StoreEvent::FreeSpace => {
@@ -422,7 +445,11 @@ impl<T: Clone> Replica<T> {
             }
             StoreEvent::Persisted { persist_id } => {
                 let is_refills = self.refills.persisted(persist_id);
-                out.push(if is_refills { ReplicaEffect::Refilled } else { ReplicaEffect::Persisted(persist_id) });
+                out.push(if is_refills {
+                    ReplicaEffect::Refilled
+                } else {
+                    ReplicaEffect::Persisted(persist_id)
+                });
             }
             StoreEvent::Leased => out.push(ReplicaEffect::Leased),
             StoreEvent::Failed(failure) => self.failed(failure, out),
@@ -438,9 +465,12 @@ impl<T: Clone> Replica<T> {
     /// Refuses all requests that were not applied. Writes that were applied but not synced get no response,
     /// because their outcome is unknown.
     fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
-        for response in self.unsynced.take_all().chain(std::mem::take(&mut self.delayed_acks).into_values()) {
-            if let ReplicaEffect::Respond { to, .. } | ReplicaEffect::Ack { to, .. } | ReplicaEffect::Voted { to, .. } =
-                response
+        for response in
+            self.unsynced.take_all().chain(std::mem::take(&mut self.delayed_acks).into_values())
+        {
+            if let ReplicaEffect::Respond { to, .. }
+            | ReplicaEffect::Ack { to, .. }
+            | ReplicaEffect::Voted { to, .. } = response
             {
                 out.push(ReplicaEffect::Dropped { to });
             }
@@ -450,12 +480,24 @@ impl<T: Clone> Replica<T> {
         self.writes.window = Default::default();
         let queued = self.writes.take_all().map(|incoming| incoming.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|scan| scan.from);
-        let scans = scans.chain(std::mem::take(&mut self.feeds).into_values().map(|waiting| waiting.from));
-        let scans = scans.chain(std::mem::take(&mut self.lookups).into_values().map(|(from, _)| from));
-        let parked =
-            self.parked.take_if(|_| true).into_iter().chain(self.scheduler.take_all()).map(|incoming| incoming.from);
+        let scans =
+            scans.chain(std::mem::take(&mut self.feeds).into_values().map(|waiting| waiting.from));
+        let scans =
+            scans.chain(std::mem::take(&mut self.lookups).into_values().map(|(from, _)| from));
+        let parked = self
+            .parked
+            .take_if(|_| true)
+            .into_iter()
+            .chain(self.scheduler.take_all())
+            .map(|incoming| incoming.from);
         let watches = self.watches.take_all();
-        out.extend(queued.chain(scans).chain(parked).chain(watches).map(|from| refuse(from, Refusal::Storage)));
+        out.extend(
+            queued
+                .chain(scans)
+                .chain(parked)
+                .chain(watches)
+                .map(|from| refuse(from, Refusal::Storage)),
+        );
         out.push(ReplicaEffect::Failed(failure));
     }
 
@@ -477,7 +519,13 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Sends the ack of a client's write like `leave_at`, but later while the store is short of memory.
-    fn leave_with_backpressure(&mut self, now: Now, lsn: Lsn, ack: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
+    fn leave_with_backpressure(
+        &mut self,
+        now: Now,
+        lsn: Lsn,
+        ack: ReplicaEffect<T>,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) {
         let wait = slowdown(self.store.pressure());
         if wait.is_zero() {
             self.leave_at(lsn, ack, out);

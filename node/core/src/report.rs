@@ -34,7 +34,9 @@ pub use self::metrics::NodeMetrics;
 pub(crate) use self::status::{Audience, formation_progress};
 pub(crate) use self::topic::{NodeQuery, Topic};
 use self::topic::{Respondent, Responses};
-pub(crate) use self::view::{NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreMetrics};
+pub(crate) use self::view::{
+    NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreMetrics,
+};
 use crate::admission::Audit;
 use crate::admission::{Reservation, TenantBuckets};
 
@@ -99,7 +101,13 @@ impl<T> Gatherings<T> {
     }
 
     /// Handles one input, and appends the effects to `out` in order.
-    pub(crate) fn handle(&mut self, now: Instant, view: &OperatorView<'_>, input: Input<T>, out: &mut Vec<Effect<T>>) {
+    pub(crate) fn handle(
+        &mut self,
+        now: Instant,
+        view: &OperatorView<'_>,
+        input: Input<T>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         match input {
             Input::Tick => {}
             Input::Gather(request) => return self.gather(now, view, request, out),
@@ -110,7 +118,11 @@ impl<T> Gatherings<T> {
         // Respond to the requests that have all responses, or have waited long enough.
         for done in self.open.extract_if(.., |open| open.waiting.is_empty() || open.until <= now) {
             let GatherRequest { tag, topic, reservation, .. } = done.request;
-            out.push(Effect::Respond { to: tag, response: view.combine(&topic, &done.responses), reservation });
+            out.push(Effect::Respond {
+                to: tag,
+                response: view.combine(&topic, &done.responses),
+                reservation,
+            });
         }
     }
 
@@ -144,7 +156,13 @@ impl<T> Gatherings<T> {
         self.open.retain(|gathering| !is_gone(&gathering.request.tag));
     }
 
-    fn gather(&mut self, now: Instant, view: &OperatorView<'_>, request: GatherRequest<T>, out: &mut Vec<Effect<T>>) {
+    fn gather(
+        &mut self,
+        now: Instant,
+        view: &OperatorView<'_>,
+        request: GatherRequest<T>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         // The response must reach the client before the deadline.
         let until = now + request.deadline.since(now) / 2;
         let tenant = request.reservation.as_ref().map(|reservation| reservation.account().tenant());
@@ -165,7 +183,12 @@ impl<T> Gatherings<T> {
             }
         }
         if let Some(reservation) = &request.reservation {
-            self.key_reads.began(now, until, reservation.account(), waiting.keys().copied().collect());
+            self.key_reads.began(
+                now,
+                until,
+                reservation.account(),
+                waiting.keys().copied().collect(),
+            );
         }
         self.open.push(Gathering { request, until, waiting, responses: Responses::new() });
     }
@@ -173,7 +196,9 @@ impl<T> Gatherings<T> {
     /// Notes a response, if it belongs to one of these peer requests.
     fn on_response(&mut self, from: NodeId, number: u64, response: PeerResponse) {
         self.key_reads.on_response(number);
-        let is_requested = |open: &&mut Gathering<T>| open.waiting.get(&number).is_some_and(|sent| sent.node == from);
+        let is_requested = |open: &&mut Gathering<T>| {
+            open.waiting.get(&number).is_some_and(|sent| sent.node == from)
+        };
         let Some(open) = self.open.iter_mut().find(is_requested) else { return };
         let respondent = open.waiting.remove(&number);
         open.responses.extend(respondent.map(|respondent| (respondent, response)));

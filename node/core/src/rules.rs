@@ -425,7 +425,10 @@ impl Rule {
     /// # Panics
     /// If a rule is given in a build without debug assertions.
     pub fn break_only(rule: Option<Self>) {
-        assert!(cfg!(debug_assertions) || rule.is_none(), "no rule can be broken in a release build");
+        assert!(
+            cfg!(debug_assertions) || rule.is_none(),
+            "no rule can be broken in a release build"
+        );
         BROKEN.set(rule);
 
         // The store is below this crate, so it has a switch of its own.

@@ -87,7 +87,12 @@ impl Task {
     }
 
     /// Takes the result of the request that was started with `index`.
-    pub(crate) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
+    pub(crate) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) {
         match self {
             Self::Batch(task) => task.on_result(cx, index, result),
             Self::Confirming(task) => task.on_result(cx, index, result),
@@ -132,7 +137,9 @@ impl Execution {
     ) -> Result<Self, RequestError> {
         // The requests of these two tasks are checked against the client's rights again.
         if let DataRequest::Numbered { operate, number } = request {
-            return Ok(Self::Task(Task::Numbered(Box::new(NumberedTask::new(cluster, *operate, number)?))));
+            return Ok(Self::Task(Task::Numbered(Box::new(NumberedTask::new(
+                cluster, *operate, number,
+            )?))));
         } else if let DataRequest::ProposeOnce(proposal) = request {
             return Ok(Self::Task(Task::Restamping(Box::new(Restamping::new(proposal)))));
         }
@@ -143,7 +150,9 @@ impl Execution {
             write.restrict(cluster, client.session, restrictions)?;
         }
         Ok(match write.read_for_trial().or_else(|| write.read_before(cluster)) {
-            Some(get) => Self::Task(Task::ReadThenWrite(Box::new(ReadThenWrite::new(cluster, get, write)))),
+            Some(get) => {
+                Self::Task(Task::ReadThenWrite(Box::new(ReadThenWrite::new(cluster, get, write))))
+            }
             None => Self::Op(Op::Write(write)),
         })
     }

@@ -121,12 +121,17 @@ struct PresentedToken {
 impl PresentedCredentials {
     /// Creates credentials without an HTTP connection and without a session.
     pub(crate) fn new(token: Option<String>, is_private: bool, address: Option<IpAddr>) -> Self {
-        let shown = PresentedToken { token, is_private, address, permit: None, verdict: OnceLock::new() };
+        let shown =
+            PresentedToken { token, is_private, address, permit: None, verdict: OnceLock::new() };
         Self { shown: Arc::new(shown), session: None }
     }
 
     /// Creates credentials that were presented on the HTTP connection with this permit.
-    pub(crate) fn on(permit: Option<Arc<ConnectionPermit>>, token: Option<String>, is_private: bool) -> Self {
+    pub(crate) fn on(
+        permit: Option<Arc<ConnectionPermit>>,
+        token: Option<String>,
+        is_private: bool,
+    ) -> Self {
         let address = permit.as_ref().and_then(|permit| permit.address());
         let shown = PresentedToken { token, is_private, address, permit, verdict: OnceLock::new() };
         Self { shown: Arc::new(shown), session: None }
@@ -172,7 +177,8 @@ impl PresentedCredentials {
 
     /// Charges the current task for a signature that the event loop will verify. Forged tokens never come from the cache.
     pub(crate) fn charge_verification(&self) {
-        if self.principal().is_none() && self.shown.token.as_ref().is_some_and(|token| !token.starts_with(TOKEN_PREFIX))
+        if self.principal().is_none()
+            && self.shown.token.as_ref().is_some_and(|token| !token.starts_with(TOKEN_PREFIX))
         {
             time_shares::spend(VERIFICATION);
         }
@@ -202,7 +208,9 @@ impl Authenticator {
 
     /// Recognizes a caller without any token as anonymous, if the policy admits such callers.
     pub(crate) fn admit_anonymous(&self, credentials: &PresentedCredentials, policy: &Arc<Policy>) {
-        let PresentedToken { token: None, address, verdict, .. } = &*credentials.shown else { return };
+        let PresentedToken { token: None, address, verdict, .. } = &*credentials.shown else {
+            return;
+        };
         if self.operators.is_some()
             && verdict.get().is_none()
             && let Some(principal) = Principal::anonymous(policy, address.map(network))
@@ -222,7 +230,10 @@ impl Authenticator {
     ) -> Result<Arc<Principal>, RequestError> {
         let shown = &*credentials.shown;
         let at_address = |principal| Arc::new(Principal { address: shown.address, ..principal });
-        shown.verdict.get_or_init(|| self.verify(shown, credential, issuers, now).map(at_address)).clone()
+        shown
+            .verdict
+            .get_or_init(|| self.verify(shown, credential, issuers, now).map(at_address))
+            .clone()
     }
 
     fn verify<'a>(
@@ -312,7 +323,12 @@ mod tests {
             credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
             now: WallTime,
         ) -> Result<Arc<Principal>, RequestError> {
-            self.recognize(credentials, credential, &mut IssuerLookup::new(&Arc::default(), &Default::default()), now)
+            self.recognize(
+                credentials,
+                credential,
+                &mut IssuerLookup::new(&Arc::default(), &Default::default()),
+                now,
+            )
         }
     }
 
@@ -322,18 +338,29 @@ mod tests {
 
     fn registered(text: &str, expires_at: Option<WallTime>) -> Credential {
         let grants = vec![Grant::everywhere(Right::Read)];
-        Credential { name: "reader".into(), proof: Proof::Token(token_hash(text)), grants, expires_at }
+        Credential {
+            name: "reader".into(),
+            proof: Proof::Token(token_hash(text)),
+            grants,
+            expires_at,
+        }
     }
 
     #[test]
     fn only_known_tokens_open_and_operators_need_no_registration() {
-        let secrets = ClusterSecrets::parse(&format!("{}\n{}", "ab".repeat(32), "cd".repeat(32))).unwrap();
+        let secrets =
+            ClusterSecrets::parse(&format!("{}\n{}", "ab".repeat(32), "cd".repeat(32))).unwrap();
         let keeper = Authenticator::new(&closed(), &secrets);
         let text = token(&[1; 32]);
         let known = registered(&text, Some(WallTime(NOW.0 + 1)));
-        let credentials = |token: Option<&str>| PresentedCredentials::new(token.map(str::to_owned), true, None);
+        let credentials =
+            |token: Option<&str>| PresentedCredentials::new(token.map(str::to_owned), true, None);
         let recognize = |token: Option<&str>, now| {
-            keeper.without_issuers(&credentials(token), |id| Some(&known).filter(|k| k.id() == id), now)
+            keeper.without_issuers(
+                &credentials(token),
+                |id| Some(&known).filter(|k| k.id() == id),
+                now,
+            )
         };
 
         assert_eq!(recognize(Some(&text), NOW).unwrap().name, "token reader");
@@ -345,42 +372,66 @@ mod tests {
         for wrong in [None, Some(""), Some("shoal_"), Some(&other[..]), Some(&text[..40])] {
             assert_eq!(recognize(wrong, NOW).unwrap_err().code(), "unauthenticated", "{wrong:?}");
         }
-        assert!(recognize(Some(&text), WallTime(NOW.0 + 1)).unwrap_err().to_string().contains("expired"));
+        assert!(
+            recognize(Some(&text), WallTime(NOW.0 + 1))
+                .unwrap_err()
+                .to_string()
+                .contains("expired")
+        );
         let overheard = PresentedCredentials::new(Some(text.clone()), false, None);
         assert!(
-            keeper.without_issuers(&overheard, |_| Some(&known), NOW).unwrap_err().to_string().contains("encryption")
+            keeper
+                .without_issuers(&overheard, |_| Some(&known), NOW)
+                .unwrap_err()
+                .to_string()
+                .contains("encryption")
         );
         let open = Authenticator::new(&AccessConfig::open(), &secrets);
-        assert_eq!(*open.without_issuers(&credentials(None), |_| None, NOW).unwrap(), Principal::operator());
+        assert_eq!(
+            *open.without_issuers(&credentials(None), |_| None, NOW).unwrap(),
+            Principal::operator()
+        );
     }
 
     #[test]
     fn credentials_are_verified_once_and_an_overlong_token_never() {
-        let keeper = Authenticator::new(&closed(), &ClusterSecrets::parse(&"ab".repeat(32)).unwrap());
+        let keeper =
+            Authenticator::new(&closed(), &ClusterSecrets::parse(&"ab".repeat(32)).unwrap());
         let text = token(&[1; 32]);
         let known = registered(&text, None);
         let credentials = PresentedCredentials::new(Some(text), true, None);
         let first = keeper.without_issuers(&credentials, |_| Some(&known), NOW).unwrap();
-        let again = keeper.without_issuers(&credentials.clone(), |_| panic!("looked up again"), NOW).unwrap();
+        let again = keeper
+            .without_issuers(&credentials.clone(), |_| panic!("looked up again"), NOW)
+            .unwrap();
         assert!(Arc::ptr_eq(&first, &again));
 
         let unknown = PresentedCredentials::new(Some(token(&[2; 32])), true, None);
         assert!(keeper.without_issuers(&unknown, |_| None, NOW).is_err());
-        assert!(keeper.without_issuers(&unknown.clone(), |_| panic!("looked up again"), NOW).is_err());
+        assert!(
+            keeper.without_issuers(&unknown.clone(), |_| panic!("looked up again"), NOW).is_err()
+        );
 
         let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"EdDSA","kid":"{}"}}"#, known.id()));
-        let endless =
-            PresentedCredentials::new(Some(format!("{header}.{}.AA", "A".repeat(TOKEN_BYTES_MAX))), true, None);
+        let endless = PresentedCredentials::new(
+            Some(format!("{header}.{}.AA", "A".repeat(TOKEN_BYTES_MAX))),
+            true,
+            None,
+        );
         let refused = keeper.without_issuers(&endless, |_| panic!("read so far"), NOW).unwrap_err();
         assert!(refused.to_string().contains("8 KiB"), "{refused}");
     }
 
     #[test]
     fn connections_are_private_from_loopback_and_trusted_proxies() {
-        let access = AccessConfig { trusted_proxies: vec!["172.16.0.0/12".parse().unwrap()], ..closed() };
+        let access =
+            AccessConfig { trusted_proxies: vec!["172.16.0.0/12".parse().unwrap()], ..closed() };
         let is_private = |from: &str| access.is_private(from.parse().unwrap());
         assert!(
-            is_private("127.0.0.1") && is_private("::1") && is_private("172.18.0.1") && is_private("::ffff:172.18.0.1")
+            is_private("127.0.0.1")
+                && is_private("::1")
+                && is_private("172.18.0.1")
+                && is_private("::ffff:172.18.0.1")
         );
         assert!(!is_private("192.0.2.1") && !is_private("::ffff:192.0.2.1"));
     }

@@ -185,7 +185,8 @@ impl Settings {
         if [certificate, key, ca].into_iter().all(Option::is_none) {
             return Ok(None);
         }
-        let named = |file: &Option<PathBuf>, setting| file.clone().ok_or(ConfigError::Missing { setting });
+        let named =
+            |file: &Option<PathBuf>, setting| file.clone().ok_or(ConfigError::Missing { setting });
         let certificate = named(certificate, "cert_file")?;
         let key = named(key, "key_file")?;
         Ok(Some(CertificateFiles { certificate, key, ca: named(ca, "ca_file")? }))
@@ -255,9 +256,15 @@ impl Settings {
             stores: self.stores,
             processors: self.processors.unwrap_or(1),
             shutdown_delay_ms: self.shutdown_delay_ms.unwrap_or(0),
-            web: WebConfig { dir: self.web_dir, origins: self.web_origins.unwrap_or_default(), certificate: https },
+            web: WebConfig {
+                dir: self.web_dir,
+                origins: self.web_origins.unwrap_or_default(),
+                certificate: https,
+            },
             access: AccessConfig { auth, trusted_proxies, token_audience: self.token_audience },
-            limits: self.limits.resolve(ServerLimits::for_machine(memory::available_bytes(), disk_bytes)),
+            limits: self
+                .limits
+                .resolve(ServerLimits::for_machine(memory::available_bytes(), disk_bytes)),
             traces: self.traces.resolve()?,
         };
         config.check()?;
@@ -340,8 +347,13 @@ impl ServerConfig {
             return Err(ConfigError::BadRegion);
         }
 
-        let advertised = [("advertise_peer", &self.advertise_peer), ("advertise_client", &self.advertise_client)];
-        if let Some((setting, _)) = advertised.into_iter().find(|(_, list)| list.len() > ADDRESSES_COUNT_MAX) {
+        let advertised = [
+            ("advertise_peer", &self.advertise_peer),
+            ("advertise_client", &self.advertise_client),
+        ];
+        if let Some((setting, _)) =
+            advertised.into_iter().find(|(_, list)| list.len() > ADDRESSES_COUNT_MAX)
+        {
             return Err(ConfigError::TooManyAddresses { setting });
         }
         for address in self.seeds.iter().chain(&self.advertise_peer).chain(&self.advertise_client) {
@@ -373,7 +385,9 @@ impl ServerConfig {
         if self.access.auth == Auth::Off && !self.listen.ip().is_loopback() {
             return Err(ConfigError::NoAuth { listen: self.listen });
         }
-        if self.secrets.as_ref().is_some_and(|secrets| secrets.iter().count() > 1) && self.cluster_id.is_none() {
+        if self.secrets.as_ref().is_some_and(|secrets| secrets.iter().count() > 1)
+            && self.cluster_id.is_none()
+        {
             return Err(ConfigError::Missing { setting: "cluster_id" });
         }
 
@@ -389,7 +403,8 @@ impl ServerConfig {
 
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
-        self.cluster_id.unwrap_or_else(|| self.secrets_or_public().first().cluster_id(&self.cluster))
+        self.cluster_id
+            .unwrap_or_else(|| self.secrets_or_public().first().cluster_id(&self.cluster))
     }
 
     /// Returns the hash of the certificate authority, by which clients recognize the cluster.
@@ -418,9 +433,12 @@ impl ServerConfig {
 }
 
 fn read(path: &Path) -> Result<String, ConfigError> {
-    let bytes = std::fs::read(path).map_err(|error| ConfigError::File { path: path.to_owned(), error })?;
-    String::from_utf8(bytes)
-        .map_err(|_| ConfigError::Toml { path: path.to_owned(), reason: "not UTF-8 text".to_owned() })
+    let bytes =
+        std::fs::read(path).map_err(|error| ConfigError::File { path: path.to_owned(), error })?;
+    String::from_utf8(bytes).map_err(|_| ConfigError::Toml {
+        path: path.to_owned(),
+        reason: "not UTF-8 text".to_owned(),
+    })
 }
 
 /// Whether the text is a `host:port` with a port other than 0 and a host no longer than a DNS name can be.
@@ -440,7 +458,8 @@ fn cluster_id(text: &str) -> Result<ClusterId, ConfigError> {
 /// Most addresses tried for each name, and most names of each member.
 pub(crate) const ADDRESSES_COUNT_MAX: usize = 16;
 /// Default address to listen on.
-pub const LISTEN_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), PORT_DEFAULT);
+pub const LISTEN_DEFAULT: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), PORT_DEFAULT);
 /// Default port, for all protocols.
 pub const PORT_DEFAULT: u16 = 7400;
 /// Default of `expect`: the smallest cluster that survives the loss of a node.
@@ -464,7 +483,9 @@ mod tests {
     }
 
     fn env(variables: &[(&str, &str)]) -> Result<Settings, ConfigError> {
-        Settings::from_env(variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
+        Settings::from_env(
+            variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
+        )
     }
 
     fn least() -> Settings {
@@ -474,7 +495,12 @@ mod tests {
     #[test]
     fn flags_win_over_the_environment_and_that_over_the_file() {
         let file = file("name = \"f\"\nzone = \"f\"\ncluster = \"f\"\ndata_dir = \"f\"").unwrap();
-        let env = env(&[("SHOAL_NAME", "e"), ("SHOAL_ZONE", "e"), ("SHOAL_SEEDS", "x:1, y:2"), ("SHOAL_CLUSTER", "")]);
+        let env = env(&[
+            ("SHOAL_NAME", "e"),
+            ("SHOAL_ZONE", "e"),
+            ("SHOAL_SEEDS", "x:1, y:2"),
+            ("SHOAL_CLUSTER", ""),
+        ]);
         let flags = Settings { name: Some("flag".to_owned()), ..Settings::default() };
         let config = Settings::merge([file, env.unwrap(), flags]).unwrap().resolve().unwrap();
         assert_eq!((&*config.name, &*config.zone, &*config.cluster), ("flag", "e", "f"));
@@ -500,14 +526,19 @@ mod tests {
 
     #[test]
     fn limits_come_from_all_layers_and_are_checked() {
-        let lowest = file("name = \"a\"\ndata_dir = \"d\"\n[limits]\nrequests_max = 1\nsiblings_max = 2").unwrap();
+        let lowest =
+            file("name = \"a\"\ndata_dir = \"d\"\n[limits]\nrequests_max = 1\nsiblings_max = 2")
+                .unwrap();
         let env = env(&[("SHOAL_SIBLINGS_MAX", "3"), ("SHOAL_CLIENT_BYTES_MAX", "4")]).unwrap();
         let limits = Settings::merge([lowest, env]).unwrap().resolve().unwrap().limits;
         assert_eq!((limits.node.requests_max, limits.node.objects.siblings_max), (1, 3));
         assert_eq!(limits.node.client_bytes_max, 4);
         let none = LimitSettings { link_requests_max: Some(0), ..LimitSettings::default() };
         let refused = Settings { limits: none, ..least() }.resolve().unwrap_err();
-        assert!(matches!(refused, ConfigError::BadLimit { setting: "link_requests_max", .. }), "{refused}");
+        assert!(
+            matches!(refused, ConfigError::BadLimit { setting: "link_requests_max", .. }),
+            "{refused}"
+        );
         assert!(file("[limits]\nrequest_max = 1").unwrap_err().to_string().contains("request_max"));
     }
 
@@ -527,7 +558,10 @@ mod tests {
     #[test]
     fn a_secret_of_the_wrong_length_is_named_as_such() {
         let error = env(&[("SHOAL_SECRET", "abcd")]).unwrap_err();
-        assert!(matches!(&error, ConfigError::Secret { error: SecretError::WrongLength { bytes: 2 }, .. }));
+        assert!(matches!(
+            &error,
+            ConfigError::Secret { error: SecretError::WrongLength { bytes: 2 }, .. }
+        ));
         assert!(!error.to_string().contains("abcd"));
     }
 
@@ -539,8 +573,14 @@ mod tests {
         for seed in ["host", ":1", "host:", "host:0", "host:70000"] {
             assert!(matches!(check(seeds(seed)), ConfigError::BadAddress { .. }), "{seed}");
         }
-        assert!(matches!(check(Settings { expect: Some(0), ..least() }), ConfigError::Zero { setting: "expect" }));
-        assert!(matches!(check(Settings { zone: Some(String::new()), ..least() }), ConfigError::BadName { .. }));
+        assert!(matches!(
+            check(Settings { expect: Some(0), ..least() }),
+            ConfigError::Zero { setting: "expect" }
+        ));
+        assert!(matches!(
+            check(Settings { zone: Some(String::new()), ..least() }),
+            ConfigError::BadName { .. }
+        ));
         let id = |id: &str| Settings { cluster_id: Some(id.to_owned()), ..least() };
         assert!(matches!(check(id("12")), ConfigError::BadClusterId { .. }));
         assert_eq!(id("00000000000000ff").resolve().unwrap().cluster_id, Some(ClusterId(255)));
@@ -550,11 +590,14 @@ mod tests {
     fn a_shown_configuration_reads_back_the_same_and_hides_the_secret() {
         let secret = "ab".repeat(32);
         let limits = LimitSettings { requests_max: Some(7), ..LimitSettings::default() };
-        let config = Settings { secret: ClusterSecrets::parse(&secret).ok(), limits, ..least() }.resolve().unwrap();
+        let config = Settings { secret: ClusterSecrets::parse(&secret).ok(), limits, ..least() }
+            .resolve()
+            .unwrap();
         let shown = config.show().to_string();
         assert!(!shown.contains("abab") && shown.contains("secrets: 1"), "{shown}");
         assert!(shown.contains("[limits]\nrequests_max = 7\n"), "{shown}");
-        let again = Settings { secret: ClusterSecrets::parse(&secret).ok(), ..file(&shown).unwrap() };
+        let again =
+            Settings { secret: ClusterSecrets::parse(&secret).ok(), ..file(&shown).unwrap() };
         assert_eq!(again.resolve().unwrap(), config);
     }
 
@@ -593,7 +636,8 @@ mod tests {
     #[test]
     fn a_secret_hides_the_file_of_an_earlier_layer_but_not_of_its_own() {
         let secret = "ab".repeat(32);
-        let layers = [file("secret_file = \"f\"").unwrap(), env(&[("SHOAL_SECRET", &secret)]).unwrap()];
+        let layers =
+            [file("secret_file = \"f\"").unwrap(), env(&[("SHOAL_SECRET", &secret)]).unwrap()];
         assert!(Settings::merge(layers).unwrap().secrets().unwrap().is_some());
         let both = env(&[("SHOAL_SECRET", &secret), ("SHOAL_SECRET_FILE", "f")]).unwrap();
         assert!(matches!(Settings::merge([both]).unwrap().secrets(), Err(ConfigError::TwoSecrets)));

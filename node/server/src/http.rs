@@ -95,7 +95,9 @@ impl Web {
             certificates,
             time: NodeTime::default(),
             cache: Arc::default(),
-            lame_duck: Arc::new(LameDuck::new(Duration::from_millis(config.shutdown_delay_ms.into()))),
+            lame_duck: Arc::new(LameDuck::new(Duration::from_millis(
+                config.shutdown_delay_ms.into(),
+            ))),
             region: config.region.parse().ok().filter(|_| !config.region.is_empty()),
         }
     }
@@ -148,7 +150,8 @@ impl HttpServer {
             profiles: Arc::default(),
         };
         let limit = ConnectionLimit::new(connections_max);
-        let sockets = Arc::new(Semaphore::new((open_files_max() / 5 * 4).min(Semaphore::MAX_PERMITS)));
+        let sockets =
+            Arc::new(Semaphore::new((open_files_max() / 5 * 4).min(Semaphore::MAX_PERMITS)));
         Self { secure, access: Arc::new(access), limit, sockets, site, data_dir }
     }
 
@@ -167,8 +170,13 @@ impl HttpServer {
         let secure = self.secure.clone();
         let access = Arc::clone(&self.access);
         let limit = self.limit.clone();
-        let acceptor =
-            HttpAcceptor { secure, access, routes: Rc::new(Middleware::new(site)), limit, shares: Rc::clone(&shares) };
+        let acceptor = HttpAcceptor {
+            secure,
+            access,
+            routes: Rc::new(Middleware::new(site)),
+            limit,
+            shares: Rc::clone(&shares),
+        };
         shares.spawn(Payer::Listeners, accept(listener, acceptor));
     }
 }
@@ -192,7 +200,12 @@ async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
                 let address = proxies.is_none().then_some(from.ip());
                 let Some(permit) = limit.enter(address).map(Arc::new) else { continue };
                 let is_private = access.is_private(from.ip());
-                let link = HttpConnection { is_private, is_tls: false, proxies, permit: Arc::clone(&permit) };
+                let link = HttpConnection {
+                    is_private,
+                    is_tls: false,
+                    proxies,
+                    permit: Arc::clone(&permit),
+                };
                 let secure = secure.clone();
                 let routes = Rc::clone(&routes);
                 let shares = Rc::clone(&shares);
@@ -201,7 +214,9 @@ async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
                     let is_known = || permit.tenant().is_some() || permit.address().is_some();
                     let payer = || if is_known() { permit.payer() } else { Payer::Proxies };
                     let conversation = shares.charge(payer, conversation);
-                    if let Either::Left((Err(error), _)) = select(pin!(conversation), pin!(permit.lost())).await {
+                    if let Either::Left((Err(error), _)) =
+                        select(pin!(conversation), pin!(permit.lost())).await
+                    {
                         debug!(%from, %error, "HTTP connection failed");
                     }
                 });
@@ -249,7 +264,11 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
                 }
             }
             RouteCommand::Request { credentials, call, name, reply_to } => {
-                if sender.send(Event::Request { credentials, call: *call, name, reply_to }).await.is_err() {
+                if sender
+                    .send(Event::Request { credentials, call: *call, name, reply_to })
+                    .await
+                    .is_err()
+                {
                     return;
                 }
             }

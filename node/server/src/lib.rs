@@ -3,7 +3,11 @@
 //! Shape: connection tasks send their messages to an event loop. The loop turns them, the results of disk work and
 //! expired deadlines into `Input`s of `shoal_core::node::Node`, and performs the `Effect`s that come back.
 //! Begin with [`Server`]. [`testing::Cluster`] starts several servers inside a test.
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "the server performs the I/O of the cores")]
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "the server performs the I/O of the cores"
+)]
 
 pub mod auth;
 pub mod config;

@@ -153,9 +153,12 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
 
     loop {
         let addresses = resolve(&seed).await;
-        let mut failure = addresses.is_empty().then(|| "its name does not resolve to an address".to_owned());
+        let mut failure =
+            addresses.is_empty().then(|| "its name does not resolve to an address".to_owned());
         for address in addresses {
-            let end = dialer.dial(&dialer.endpoint, address, DialPurpose::Find { seed: seed.clone() }).await;
+            let end = dialer
+                .dial(&dialer.endpoint, address, DialPurpose::Find { seed: seed.clone() })
+                .await;
             debug!(seed, %address, %end, "seed lookup ended");
             if matches!(end, LinkEnd::Closed) {
                 told = None;
@@ -174,7 +177,10 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
         if told.as_ref() != Some(&reason) {
             told = Some(reason.clone());
             // The send fails only if the node is stopping, which needs no handling.
-            let _ = dialer.sender.send(Event::Input(Input::SeedFailed { seed: seed.clone(), reason })).await;
+            let _ = dialer
+                .sender
+                .send(Event::Input(Input::SeedFailed { seed: seed.clone(), reason }))
+                .await;
         }
         tokio::time::sleep(waits.next()).await;
     }
@@ -183,8 +189,10 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
 async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
     let side = dialer.sides.borrow().gossip.clone();
     let mut used = Vec::new();
-    while let Some(connection) =
-        reach(node, &known, &mut used, |address| dialer.connect(&dialer.endpoint, side.clone(), address)).await
+    while let Some(connection) = reach(node, &known, &mut used, |address| {
+        dialer.connect(&dialer.endpoint, side.clone(), address)
+    })
+    .await
     {
         let (was_up, end) = dialer.gossip(&connection, node).await;
         debug!(%node, address = %connection.remote_address(), %end, "gossip connection ended");
@@ -198,8 +206,13 @@ async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
 
 /// Keeps a link to a node: dials again whenever an attempt fails or the link ends.
 async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Waits) {
-    let connect =
-        |address| dialer.connect(known.endpoint.get().unwrap_or(&dialer.endpoint), dialer.peer_side(), address);
+    let connect = |address| {
+        dialer.connect(
+            known.endpoint.get().unwrap_or(&dialer.endpoint),
+            dialer.peer_side(),
+            address,
+        )
+    };
     loop {
         let mut used = Vec::new();
         while let Some(connection) = reach(node, &known, &mut used, connect).await {
@@ -230,7 +243,9 @@ async fn reach<F: Future<Output = Result<Connection, LinkEnd>>>(
         let connect = &connect;
         let attempt = |(rank, name): (u32, String)| async move {
             tokio::time::sleep(ATTEMPT_DELAY * rank).await;
-            for address in resolve(&name).await.into_iter().filter(|address| !skipped.contains(address)) {
+            for address in
+                resolve(&name).await.into_iter().filter(|address| !skipped.contains(address))
+            {
                 match connect(address).await {
                     Ok(connection) if PeerIdentity::of(&connection).check_node(node).is_ok() => {
                         return Some((address, connection));
@@ -285,7 +300,9 @@ impl Dialer {
     /// Exchanges gossip on a new connection until it ends. Returns whether the hellos succeeded.
     async fn gossip(&self, connection: &Connection, node: NodeId) -> (bool, LinkEnd) {
         let (was_up, end) = match connection.open_bi().await {
-            Ok((send, receive)) => gossip(connection, send, receive, Opened::Here(node), &self.sender).await,
+            Ok((send, receive)) => {
+                gossip(connection, send, receive, Opened::Here(node), &self.sender).await
+            }
             Err(error) => (false, failed(error)),
         };
         close(connection, &end).await;
@@ -296,11 +313,21 @@ impl Dialer {
         self.sides.borrow().peer.clone()
     }
 
-    async fn connect(&self, from: &Endpoint, side: ClientConfig, address: SocketAddr) -> Result<Connection, LinkEnd> {
+    async fn connect(
+        &self,
+        from: &Endpoint,
+        side: ClientConfig,
+        address: SocketAddr,
+    ) -> Result<Connection, LinkEnd> {
         if self.is_stopped.get() {
             return Err(LinkEnd::Stopping);
         }
-        match timeout(DIAL_WITHIN, from.connect_with(side, address, NODE_SERVER_NAME).map_err(failed)?).await {
+        match timeout(
+            DIAL_WITHIN,
+            from.connect_with(side, address, NODE_SERVER_NAME).map_err(failed)?,
+        )
+        .await
+        {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(refused(&error).unwrap_or_else(|| failed(error))),
             Err(_) => Err(failed("no response")),
@@ -341,7 +368,9 @@ impl Dialer {
 
     async fn call(&self, connection: Connection, purpose: DialPurpose) -> LinkEnd {
         let end = match connection.open_bi().await {
-            Ok((send, receive)) => call_peer(&connection, receive, send, purpose, &self.sender).await,
+            Ok((send, receive)) => {
+                call_peer(&connection, receive, send, purpose, &self.sender).await
+            }
             Err(error) => failed(error),
         };
         // The other end checks this node's certificate after this end has accepted the other's. Its verdict
@@ -376,7 +405,10 @@ impl Complaint {
         let is_lasting = match end {
             LinkEnd::Untrusted(_) => true,
             LinkEnd::Refused(error) | LinkEnd::Dismissed(error) => {
-                matches!(error, RequestError::Incompatible { .. } | RequestError::DuplicateNode { .. })
+                matches!(
+                    error,
+                    RequestError::Incompatible { .. } | RequestError::DuplicateNode { .. }
+                )
             }
             LinkEnd::Closed
             | LinkEnd::Failed(_)

@@ -82,7 +82,8 @@ impl Cluster {
     /// # Errors
     /// `ClusterError`.
     pub async fn start(count: u16) -> Result<Self, ClusterError> {
-        Self::start_with(count, ServerLimits { disk: small_disk(), ..ServerLimits::default() }).await
+        Self::start_with(count, ServerLimits { disk: small_disk(), ..ServerLimits::default() })
+            .await
     }
 
     /// Starts `count` nodes with these limits, and waits until they serve.
@@ -98,10 +99,19 @@ impl Cluster {
     /// # Errors
     /// `ClusterError`.
     pub async fn start_on_processors(count: u16, processors: u8) -> Result<Self, ClusterError> {
-        Self::start_nodes(count, ServerLimits { disk: small_disk(), ..ServerLimits::default() }, processors).await
+        Self::start_nodes(
+            count,
+            ServerLimits { disk: small_disk(), ..ServerLimits::default() },
+            processors,
+        )
+        .await
     }
 
-    async fn start_nodes(count: u16, limits: ServerLimits, processors: u8) -> Result<Self, ClusterError> {
+    async fn start_nodes(
+        count: u16,
+        limits: ServerLimits,
+        processors: u8,
+    ) -> Result<Self, ClusterError> {
         let data = TempDir::new()?;
         let mut sockets = Vec::new();
         for index in 0..usize::from(count) {
@@ -139,7 +149,13 @@ impl Cluster {
             region: String::new(),
         };
 
-        let mut cluster = Self { nodes: Vec::new(), cuts: BTreeSet::new(), ca_pin: String::new(), template, data };
+        let mut cluster = Self {
+            nodes: Vec::new(),
+            cuts: BTreeSet::new(),
+            ca_pin: String::new(),
+            template,
+            data,
+        };
         for both in sockets {
             cluster.start_next(both, limits).await?;
         }
@@ -159,7 +175,11 @@ impl Cluster {
         Ok(index)
     }
 
-    async fn start_next(&mut self, sockets: Sockets, limits: ServerLimits) -> Result<(), ClusterError> {
+    async fn start_next(
+        &mut self,
+        sockets: Sockets,
+        limits: ServerLimits,
+    ) -> Result<(), ClusterError> {
         let index = self.nodes.len();
         let config = ServerConfig {
             data_dir: self.data.path().join(format!("node{index}")),
@@ -169,8 +189,9 @@ impl Cluster {
             limits,
             ..self.template.clone()
         };
-        let running =
-            Server::start_on(config.clone(), sockets).await.map_err(|error| ClusterError::Start { index, error })?;
+        let running = Server::start_on(config.clone(), sockets)
+            .await
+            .map_err(|error| ClusterError::Start { index, error })?;
         let Facts { node, ca_pin, .. } = running.facts().clone();
         self.ca_pin = ca_pin;
         self.nodes.push(Member { config, node, running: Some(running), placeholder: None });
@@ -255,8 +276,9 @@ impl Cluster {
         self.kill(index).await;
         let member = &mut self.nodes[index];
         drop(member.placeholder.take());
-        let running =
-            Server::start(member.config.clone()).await.map_err(|error| ClusterError::Start { index, error })?;
+        let running = Server::start(member.config.clone())
+            .await
+            .map_err(|error| ClusterError::Start { index, error })?;
         member.running = Some(running);
         self.apply_cuts(index).await;
         Ok(())
@@ -287,7 +309,9 @@ impl Cluster {
             self.restart_ended().await?;
             match self.unsettled().await {
                 None => return Ok(()),
-                Some(reason) if Instant::now() >= until => return Err(ClusterError::NotSettled { reason }),
+                Some(reason) if Instant::now() >= until => {
+                    return Err(ClusterError::NotSettled { reason });
+                }
                 Some(_) => sleep(LOOK_EVERY).await,
             }
         }
@@ -317,11 +341,15 @@ impl Cluster {
     async fn unsettled(&self) -> Option<String> {
         for (index, member) in self.nodes.iter().enumerate() {
             let Some(running) = &member.running else { continue };
-            let Some(status) = running.status().await else { return Some(format!("node {index} has ended")) };
+            let Some(status) = running.status().await else {
+                return Some(format!("node {index} has ended"));
+            };
             if let Err(reason) = &status.serving {
                 return Some(format!("node {index} does not serve: {reason}"));
             }
-            for (other, wanted) in self.nodes.iter().enumerate().filter(|(other, _)| *other != index) {
+            for (other, wanted) in
+                self.nodes.iter().enumerate().filter(|(other, _)| *other != index)
+            {
                 let is_wanted = wanted.running.is_some() && !self.is_cut(index, other);
                 if is_alive(&status, wanted.node) != is_wanted {
                     let should = if is_wanted { "reach" } else { "have noticed the loss of" };
@@ -333,14 +361,16 @@ impl Cluster {
     }
 
     fn url_of(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> String {
-        let addresses: Vec<String> = addresses.into_iter().map(|address| address.to_string()).collect();
+        let addresses: Vec<String> =
+            addresses.into_iter().map(|address| address.to_string()).collect();
         format!("shoal://{}/?ca={}", addresses.join(","), self.ca_pin)
     }
 
     fn hold_port(&mut self, index: usize) {
         // The socket is connected to itself, so the system refuses the packets of clients as at a closed port.
         let address = self.address(index);
-        self.nodes[index].placeholder = UdpSocket::bind(address).ok().filter(|socket| socket.connect(address).is_ok());
+        self.nodes[index].placeholder =
+            UdpSocket::bind(address).ok().filter(|socket| socket.connect(address).is_ok());
     }
 
     fn is_cut(&self, a: usize, b: usize) -> bool {
@@ -372,7 +402,8 @@ fn is_alive(status: &Status, node: NodeId) -> bool {
 
 /// Binds free ports for the node with this index.
 fn any_sockets(index: usize) -> Result<Sockets, ClusterError> {
-    Sockets::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).map_err(|error| ClusterError::Start { index, error })
+    Sockets::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+        .map_err(|error| ClusterError::Start { index, error })
 }
 
 fn random_secret() -> io::Result<ClusterSecret> {

@@ -25,8 +25,8 @@ use std::sync::Arc;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ConnectionError, TransportErrorCode};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ED25519, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519, date_time_ymd,
 };
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::CryptoProvider;
@@ -93,8 +93,9 @@ impl ClusterCa {
     pub fn derive(secret: &ClusterSecret) -> Result<Self, TlsError> {
         let mut pkcs8 = ED25519_PKCS8_PREFIX.to_vec();
         pkcs8.extend_from_slice(&secret.derive("ca ed25519 seed", &[]));
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)
-            .map_err(TlsError::new)?;
+        let key =
+            KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)
+                .map_err(TlsError::new)?;
         let mut params = named("Shoal cluster CA");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
@@ -118,7 +119,8 @@ impl ClusterCa {
             Role::Node(node) => names(node).into(),
             Role::Client => vec![own_name(role)],
         };
-        params.subject_alt_names = CertificateParams::new(names).map_err(TlsError::new)?.subject_alt_names;
+        params.subject_alt_names =
+            CertificateParams::new(names).map_err(TlsError::new)?.subject_alt_names;
         // A clock without a battery starts in 1970. The CA's dates are not checked, and are part of its hash.
         params.not_before = date_time_ymd(1970, 1, 1);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -133,7 +135,11 @@ impl ClusterCa {
     }
 
     /// Signs a certificate for `key`.
-    pub(crate) fn sign(&self, params: &CertificateParams, key: &KeyPair) -> Result<CertificateDer<'static>, TlsError> {
+    pub(crate) fn sign(
+        &self,
+        params: &CertificateParams,
+        key: &KeyPair,
+    ) -> Result<CertificateDer<'static>, TlsError> {
         Ok(params.signed_by(key, &self.issuer).map_err(TlsError::new)?.der().clone())
     }
 
@@ -173,7 +179,11 @@ impl NodeIdentity {
         }
         let ca = ClusterCa::derive(self.secrets.first())?;
         let trusted = self.secrets.iter().map(ClusterCa::derive).collect::<Result<Vec<_>, _>>()?;
-        Ok(CertificateBundle { own: ca.issue(Role::Node(self.node))?, roots: roots(&trusted)?, pin: ca.pin() })
+        Ok(CertificateBundle {
+            own: ca.issue(Role::Node(self.node))?,
+            roots: roots(&trusted)?,
+            pin: ca.pin(),
+        })
     }
 
     /// Returns the names that the node's certificate must contain.
@@ -204,9 +214,13 @@ pub(crate) struct NodeTls {
 impl NodeTls {
     /// Creates the configurations with this node's current certificate. Browsers get the certificates of
     /// `web`.
-    pub(crate) fn new(identity: &NodeIdentity, web: Arc<WebCertificates>) -> Result<Self, TlsError> {
+    pub(crate) fn new(
+        identity: &NodeIdentity,
+        web: Arc<WebCertificates>,
+    ) -> Result<Self, TlsError> {
         let CertificateBundle { own, roots, pin: ca_pin } = identity.bundle()?;
-        let key = provider().key_provider.load_private_key(own.key.clone_key()).map_err(TlsError::new)?;
+        let key =
+            provider().key_provider.load_private_key(own.key.clone_key()).map_err(TlsError::new)?;
         let certificate = Arc::new(CertifiedKey::new(own.chain.clone(), key));
         let shown = CertificateResolver { own: Arc::clone(&certificate), web };
         let dials = |alpn| {
@@ -215,7 +229,13 @@ impl NodeTls {
         };
         let peer_client = dials(ALPN_PEER)?;
         let gossip_client = dials(ALPN_GOSSIP)?;
-        Ok(Self { server: server_config(roots, shown)?, peer_client, gossip_client, ca_pin, certificate })
+        Ok(Self {
+            server: server_config(roots, shown)?,
+            peer_client,
+            gossip_client,
+            ca_pin,
+            certificate,
+        })
     }
 }
 
@@ -258,7 +278,11 @@ impl PeerIdentity {
             return Err(refuse("a node must present a certificate".to_owned()));
         }
         let is_its = self.has_name(own_name(Role::Node(node)));
-        if is_its { Ok(()) } else { Err(refuse(format!("the certificate is not that of node {node}"))) }
+        if is_its {
+            Ok(())
+        } else {
+            Err(refuse(format!("the certificate is not that of node {node}")))
+        }
     }
 
     /// Whether this is the certificate of any node of this cluster.
@@ -268,7 +292,8 @@ impl PeerIdentity {
 
     fn has_name(&self, name: String) -> bool {
         let name = ServerName::try_from(name).expect("hex digits and constant names");
-        let parsed = self.0.as_ref().and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
+        let parsed =
+            self.0.as_ref().and_then(|certificate| ParsedCertificate::try_from(certificate).ok());
         parsed.is_some_and(|parsed| verify_server_name(&parsed, &name).is_ok())
     }
 }
@@ -276,16 +301,22 @@ impl PeerIdentity {
 /// Returns the reason if a connection has failed because one end does not trust the other's certificate.
 pub(crate) fn untrusted(error: &ConnectionError) -> Option<&'static str> {
     let is_about_certificate = |code: TransportErrorCode| {
-        CERTIFICATE_ALERTS.map(|alert| u64::from(TransportErrorCode::crypto(alert))).contains(&u64::from(code))
+        CERTIFICATE_ALERTS
+            .map(|alert| u64::from(TransportErrorCode::crypto(alert)))
+            .contains(&u64::from(code))
     };
     if let ConnectionError::TransportError(error) = error
         && is_about_certificate(error.code)
     {
-        Some("its certificate is not of this cluster; give all nodes the same cluster name and secret, or the same CA")
+        Some(
+            "its certificate is not of this cluster; give all nodes the same cluster name and secret, or the same CA",
+        )
     } else if let ConnectionError::ConnectionClosed(close) = error
         && is_about_certificate(close.error_code)
     {
-        Some("it rejects this node's certificate; give all nodes the same cluster name and secret, or the same CA")
+        Some(
+            "it rejects this node's certificate; give all nodes the same cluster name and secret, or the same CA",
+        )
     } else {
         None
     }
@@ -329,14 +360,18 @@ fn roots(trusted: &[ClusterCa]) -> Result<Arc<RootCertStore>, TlsError> {
     Ok(Arc::new(roots))
 }
 
-fn server_config(roots: Arc<RootCertStore>, shown: CertificateResolver) -> Result<Arc<QuicServerConfig>, TlsError> {
+fn server_config(
+    roots: Arc<RootCertStore>,
+    shown: CertificateResolver,
+) -> Result<Arc<QuicServerConfig>, TlsError> {
     let verifier = Arc::new(ShortChains::new(roots).map_err(TlsError::new)?);
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::new)?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(shown));
-    config.alpn_protocols = [ALPN_PEER, ALPN_GOSSIP, ALPN_CLIENT, ALPN_WEB].map(<[u8]>::to_vec).into();
+    config.alpn_protocols =
+        [ALPN_PEER, ALPN_GOSSIP, ALPN_CLIENT, ALPN_WEB].map(<[u8]>::to_vec).into();
     // Sessions are not resumed. Connections last for minutes to days, so resumption saves little, and a
     // ticket would remain valid after its secret was replaced.
     config.send_tls13_tickets = 0;
@@ -350,7 +385,9 @@ fn server_config(roots: Arc<RootCertStore>, shown: CertificateResolver) -> Resul
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
 
@@ -390,8 +427,9 @@ pub const ALPN_WEB: &[u8] = b"h3";
 /// has the same name but another key, the library can report any of them.
 const CERTIFICATE_ALERTS: [u8; 4] = [42, 46, 48, 51];
 /// The beginning of a PKCS#8 v1 file with an Ed25519 key, up to the key's seed of 32 bytes (RFC 8410 §7).
-const ED25519_PKCS8_PREFIX: [u8; 16] =
-    [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
+const ED25519_PKCS8_PREFIX: [u8; 16] = [
+    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
+];
 
 #[cfg(test)]
 mod tests {
@@ -412,7 +450,10 @@ mod tests {
         assert_eq!(ca(1).certificate, ca(1).certificate);
         assert_ne!(ca(1).pin(), ca(2).pin());
         // This value must never change, because all clients of existing clusters rely on it.
-        assert_eq!(ca(1).pin(), "sha256:ae275a2bcbb134c6c5ecf549b9187a2aea1d4d46d2fe14f355a6fb0d2b6da18c");
+        assert_eq!(
+            ca(1).pin(),
+            "sha256:ae275a2bcbb134c6c5ecf549b9187a2aea1d4d46d2fe14f355a6fb0d2b6da18c"
+        );
     }
 
     #[test]
@@ -437,7 +478,9 @@ mod tests {
         // All authorities have the same subject.
         let issuers = [1, 2, 3].map(|secret| ca(secret).certificate);
         let is_accepted = |count| {
-            verifier.verify_client_cert(&chain[0], &issuers[..count], rustls_pki_types::UnixTime::now()).is_ok()
+            verifier
+                .verify_client_cert(&chain[0], &issuers[..count], rustls_pki_types::UnixTime::now())
+                .is_ok()
         };
         assert!(is_accepted(2) && !is_accepted(3));
     }
@@ -447,7 +490,9 @@ mod tests {
         let Issued { chain, .. } = ca(1).issue(Role::Node(NodeId(7))).unwrap();
         let verifier = ShortChains::new(roots(&[ca(1)]).unwrap()).unwrap();
         let now = rustls_pki_types::UnixTime::since_unix_epoch(std::time::Duration::ZERO);
-        let is_accepted = |count| verifier.verify_client_cert(&chain[0], &vec![chain[1].clone(); count], now).is_ok();
+        let is_accepted = |count| {
+            verifier.verify_client_cert(&chain[0], &vec![chain[1].clone(); count], now).is_ok()
+        };
         assert_eq!([4, 5].map(is_accepted), [true, false]);
     }
 
@@ -467,7 +512,8 @@ mod tests {
 
     #[test]
     fn all_secrets_are_trusted_and_the_first_one_issues() {
-        let secrets = ClusterSecrets::parse(&format!("{}\n{}", "01".repeat(32), "02".repeat(32))).unwrap();
+        let secrets =
+            ClusterSecrets::parse(&format!("{}\n{}", "01".repeat(32), "02".repeat(32))).unwrap();
         let bundle = NodeIdentity { node: NodeId(7), secrets, files: None }.bundle().unwrap();
         assert_eq!((bundle.pin, bundle.roots.len()), (ca(1).pin(), 2));
     }

@@ -9,8 +9,8 @@ use futures_util::future::try_join_all;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_client::{
-    Action, ActionKind, Change, Client, Collection, Condition, Element, Error, Key, Keyspace, Scan, Value, Version,
-    value,
+    Action, ActionKind, Change, Client, Collection, Condition, Element, Error, Key, Keyspace, Scan,
+    Value, Version, value,
 };
 use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout};
 use shoal_protocol::object::{Conflict, Operation, Patch};
@@ -43,13 +43,21 @@ impl Keys {
             Failure::usage(format!("`{}` {wrong}", args.keyspace))
                 .hint("`shoal keyspace create NAME --conflict lww` creates a suitable one")
         };
-        if (mix == Mix::Pair && args.keys < 2 * args.clients) || (mix == Mix::Transfer && args.keys < 2) {
-            return Err(Failure::usage("--keys: `transfer` needs two keys, and `pair` two for each client"));
+        if (mix == Mix::Pair && args.keys < 2 * args.clients)
+            || (mix == Mix::Transfer && args.keys < 2)
+        {
+            return Err(Failure::usage(
+                "--keys: `transfer` needs two keys, and `pair` two for each client",
+            ));
         }
-        let is_conditional = matches!(mix, Mix::Replace | Mix::Add | Mix::Update | Mix::Pair | Mix::Transfer);
+        let is_conditional =
+            matches!(mix, Mix::Replace | Mix::Add | Mix::Update | Mix::Pair | Mix::Transfer);
         match spec.kind {
             KeyspaceKind::Merging { .. } if is_conditional => {
-                return Err(Failure::usage(format!("`{}` is not a consistent keyspace", args.keyspace)));
+                return Err(Failure::usage(format!(
+                    "`{}` is not a consistent keyspace",
+                    args.keyspace
+                )));
             }
             KeyspaceKind::Merging { conflict: Conflict::Siblings, .. } => {
                 return Err(other("keeps siblings, where a put is a read and a write"));
@@ -64,11 +72,13 @@ impl Keys {
 
         let collections = match spec.layout {
             KeyspaceLayout::Collection => {
-                let names = (0..args.collections).map(|n| keyspace.collection(format!("bench-{n}")));
+                let names =
+                    (0..args.collections).map(|n| keyspace.collection(format!("bench-{n}")));
                 names.collect::<Result<_, _>>()?
             }
             KeyspaceLayout::Key
-                if args.collections > 1 || mix.shares().iter().any(|(of, _)| *of == BenchAction::Scan) =>
+                if args.collections > 1
+                    || mix.shares().iter().any(|(of, _)| *of == BenchAction::Scan) =>
             {
                 return Err(other("has no collections"));
             }
@@ -116,8 +126,12 @@ impl Keys {
     pub(super) async fn replace_pair(&self, numbers: [u64; 2], value: Value) -> Result<(), Error> {
         let mut actions = Vec::new();
         for number in numbers {
-            let put = Change::Put { value: value.clone(), condition: self.unchanged(number).await? };
-            actions.push(Action::new(&self.first[number as usize].versioned(), ActionKind::Write(put)));
+            let put =
+                Change::Put { value: value.clone(), condition: self.unchanged(number).await? };
+            actions.push(Action::new(
+                &self.first[number as usize].versioned(),
+                ActionKind::Write(put),
+            ));
         }
         for (number, result) in numbers.into_iter().zip(self.client.commit(actions).await?) {
             self.versions[number as usize].set(result.version);
@@ -150,7 +164,8 @@ impl Keys {
     /// Reads the first documents whose `f0` is at least `least`, from the collection of a key.
     pub(super) async fn find(&self, number: u64, least: u32) -> Result<(), Error> {
         let query = self.collection(number).map_or_else(|| self.keyspace.find(), Collection::find);
-        let query = self.replies.0.into_iter().fold(query, Scan::r).ge("f0", least).limit(FOUND_ROWS);
+        let query =
+            self.replies.0.into_iter().fold(query, Scan::r).ge("f0", least).limit(FOUND_ROWS);
         query.rows().try_collect::<Vec<_>>().await.map(drop)
     }
 
@@ -177,7 +192,9 @@ impl Keys {
         let content = || {
             Ok::<Vec<Operation>, Error>(match mix.content() {
                 Content::Json => vec![put_json(args.value_bytes as usize, &mut rng.borrow_mut())],
-                Content::Document => vec![patch(args.fields.max(FIELDS_MIN), is_whole, &mut rng.borrow_mut())?],
+                Content::Document => {
+                    vec![patch(args.fields.max(FIELDS_MIN), is_whole, &mut rng.borrow_mut())?]
+                }
                 Content::Register | Content::Paired => {
                     vec![Operation::Put { value: value::bytes(vec![0; args.value_bytes as usize]) }]
                 }
@@ -191,20 +208,24 @@ impl Keys {
         };
 
         let keys_per_task = self.first.len().div_ceil(CONCURRENCY).max(1);
-        let tasks =
-            self.first.chunks(keys_per_task).zip(self.versions.chunks(keys_per_task)).map(async |(chunk, versions)| {
+        let tasks = self.first.chunks(keys_per_task).zip(self.versions.chunks(keys_per_task)).map(
+            async |(chunk, versions)| {
                 for (key, version) in chunk.iter().zip(versions) {
                     for operation in &content()? {
-                        match operation.value().filter(|_| self.keyspace.info().spec.kind.has_versions()) {
-                            Some(value) => {
-                                version.set(Some(key.versioned().put_value(value.clone(), Condition::Always).await?))
-                            }
+                        match operation
+                            .value()
+                            .filter(|_| self.keyspace.info().spec.kind.has_versions())
+                        {
+                            Some(value) => version.set(Some(
+                                key.versioned().put_value(value.clone(), Condition::Always).await?,
+                            )),
                             None => drop(key.operate(operation.clone()).await?),
                         }
                     }
                 }
                 Ok::<(), Error>(())
-            });
+            },
+        );
         try_join_all(tasks).await?;
         Ok(())
     }
@@ -218,8 +239,14 @@ pub(super) fn put_json(bytes: usize, rng: &mut ChaCha8Rng) -> Operation {
 }
 
 /// Returns a patch that writes random numbers to the first fields.
-pub(super) fn patch(fields_count: u8, is_whole: bool, rng: &mut ChaCha8Rng) -> Result<Operation, Error> {
-    let part = |n| (vec![format!("f{n}")], Operation::Put { value: Value::json(rng.next_u32().to_string()) });
+pub(super) fn patch(
+    fields_count: u8,
+    is_whole: bool,
+    rng: &mut ChaCha8Rng,
+) -> Result<Operation, Error> {
+    let part = |n| {
+        (vec![format!("f{n}")], Operation::Put { value: Value::json(rng.next_u32().to_string()) })
+    };
     let parts = (0..fields_count).map(part).collect();
     let patch = if is_whole { Patch::whole(parts) } else { Patch::new(parts) };
     patch.map(Operation::Patch).map_err(|error| Error::Request(error.into()))

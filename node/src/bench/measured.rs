@@ -58,18 +58,36 @@ impl Measured {
     }
 
     /// Records an operation that began at `since_start` within its phase.
-    pub(super) fn record(&mut self, action: BenchAction, since_start: Duration, done: Result<Duration, String>) {
+    pub(super) fn record(
+        &mut self,
+        action: BenchAction,
+        since_start: Duration,
+        done: Result<Duration, String>,
+    ) {
         let round = self.rounds.len();
-        let first = self.timeline.iter().rposition(|second| second.round != round).map_or(0, |last| last + 1);
+        let first = self
+            .timeline
+            .iter()
+            .rposition(|second| second.round != round)
+            .map_or(0, |last| last + 1);
         let at = first + since_start.as_secs() as usize;
         while self.timeline.len() <= at {
-            let began = self.round_began + Duration::from_secs((self.timeline.len() - first) as u64);
-            self.timeline.push(Second { round, began, latency: histogram(SECOND_DIGITS), errors: 0 });
+            let began =
+                self.round_began + Duration::from_secs((self.timeline.len() - first) as u64);
+            self.timeline.push(Second {
+                round,
+                began,
+                latency: histogram(SECOND_DIGITS),
+                errors: 0,
+            });
         }
         match done {
             Ok(latency) => {
                 let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-                self.actions.entry(action).or_insert_with(|| histogram(DIGITS)).saturating_record(micros);
+                self.actions
+                    .entry(action)
+                    .or_insert_with(|| histogram(DIGITS))
+                    .saturating_record(micros);
                 self.timeline[at].latency.saturating_record(micros);
             }
             Err(error) => {
@@ -104,7 +122,8 @@ impl Measured {
 }
 
 fn histogram<C: hdrhistogram::Counter>(digits: u8) -> Histogram<C> {
-    Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, digits).expect("the constant bounds are valid")
+    Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, digits)
+        .expect("the constant bounds are valid")
 }
 
 /// One minute; no request takes longer.
@@ -126,11 +145,17 @@ mod tests {
         measured.end_round(Duration::from_secs(1), &Usage::default());
         measured.begin_round();
         measured.record(BenchAction::Put, Duration::ZERO, Err("no".into()));
-        let seen: Vec<_> =
-            measured.timeline.iter().map(|second| (second.round, second.latency.len(), second.errors)).collect();
+        let seen: Vec<_> = measured
+            .timeline
+            .iter()
+            .map(|second| (second.round, second.latency.len(), second.errors))
+            .collect();
         assert_eq!(seen, [(0, 1, 0), (0, 1, 0), (1, 0, 1)]);
         assert_eq!(measured.timeline[1].began, measured.timeline[0].began + Duration::from_secs(1));
         assert_eq!((measured.count(), measured.errors, &measured.rounds[..]), (2, 1, &[2.0][..]));
-        assert_eq!(measured.latency().value_at_quantile(0.5), measured.actions[&BenchAction::Get].max());
+        assert_eq!(
+            measured.latency().value_at_quantile(0.5),
+            measured.actions[&BenchAction::Get].max()
+        );
     }
 }

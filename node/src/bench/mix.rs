@@ -138,9 +138,15 @@ impl Mix {
 
     pub(super) const fn content(self) -> Content {
         match self {
-            Self::Put | Self::Get | Self::A | Self::B | Self::C | Self::D | Self::E | Self::F | Self::Replace => {
-                Content::Register
-            }
+            Self::Put
+            | Self::Get
+            | Self::A
+            | Self::B
+            | Self::C
+            | Self::D
+            | Self::E
+            | Self::F
+            | Self::Replace => Content::Register,
             Self::Add | Self::Update | Self::Transfer => Content::Number,
             Self::Pair => Content::Paired,
             Self::Counter => Content::Counter,
@@ -153,10 +159,16 @@ impl Mix {
     /// Returns the distribution of the keys, unless an option overrides it.
     pub(super) const fn distribution(self) -> Distribution {
         match self {
-            Self::Put | Self::Get | Self::Counter | Self::Set | Self::Replace | Self::Add | Self::Update => {
+            Self::Put
+            | Self::Get
+            | Self::Counter
+            | Self::Set
+            | Self::Replace
+            | Self::Add
+            | Self::Update => Distribution::Uniform,
+            Self::Json | Self::Patch | Self::Find | Self::Pair | Self::Transfer => {
                 Distribution::Uniform
             }
-            Self::Json | Self::Patch | Self::Find | Self::Pair | Self::Transfer => Distribution::Uniform,
             Self::A | Self::B | Self::C | Self::E | Self::F => Distribution::Zipf,
             Self::D => Distribution::Latest,
         }
@@ -187,7 +199,9 @@ impl BenchAction {
 impl Distribution {
     /// Draws one of `count` keys and returns its number, from 0.
     pub(super) fn choose(self, count: u64, rng: &mut impl Rng) -> u64 {
-        let rank = |rng| Zipf::new(count as f64, ZIPF_EXPONENT).map_or(0, |zipf| zipf.sample(rng) as u64 - 1);
+        let rank = |rng| {
+            Zipf::new(count as f64, ZIPF_EXPONENT).map_or(0, |zipf| zipf.sample(rng) as u64 - 1)
+        };
         match self {
             Self::Uniform => rng.next_u64() % count,
             Self::Zipf => rank(rng).min(count - 1),
@@ -232,7 +246,11 @@ mod tests {
         // The sum of n^-0.99 over a thousand keys is 7.7, so the first key gets 13 % of the draws and the
         // second half of that.
         let zipf = of(Distribution::Zipf);
-        assert!((12_000..14_000).contains(&zipf[0]) && (6_000..7_000).contains(&zipf[1]), "{:?}", &zipf[..2]);
+        assert!(
+            (12_000..14_000).contains(&zipf[0]) && (6_000..7_000).contains(&zipf[1]),
+            "{:?}",
+            &zipf[..2]
+        );
         let latest = of(Distribution::Latest);
         assert!((12_000..14_000).contains(&latest[999]), "{}", latest[999]);
     }

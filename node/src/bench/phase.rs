@@ -37,14 +37,31 @@ pub(super) struct Phase {
 }
 
 impl Phase {
-    pub(super) fn new(mix: Mix, args: &Args, registers_count: &Rc<Cell<u64>>, mut measured: Measured) -> Self {
+    pub(super) fn new(
+        mix: Mix,
+        args: &Args,
+        registers_count: &Rc<Cell<u64>>,
+        mut measured: Measured,
+    ) -> Self {
         let start = measured.begin_round();
         let measured = RefCell::new(measured);
-        Self { mix, args: args.clone(), registers_count: registers_count.clone(), measured, start, begun: Cell::new(0) }
+        Self {
+            mix,
+            args: args.clone(),
+            registers_count: registers_count.clone(),
+            measured,
+            start,
+            begun: Cell::new(0),
+        }
     }
 
     /// Runs the phase, with one element of `keys` per connection, and returns the measurements and its duration.
-    pub(super) async fn run(self, keys: &[Rc<Keys>], bar: &ProgressBar, title: &str) -> (Measured, Duration) {
+    pub(super) async fn run(
+        self,
+        keys: &[Rc<Keys>],
+        bar: &ProgressBar,
+        title: &str,
+    ) -> (Measured, Duration) {
         let phase = Rc::new(self);
         let tasks = LocalSet::new();
         let mut clients = JoinSet::new();
@@ -90,7 +107,9 @@ impl Phase {
             } else {
                 self.perform(action, keys, &mut bytes, &mut rng).await
             };
-            let done = done.map(|()| begin.elapsed()).map_err(|error| format!("error[{}]: {error}", error.code()));
+            let done = done
+                .map(|()| begin.elapsed())
+                .map_err(|error| format!("error[{}]: {error}", error.code()));
             self.measured.borrow_mut().record(action, begin - self.start, done);
         }
     }
@@ -157,11 +176,17 @@ impl Phase {
         }
 
         let operation = match action {
-            BenchAction::Get | BenchAction::Scan | BenchAction::Replace | BenchAction::Pair => return Ok(()),
+            BenchAction::Get | BenchAction::Scan | BenchAction::Replace | BenchAction::Pair => {
+                return Ok(());
+            }
             BenchAction::Transfer => return keys.transfer(number, rng).await,
             BenchAction::Add => return key.versioned().add(1, ..).await.map(drop),
             BenchAction::Update => {
-                return key.versioned().update(|number: Option<i64>| number.unwrap_or(0) + 1).await.map(drop);
+                return key
+                    .versioned()
+                    .update(|number: Option<i64>| number.unwrap_or(0) + 1)
+                    .await
+                    .map(drop);
             }
             BenchAction::Put | BenchAction::Insert | BenchAction::Modify => {
                 if let Some(front) = bytes.first_chunk_mut() {

@@ -10,20 +10,32 @@ use super::{Args, Workload};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, note, plural};
 
-pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Workload], out: &mut Output) -> Result<(), Failure> {
+pub(super) fn print(
+    args: &Args,
+    pids: &[u32],
+    subjects: &[Workload],
+    out: &mut Output,
+) -> Result<(), Failure> {
     for Workload { mix, measured, .. } in subjects {
         let name = mix.name();
         let reached = per_second(measured);
         if let Some(error) = &measured.last_error {
-            note(format_args!("note: {name}: {} failed; last error: {error}", plural(measured.errors, "operation")));
+            note(format_args!(
+                "note: {name}: {} failed; last error: {error}",
+                plural(measured.errors, "operation")
+            ));
         }
         if let Some(rate) = args.rate.filter(|rate| reached < 0.99 * f64::from(*rate)) {
-            note(format_args!("note: {name}: {reached:.0} operations per second were served instead of {rate}"));
+            note(format_args!(
+                "note: {name}: {reached:.0} operations per second were served instead of {rate}"
+            ));
         }
     }
 
     if out.is_json() {
-        return subjects.iter().try_for_each(|subject| out.document(&document(args, pids, subject)));
+        return subjects
+            .iter()
+            .try_for_each(|subject| out.document(&document(args, pids, subject)));
     }
 
     let rounds = plural(args.rounds, "round");
@@ -73,7 +85,8 @@ fn rows(Workload { mix, measured, .. }: &Workload, are_nodes_here: bool) -> Vec<
 
     let row = |name: String, latency: &Histogram<u64>, used: Vec<String>| {
         let rate = format!("{:.0}", latency.len() as f64 / measured.time.as_secs_f64());
-        let times = [0.5, 0.9, 0.99, 0.999, 1.0].map(|quantile| latency.value_at_quantile(quantile).to_string());
+        let times = [0.5, 0.9, 0.99, 0.999, 1.0]
+            .map(|quantile| latency.value_at_quantile(quantile).to_string());
         [vec![name, latency.len().to_string(), rate], times.to_vec(), used].concat()
     };
 
@@ -81,7 +94,9 @@ fn rows(Workload { mix, measured, .. }: &Workload, are_nodes_here: bool) -> Vec<
     if measured.actions.len() > 1 {
         let nothing = vec!["-".to_owned(); used.len()];
         let actions = measured.actions.iter();
-        rows.extend(actions.map(|(action, latency)| row(format!("  {}", action.name()), latency, nothing.clone())));
+        rows.extend(actions.map(|(action, latency)| {
+            row(format!("  {}", action.name()), latency, nothing.clone())
+        }));
     }
     rows
 }
@@ -89,7 +104,8 @@ fn rows(Workload { mix, measured, .. }: &Workload, are_nodes_here: bool) -> Vec<
 fn document(args: &Args, pids: &[u32], Workload { mix, measured, .. }: &Workload) -> Json {
     let usage = &measured.usage;
     let nodes = |value: f64| (!pids.is_empty()).then_some(value);
-    let actions: Map<_, _> = measured.actions.iter().map(|(a, latency)| (a.name().into(), summary(latency))).collect();
+    let actions: Map<_, _> =
+        measured.actions.iter().map(|(a, latency)| (a.name().into(), summary(latency))).collect();
     json!({
         "op": mix.name(), "clients": args.clients, "connections": args.connections, "keys": args.keys,
         "value_bytes": args.value_bytes, "rate": args.rate, "count": measured.count(), "errors": measured.errors,

@@ -38,7 +38,8 @@ impl Usage {
         };
         for node in nodes {
             let metrics = node.status().await?.metrics;
-            usage.nodes_allocations += metrics.iter().find(|(name, _)| name == "allocations").map_or(0, |(_, n)| *n);
+            usage.nodes_allocations +=
+                metrics.iter().find(|(name, _)| name == "allocations").map_or(0, |(_, n)| *n);
         }
         for pid in pids {
             let process = format!("/proc/{pid}");
@@ -73,7 +74,9 @@ fn cpu_ns(process: &Path) -> io::Result<u64> {
     let mut sum = 0;
     for thread in std::fs::read_dir(process.join("task"))? {
         // A thread may end at any moment.
-        let Ok(schedstat) = std::fs::read_to_string(thread?.path().join("schedstat")) else { continue };
+        let Ok(schedstat) = std::fs::read_to_string(thread?.path().join("schedstat")) else {
+            continue;
+        };
         sum += first_number(&schedstat)?;
     }
 
@@ -98,7 +101,9 @@ fn loopback() -> io::Result<u64> {
 
 fn first_number(text: &str) -> io::Result<u64> {
     let number = text.split_ascii_whitespace().next().and_then(|number| number.parse().ok());
-    number.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected format of a file in /proc"))
+    number.ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidData, "unexpected format of a file in /proc")
+    })
 }
 
 #[cfg(test)]

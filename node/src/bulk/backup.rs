@@ -94,13 +94,21 @@ pub(crate) struct BackupChoice {
     backup: Option<String>,
 }
 
-pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    command: Command,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     match command {
-        Command::Init(location) => location.init().await.map(|new| note(format_args!("created repository {new}"))),
+        Command::Init(location) => {
+            location.init().await.map(|new| note(format_args!("created repository {new}")))
+        }
         Command::Create(args) => create::run(args, connect, out).await,
         Command::List(location) => list(&location.open().await?, out).await,
         Command::Verify { choice, all } => verify(&choice, all, out).await,
-        Command::Export { choice, keyspace } => export(&choice, &keyspace, out).await.map_err(hint_at_intact),
+        Command::Export { choice, keyspace } => {
+            export(&choice, &keyspace, out).await.map_err(hint_at_intact)
+        }
         Command::Policy(choice) => policy::show(&choice, out).await,
         Command::Prune(args) => prune::run(args, out).await,
         Command::Unlock(location) => lock::remove_all(&location.open().await?).await,
@@ -110,7 +118,10 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
 async fn list(repository: &Repository, out: &mut Output) -> Result<(), Failure> {
     let Catalog { mut backups, .. } = Catalog::read(repository, None).await?;
     let unfinished = repository.unfinished(backups.last().map(|latest| &latest.id)).await?;
-    backups.extend(unfinished.map(|manifest| BackupSummary { is_unfinished: true, ..BackupSummary::of(&manifest) }));
+    backups.extend(
+        unfinished
+            .map(|manifest| BackupSummary { is_unfinished: true, ..BackupSummary::of(&manifest) }),
+    );
     if backups.is_empty() {
         note(format_args!("note: {repository} contains no backups"));
     }
@@ -152,11 +163,18 @@ async fn verify(choice: &BackupChoice, all: bool, out: &mut Output) -> Result<()
     print(&catalog.backups, out)?;
     let Some(latest) = catalog.backups.last() else { return Ok(()) };
     let age_s = wall_time().0.saturating_sub(latest.began_at) / 1_000;
-    note(format_args!("all files match their digests; the backup is {} old", progress::span(age_s)));
+    note(format_args!(
+        "all files match their digests; the backup is {} old",
+        progress::span(age_s)
+    ));
     check_nothing_left_out(&latest.left_out)
 }
 
-async fn export(choice: &BackupChoice, keyspace: &KeyspaceName, out: &mut Output) -> Result<(), Failure> {
+async fn export(
+    choice: &BackupChoice,
+    keyspace: &KeyspaceName,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let repository = choice.location.open().await?;
     let id = repository.choose(choice.backup.as_deref()).await?;
     let chain = Chain::read(&repository, &id, slice::from_ref(keyspace)).await?;
@@ -192,10 +210,14 @@ fn check_nothing_left_out(keys: &[String]) -> Result<(), Failure> {
 }
 
 fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
-    let mut rows =
-        vec![["BACKUP", "TYPE", "RECORDS", "DELETED", "BYTES", "STORED", "STATUS"].map(str::to_owned).to_vec()];
+    let mut rows = vec![
+        ["BACKUP", "TYPE", "RECORDS", "DELETED", "BYTES", "STORED", "STATUS"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
     for backup in backups {
-        let RecordCounts { records, deleted, bytes } = backup.keyspaces.iter().map(|keyspace| keyspace.counts).sum();
+        let RecordCounts { records, deleted, bytes } =
+            backup.keyspaces.iter().map(|keyspace| keyspace.counts).sum();
         let stored_bytes = backup.stored_bytes;
         let status = backup.status();
         let kind = if backup.parent.is_some() { "incremental" } else { "full" };
@@ -208,7 +230,8 @@ fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
         }
         let bytes = HumanBytes(bytes);
         let stored = HumanBytes(stored_bytes);
-        let cells: [&dyn ToString; _] = [&backup.id, &kind, &records, &deleted, &bytes, &stored, &status];
+        let cells: [&dyn ToString; _] =
+            [&backup.id, &kind, &records, &deleted, &bytes, &stored, &status];
         rows.push(cells.map(ToString::to_string).to_vec());
     }
     if !out.is_json() {
@@ -217,5 +240,4 @@ fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
     out.flush()
 }
 
-const CHOOSE_INTACT: &str =
-    "run `shoal backup verify --all`, then choose with --backup one that `shoal backup list` shows as complete";
+const CHOOSE_INTACT: &str = "run `shoal backup verify --all`, then choose with --backup one that `shoal backup list` shows as complete";

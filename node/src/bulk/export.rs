@@ -66,7 +66,9 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let is_weak = is_weak(args.r, keyspace.info().spec.class);
     if args.output.is_some() && out.is_json() {
         let is_complete = state.complete && !is_weak;
-        out.document(&json!({ "records": state.records, "bytes": state.bytes, "complete": is_complete }))?;
+        out.document(
+            &json!({ "records": state.records, "bytes": state.bytes, "complete": is_complete }),
+        )?;
     }
     out.flush()?;
     note(format_args!("exported {} of {}", plural(state.records, "record"), args.keyspace));
@@ -86,7 +88,11 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
 }
 
-async fn copy_to_path(args: &Args, keyspace: &Keyspace, path: &Path) -> Result<ExportState, Failure> {
+async fn copy_to_path(
+    args: &Args,
+    keyspace: &Keyspace,
+    path: &Path,
+) -> Result<ExportState, Failure> {
     let fail = |error| Failure::file(path, &error);
     let mut target = FileSink::open(path).map_err(fail)?;
     let state = target.resume(ExportState::of(keyspace)).map_err(fail)?;
@@ -98,7 +104,9 @@ async fn copy_to_path(args: &Args, keyspace: &Keyspace, path: &Path) -> Result<E
 /// Names a row that is too large for a page.
 fn note_left_out(collection: &[u8], key: &[u8]) {
     let name = name_of(collection, key);
-    note(format_args!("note: {name} is too large to be read and was left out; `shoal del --blind` deletes it"));
+    note(format_args!(
+        "note: {name} is too large to be read and was left out; `shoal del --blind` deletes it"
+    ));
 }
 
 /// The destination of the lines.
@@ -115,11 +123,17 @@ async fn copy(
     target: &mut impl ExportSink,
 ) -> Result<ExportState, Failure> {
     let scan_from = |partition, cursor| {
-        let mut scan = WholeScan::new(args.r.into_iter().fold(keyspace.scan_partition(partition), Scan::r), cursor);
+        let mut scan = WholeScan::new(
+            args.r.into_iter().fold(keyspace.scan_partition(partition), Scan::r),
+            cursor,
+        );
         scan.can_list = !keyspace.info().spec.kind.has_votes();
         scan
     };
-    let cursor = (!state.cursor.is_empty()).then(|| state.cursor.parse()).transpose().map_err(Error::Request)?;
+    let cursor = (!state.cursor.is_empty())
+        .then(|| state.cursor.parse())
+        .transpose()
+        .map_err(Error::Request)?;
     let mut scan = scan_from(state.partition, cursor);
 
     let bar = progress::bytes(None);
@@ -157,7 +171,15 @@ async fn copy(
 impl ExportState {
     fn of(keyspace: &Keyspace) -> Self {
         let keyspace = keyspace.info().id.to_string();
-        Self { keyspace, partition: 0, cursor: String::new(), bytes: 0, records: 0, conflicts: 0, complete: true }
+        Self {
+            keyspace,
+            partition: 0,
+            cursor: String::new(),
+            bytes: 0,
+            records: 0,
+            conflicts: 0,
+            complete: true,
+        }
     }
 }
 
@@ -234,7 +256,8 @@ impl FileSink {
 
 impl ExportSink for FileSink {
     fn line(&mut self, line: &str) -> Result<(), Failure> {
-        let written = self.file.write_all(line.as_bytes()).and_then(|()| self.file.write_all(b"\n"));
+        let written =
+            self.file.write_all(line.as_bytes()).and_then(|()| self.file.write_all(b"\n"));
         written.map_err(|error| Failure::file(&self.path, &error))
     }
 

@@ -114,7 +114,11 @@ pub(crate) struct LineCounts {
     pub(crate) failed: u64,
 }
 
-pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    mut args: Args,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     let keyspace = client.keyspace(args.keyspace.as_str()).await?;
     check_collection(&args, &keyspace)?;
@@ -125,7 +129,9 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
         )));
     }
     if args.w.is_some() && keyspace.info().spec.kind.has_versions() {
-        return Err(Failure::usage("a consistent keyspace always waits for a majority").hint("omit --w"));
+        return Err(
+            Failure::usage("a consistent keyspace always waits for a majority").hint("omit --w")
+        );
     }
     // A consistent keyspace keeps each document as one value.
     args.documents &= !keyspace.info().spec.kind.has_versions();
@@ -153,18 +159,24 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
     import.applier.condition = if args.if_absent { Condition::Absent } else { Condition::Always };
     if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
         let unit = input.form.unit;
-        note(format_args!("note: continuing after {unit} {lines}; {} failed so far", plural(failed, unit)));
+        note(format_args!(
+            "note: continuing after {unit} {lines}; {} failed so far",
+            plural(failed, unit)
+        ));
     } else if import.applier.ledger().has_counted() {
         note(
             "note: this input was imported before, so its counters are not added again; `--resume NEW_FILE` adds them",
         );
     }
-    import.survey = Some(RefCell::new(InputSurvey::new(&args, input.form, import.resumed().is_none())));
+    import.survey =
+        Some(RefCell::new(InputSurvey::new(&args, input.form, import.resumed().is_none())));
     let counts = import.run(input.lines).await?;
     import.applier.ledger().clear()?;
     import.finish()?;
     if counts.failed > 0 && import.applier.ledger().has_counted() {
-        note("note: import only the corrected rows; a changed file would add all its counters again");
+        note(
+            "note: import only the corrected rows; a changed file would add all its counters again",
+        );
     }
     if let Some(survey) = &import.survey {
         for text in survey.borrow().notes().iter() {
@@ -178,14 +190,17 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
 fn check_collection(args: &Args, keyspace: &Keyspace) -> Result<(), Failure> {
     match (keyspace.info().spec.layout, &args.collection) {
         _ if args.input.columns.keys.is_empty() => Ok(()),
-        (KeyspaceLayout::Collection, Some(name)) => Ok(keyspace.collection(name.clone()).map(drop)?),
+        (KeyspaceLayout::Collection, Some(name)) => {
+            Ok(keyspace.collection(name.clone()).map(drop)?)
+        }
         (KeyspaceLayout::Key, None) => Ok(()),
         (KeyspaceLayout::Collection, None) => {
             Err(Failure::usage(format!("`{}` keeps its keys in collections", args.keyspace))
                 .hint("add --collection NAME"))
         }
         (KeyspaceLayout::Key, Some(_)) => {
-            Err(Failure::usage(format!("`{}` has no collections", args.keyspace)).hint("omit --collection"))
+            Err(Failure::usage(format!("`{}` has no collections", args.keyspace))
+                .hint("omit --collection"))
         }
     }
 }
@@ -213,7 +228,10 @@ fn report(args: &Args, counts: &LineCounts, out: &mut Output) -> Result<(), Fail
     if failed == 0 {
         Ok(())
     } else {
-        Err(Failure::new(IMPORT, format!("{failed} of {} could not be imported", plural(lines, "line"))))
+        Err(Failure::new(
+            IMPORT,
+            format!("{failed} of {} could not be imported", plural(lines, "line")),
+        ))
     }
 }
 
@@ -313,7 +331,11 @@ impl<'a> Import<'a> {
         self.applier.ledger().finish()
     }
 
-    async fn rest<R: Read>(&self, mut lines: Lines<R>, counts: &mut LineCounts) -> Result<(), Failure> {
+    async fn rest<R: Read>(
+        &self,
+        mut lines: Lines<R>,
+        counts: &mut LineCounts,
+    ) -> Result<(), Failure> {
         let mut flight = FuturesOrdered::new();
         let mut keys_in_flight = VecDeque::new();
         loop {
@@ -321,7 +343,8 @@ impl<'a> Import<'a> {
             let is_last = chunk.lines.is_empty() && chunk.outcomes.is_empty();
 
             let waits = |keys_in_flight: &VecDeque<BTreeSet<_>>| {
-                let must_be_empty = is_last || keys_in_flight.iter().any(|keys| !keys.is_disjoint(&chunk.keys));
+                let must_be_empty =
+                    is_last || keys_in_flight.iter().any(|keys| !keys.is_disjoint(&chunk.keys));
                 keys_in_flight.len() >= if must_be_empty { 1 } else { self.in_flight }
             };
             while waits(&keys_in_flight)
@@ -346,10 +369,12 @@ impl<'a> Import<'a> {
 
         loop {
             // A full chunk looks one line ahead, which may have another type of the last key.
-            let is_full = chunk.lines.len() + chunk.outcomes.len() >= CHUNK_LINES || bytes >= CHUNK_BYTES;
+            let is_full =
+                chunk.lines.len() + chunk.outcomes.len() >= CHUNK_LINES || bytes >= CHUNK_BYTES;
             let Some(line) = lines.next()? else { break };
             bytes += line.text.as_ref().map_or(0, String::len);
-            let mut record = line.text.and_then(|text| Ok(((self.form.parse)(&text)?, hash(&text))));
+            let mut record =
+                line.text.and_then(|text| Ok(((self.form.parse)(&text)?, hash(&text))));
             if let Ok((Some(record), _)) = &mut record
                 && record.collection.is_none()
             {
@@ -370,7 +395,12 @@ impl<'a> Import<'a> {
                         survey.borrow_mut().add(line.number, &record);
                     }
                     let counters = self.applier.counters_of(&record);
-                    chunk.lines.push(ValidLine { numbers: line.number..=line.number, hash, record, counters });
+                    chunk.lines.push(ValidLine {
+                        numbers: line.number..=line.number,
+                        hash,
+                        record,
+                        counters,
+                    });
                 }
                 (Ok((None, _)), _) => chunk.outcomes.push((line.number, Ok(LineEffect::Obsolete))),
                 (Err(reason), _) => chunk.outcomes.push((line.number, Err(reason))),
@@ -403,9 +433,14 @@ impl<'a> Import<'a> {
                 Err(reason) => {
                     counts.failed += 1;
                     let line = self.lines_before + line;
-                    self.bar.suspend(|| note(format_args!("{}{} {line}: {reason}", self.source, self.form.unit)));
+                    self.bar.suspend(|| {
+                        note(format_args!("{}{} {line}: {reason}", self.source, self.form.unit))
+                    });
                     if self.is_strict {
-                        return Err(Failure::new(IMPORT, format!("{} {line} was not imported", self.form.unit)));
+                        return Err(Failure::new(
+                            IMPORT,
+                            format!("{} {line} was not imported", self.form.unit),
+                        ));
                     }
                 }
             }
@@ -426,10 +461,15 @@ impl LineCounts {
     pub(crate) fn note_left_out(&self) {
         if self.expired > 0 {
             let records = plural(self.expired, "expired record");
-            note(format_args!("note: left out {records}; --without-expiry writes such records, too"));
+            note(format_args!(
+                "note: left out {records}; --without-expiry writes such records, too"
+            ));
         }
         if self.obsolete > 0 {
-            note(format_args!("note: left out {}", plural(self.obsolete, "deleted or losing revision")));
+            note(format_args!(
+                "note: left out {}",
+                plural(self.obsolete, "deleted or losing revision")
+            ));
         }
     }
 
@@ -447,7 +487,9 @@ impl LineCounts {
 }
 
 impl From<ImportProgress> for LineCounts {
-    fn from(ImportProgress { line, imported, skipped, expired, obsolete, failed, .. }: ImportProgress) -> Self {
+    fn from(
+        ImportProgress { line, imported, skipped, expired, obsolete, failed, .. }: ImportProgress,
+    ) -> Self {
         Self { lines: line, imported, skipped, expired, obsolete, failed }
     }
 }
@@ -460,8 +502,11 @@ fn hash(text: &str) -> [u8; 16] {
 
 /// Creates the error for stored progress that belongs to another import.
 fn another(path: &Path) -> Failure {
-    Failure::new(CONFIG, format!("{} belongs to the import of another file or keyspace", path.display()))
-        .hint("choose another file with --resume, or delete this one")
+    Failure::new(
+        CONFIG,
+        format!("{} belongs to the import of another file or keyspace", path.display()),
+    )
+    .hint("choose another file with --resume, or delete this one")
 }
 
 const GOES_ON: &str = "nothing is lost; run the same command again to continue";

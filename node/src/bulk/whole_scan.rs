@@ -67,7 +67,8 @@ impl WholeScan {
         if let Some(listing) = &self.listing {
             page.rows.retain(|row| !listing.is_newer(row));
         }
-        self.listing.take_if(|listing| page.rows.last().is_some_and(|row| listing.ends_before(row)));
+        self.listing
+            .take_if(|listing| page.rows.last().is_some_and(|row| listing.ends_before(row)));
 
         if let Some(cursor) = &page.cursor {
             self.scan = self.scan.clone().cursor(cursor.clone());
@@ -77,7 +78,9 @@ impl WholeScan {
 
     /// Decodes the rows to save, one at a time.
     pub(crate) fn saved(&self, rows: Vec<EncodedRow>) -> impl Iterator<Item = Result<Row, Error>> {
-        rows.into_iter().filter_map(|row| self.scan.decode(row)).filter(|row| row.as_ref().map_or(true, is_saved))
+        rows.into_iter()
+            .filter_map(|row| self.scan.decode(row))
+            .filter(|row| row.as_ref().map_or(true, is_saved))
     }
 
     /// Makes a page the last one, if the rest of the partition is newer than the scan.
@@ -93,9 +96,14 @@ impl WholeScan {
     /// Moves the cursor of a page to the next collection, if the rest of its own is newer than the scan.
     async fn end_collection(&mut self, page: &mut Page<EncodedRow>) -> Result<(), Error> {
         // A cursor cannot name the successor of the longest name.
-        let bound = page.cursor.as_ref().and_then(bound_of).filter(|(name, _)| name.len() < COLLECTION_BYTES_MAX);
+        let bound = page
+            .cursor
+            .as_ref()
+            .and_then(bound_of)
+            .filter(|(name, _)| name.len() < COLLECTION_BYTES_MAX);
         let Some((collection, key)) = bound else { return Ok(()) };
-        let next_collection = Cursor(client::Scan::cursor_before(&[&collection[..], &[0]].concat().into()));
+        let next_collection =
+            Cursor(client::Scan::cursor_before(&[&collection[..], &[0]].concat().into()));
         self.collection_end.take_if(|(of, _)| *of != collection);
 
         if self.collection_end.is_none() && self.pages_count.is_multiple_of(UNLISTED_PAGES_MAX) {
@@ -127,7 +135,11 @@ pub(crate) const fn is_saved(row: &Row) -> bool {
 
 /// Returns the address of a key within its keyspace.
 pub(crate) fn name_of(collection: &[u8], key: &[u8]) -> String {
-    if collection.is_empty() { encode_part(key) } else { format!("{}/{}", encode_part(collection), encode_part(key)) }
+    if collection.is_empty() {
+        encode_part(key)
+    } else {
+        format!("{}/{}", encode_part(collection), encode_part(key))
+    }
 }
 
 impl Listing {
@@ -166,7 +178,9 @@ impl Listing {
     }
 
     fn ends_before(&self, row: &EncodedRow) -> bool {
-        self.end.as_ref().is_some_and(|(collection, key)| (collection, key) < (&row.collection, &row.key))
+        self.end
+            .as_ref()
+            .is_some_and(|(collection, key)| (collection, key) < (&row.collection, &row.key))
     }
 
     fn hash(&self, row: &EncodedRow) -> u64 {
@@ -184,7 +198,12 @@ mod tests {
     use super::*;
 
     fn row(collection: &'static str, key: &'static str) -> EncodedRow {
-        EncodedRow { collection: collection.into(), key: key.into(), object: Bytes::new(), context: None }
+        EncodedRow {
+            collection: collection.into(),
+            key: key.into(),
+            object: Bytes::new(),
+            context: None,
+        }
     }
 
     #[test]
@@ -194,7 +213,17 @@ mod tests {
         listing.add(&[]);
         listing.hashes.sort_unstable();
 
-        let rows = [row("a", "2"), row("a", "3"), row("b", "1"), row("b", "2"), row("b", "3"), row("c", "1")];
-        assert_eq!(rows.map(|row| listing.is_newer(&row)), [false, true, true, false, false, false]);
+        let rows = [
+            row("a", "2"),
+            row("a", "3"),
+            row("b", "1"),
+            row("b", "2"),
+            row("b", "3"),
+            row("c", "1"),
+        ];
+        assert_eq!(
+            rows.map(|row| listing.is_newer(&row)),
+            [false, true, true, false, false, false]
+        );
     }
 }

@@ -58,7 +58,9 @@ impl Links {
 
     /// Returns whether either direction between two nodes is cut.
     pub(crate) fn is_cut(&self, one: SocketAddr, other: SocketAddr) -> bool {
-        [(one, other), (other, one)].iter().any(|link| self.faults.get(link).is_some_and(|fault| fault.is_cut))
+        [(one, other), (other, one)]
+            .iter()
+            .any(|link| self.faults.get(link).is_some_and(|fault| fault.is_cut))
     }
 
     /// Returns the faults that a node must apply.
@@ -95,7 +97,9 @@ fn round_trip(one: usize, other: usize) -> Duration {
 
 fn between(group: &[SocketAddr], others: &[SocketAddr]) -> Vec<(SocketAddr, SocketAddr)> {
     let outside = others.iter().filter(|other| !group.contains(other));
-    outside.flat_map(|&other| group.iter().flat_map(move |&node| [(node, other), (other, node)])).collect()
+    outside
+        .flat_map(|&other| group.iter().flat_map(move |&node| [(node, other), (other, node)]))
+        .collect()
 }
 
 /// The delay of `Fault::Delay`: about that between two continents.
@@ -115,8 +119,14 @@ mod tests {
         let mut links = Links::default();
         links.isolate(&[a, b], &nodes());
         links.inject(Fault::Delay, a, &nodes());
-        assert_eq!([links.is_cut(a, b), links.is_cut(a, c), links.is_cut(b, c)], [false, true, true]);
-        assert_eq!([a, c].map(|peer| links.of(b)[&peer].outgoing.delay), [RANDOM_DELAY, Duration::ZERO]);
+        assert_eq!(
+            [links.is_cut(a, b), links.is_cut(a, c), links.is_cut(b, c)],
+            [false, true, true]
+        );
+        assert_eq!(
+            [a, c].map(|peer| links.of(b)[&peer].outgoing.delay),
+            [RANDOM_DELAY, Duration::ZERO]
+        );
     }
 
     #[test]
@@ -138,6 +148,9 @@ mod tests {
         let mut links = Links::default();
         links.inject(Fault::Deafen, a, &nodes());
         let ends = [links.of(a)[&b], links.of(b)[&a]];
-        assert_eq!(ends.map(|end| (end.outgoing.is_cut, end.incoming.is_cut)), [(false, true), (true, false)]);
+        assert_eq!(
+            ends.map(|end| (end.outgoing.is_cut, end.incoming.is_cut)),
+            [(false, true), (true, false)]
+        );
     }
 }

@@ -41,7 +41,8 @@ impl NodePipe {
     pub fn spawn(server: &mut Command, faults: PeerFaults) -> io::Result<(Child, Self)> {
         server.arg("--link-faults").arg(serde_json::to_string(&faults)?);
         let mut process = server.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let (orders, confirmations) = process.stdin.take().zip(process.stdout.take()).expect("both are piped");
+        let (orders, confirmations) =
+            process.stdin.take().zip(process.stdout.take()).expect("both are piped");
         Ok((process, Self { orders, confirmations, unconfirmed_count: 0, faults }))
     }
 
@@ -60,7 +61,9 @@ impl NodePipe {
 
     async fn give(&mut self, order: &ParentOrder) {
         let confirmed = async {
-            self.orders.write_all(format!("{}\n", serde_json::to_string(order)?).as_bytes()).await?;
+            self.orders
+                .write_all(format!("{}\n", serde_json::to_string(order)?).as_bytes())
+                .await?;
             self.unconfirmed_count += 1;
             while self.unconfirmed_count > 0 {
                 self.confirmations.read_u8().await?;

@@ -12,11 +12,14 @@ use shoal_protocol::healing::RepairView;
 /// The first condition that does not hold.
 pub async fn is_whole(probes: &[Client]) -> Result<(), String> {
     let statuses = join_all(probes.iter().map(Client::status)).await;
-    let statuses = statuses.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    let statuses =
+        statuses.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
     for viewer in &statuses {
         viewer.serving.clone().map_err(|why| format!("{}: {why}", viewer.name))?;
         for other in &statuses {
-            let Some(seen) = viewer.members.iter().find(|member| member.endpoint.node == other.node) else {
+            let Some(seen) =
+                viewer.members.iter().find(|member| member.endpoint.node == other.node)
+            else {
                 return Err(format!("{} does not know {}", viewer.name, other.name));
             };
             // A node may not have noticed yet that another one has lost its data. Then it still reports the lost
@@ -44,12 +47,15 @@ pub(crate) fn agree_within(views: &[RepairView], seconds: u64) -> Result<(), Str
     let mut pairs = BTreeMap::<_, bool>::new();
     for view in views {
         for exchange in view.report.iter().flat_map(|report| &report.anti_entropy) {
-            let pair = (exchange.partition, view.node.min(exchange.peer), view.node.max(exchange.peer));
-            *pairs.entry(pair).or_default() |= exchange.clean_s.is_some_and(|age_s| age_s < seconds);
+            let pair =
+                (exchange.partition, view.node.min(exchange.peer), view.node.max(exchange.peer));
+            *pairs.entry(pair).or_default() |=
+                exchange.clean_s.is_some_and(|age_s| age_s < seconds);
         }
     }
     // A node that has left the cluster shares no partition, and need not respond.
-    let is_holder = |view: &RepairView| pairs.keys().any(|(_, one, other)| [*one, *other].contains(&view.node));
+    let is_holder =
+        |view: &RepairView| pairs.keys().any(|(_, one, other)| [*one, *other].contains(&view.node));
     if let Some(silent) = views.iter().find(|view| view.report.is_none() && is_holder(view)) {
         return Err(format!("{} does not respond", silent.name));
     }
@@ -70,12 +76,19 @@ mod tests {
     fn replicas_agree_only_by_a_recent_exchange_and_if_all_holders_respond() {
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 0 };
         let view = |node, peer, clean_s| {
-            let anti_entropy = vec![ExchangeStatus { partition, peer: NodeId(peer), clean_s, held_s: 9 }];
+            let anti_entropy =
+                vec![ExchangeStatus { partition, peer: NodeId(peer), clean_s, held_s: 9 }];
             let report = Some(RepairReport { anti_entropy, ..RepairReport::default() });
             RepairView { node: NodeId(node), name: String::new(), report }
         };
         assert!(agree_within(&[view(1, 2, Some(4)), view(2, 1, None)], 5).is_ok());
         assert!(agree_within(&[view(1, 2, Some(5)), view(2, 1, None)], 5).is_err());
-        assert!(agree_within(&[view(1, 2, Some(4)), RepairView { report: None, ..view(2, 1, None) }], 5).is_err());
+        assert!(
+            agree_within(
+                &[view(1, 2, Some(4)), RepairView { report: None, ..view(2, 1, None) }],
+                5
+            )
+            .is_err()
+        );
     }
 }

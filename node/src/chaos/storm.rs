@@ -56,7 +56,12 @@ impl Storm {
     /// Creates the storm of a seed, for at least one kind and one node.
     #[must_use]
     pub fn new(seed: u64, kinds: &[Fault], nodes_count: usize) -> Self {
-        Self { rng: ChaCha8Rng::seed_from_u64(seed), kinds: kinds.to_vec(), unused: kinds.to_vec(), nodes_count }
+        Self {
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            kinds: kinds.to_vec(),
+            unused: kinds.to_vec(),
+            nodes_count,
+        }
     }
 
     /// Draws the next round.
@@ -73,7 +78,11 @@ impl Storm {
         let first = (node, kinds[below(kinds.len())]);
         let other = below(*nodes_count);
         let fault = kinds[below(kinds.len())];
-        Round { first, second: (other != node && fault != Fault::Wipe).then_some((other, fault)), lasting }
+        Round {
+            first,
+            second: (other != node && fault != Fault::Wipe).then_some((other, fault)),
+            lasting,
+        }
     }
 }
 
@@ -98,11 +107,16 @@ mod tests {
         for seed in 0..100 {
             let mut storm = Storm::new(seed, &Fault::ALL, 5);
             let rounds: Vec<_> = (0..30).map(|_| storm.round()).collect();
-            let first: Vec<_> = rounds[..Fault::ALL.len()].iter().map(|round| round.first.1).collect();
+            let first: Vec<_> =
+                rounds[..Fault::ALL.len()].iter().map(|round| round.first.1).collect();
             assert!(Fault::value_variants().iter().all(|fault| first.contains(fault)), "{first:?}");
             assert!(rounds.iter().any(|round| round.second.is_some()), "{rounds:?}");
             for round in rounds {
-                assert!(round.second.is_none_or(|(node, fault)| node != round.first.0 && fault != Fault::Wipe));
+                assert!(
+                    round
+                        .second
+                        .is_none_or(|(node, fault)| node != round.first.0 && fault != Fault::Wipe)
+                );
             }
         }
     }

@@ -39,7 +39,10 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     if out.is_json() {
         return out.document(&json!({ "node": node.to_string(), "may_be_stopped": true }));
     }
-    out.line(format_args!("{} can be stopped now; it takes requests again after a restart", args.node))
+    out.line(format_args!(
+        "{} can be stopped now; it takes requests again after a restart",
+        args.node
+    ))
 }
 
 /// Fails unless the cluster can do without the node within `PATIENCE`.
@@ -51,7 +54,8 @@ async fn check_may_stop(client: &Client, node: NodeId, name: &str) -> Result<(),
         let unneeded = unneeded(&status.members, &client.list_keyspaces().await?, node);
         let mut reason = objection(&status, &unneeded, is_rebalancing);
         if reason.is_none() {
-            reason = client.member_views().await?.iter().find_map(|view| missing_link(view, &unneeded));
+            reason =
+                client.member_views().await?.iter().find_map(|view| missing_link(view, &unneeded));
         }
         let Some(reason) = reason else { return Ok(()) };
         if began.elapsed() >= PATIENCE {
@@ -66,24 +70,36 @@ async fn check_may_stop(client: &Client, node: NodeId, name: &str) -> Result<(),
 fn unneeded(members: &[MemberStatus], keyspaces: &[KeyspaceInfo], node: NodeId) -> Vec<NodeId> {
     let own = members.iter().find(|member| member.endpoint.node == node);
     let region = own.map_or("", |own| own.endpoint.region.as_str());
-    let (near, far): (Vec<_>, Vec<_>) =
-        members.iter().filter(|member| member.in_layout).partition(|member| member.endpoint.region == region);
+    let (near, far): (Vec<_>, Vec<_>) = members
+        .iter()
+        .filter(|member| member.in_layout)
+        .partition(|member| member.endpoint.region == region);
     if near.len() < SELF_CONFIRMING_COUNT_MIN {
         return vec![node];
     }
 
     // A region that is cut off from two others is no part of their majority.
     let is_cut_off = !far.iter().any(|member| member.is_reachable());
-    let spread = keyspaces.iter().filter(|info| info.spec.class.is_spread).filter_map(|info| info.area.as_ref());
-    let shared: Vec<_> = spread.filter(|area| area.lists(region) && (!is_cut_off || area.regions.len() < 3)).collect();
-    let apart = far.iter().filter(|member| !shared.iter().any(|area| area.lists(&member.endpoint.region)));
+    let spread = keyspaces
+        .iter()
+        .filter(|info| info.spec.class.is_spread)
+        .filter_map(|info| info.area.as_ref());
+    let shared: Vec<_> = spread
+        .filter(|area| area.lists(region) && (!is_cut_off || area.regions.len() < 3))
+        .collect();
+    let apart =
+        far.iter().filter(|member| !shared.iter().any(|area| area.lists(&member.endpoint.region)));
     apart.map(|member| member.endpoint.node).chain([node]).collect()
 }
 
 /// Returns why the node should not be stopped now.
 fn objection(status: &Status, unneeded: &[NodeId], is_rebalancing: bool) -> Option<String> {
-    let others =
-        || status.members.iter().filter(|member| member.in_layout && !unneeded.contains(&member.endpoint.node));
+    let others = || {
+        status
+            .members
+            .iter()
+            .filter(|member| member.in_layout && !unneeded.contains(&member.endpoint.node))
+    };
     // A node that is the only cause may be stopped for its repair.
     let is_only_cause = !is_rebalancing && others().all(|member| member.is_complete());
     if status.under_replicated_partitions > 0 && !is_only_cause {
@@ -95,11 +111,14 @@ fn objection(status: &Status, unneeded: &[NodeId], is_rebalancing: bool) -> Opti
 
 /// Names two needed holders that have no link. The status of a node that reaches both does not show that.
 fn missing_link(view: &MemberView, unneeded: &[NodeId]) -> Option<String> {
-    let remains = |member: &&MemberStatus| member.in_layout && !unneeded.contains(&member.endpoint.node);
+    let remains =
+        |member: &&MemberStatus| member.in_layout && !unneeded.contains(&member.endpoint.node);
     let members = view.members.as_ref()?;
     let viewer = members.iter().filter(remains).find(|member| member.endpoint.node == view.node)?;
-    let missed =
-        members.iter().filter(remains).find(|member| member.endpoint.node != view.node && !member.is_reachable())?;
+    let missed = members
+        .iter()
+        .filter(remains)
+        .find(|member| member.endpoint.node != view.node && !member.is_reachable())?;
     Some(format!("{} does not reach {}", viewer.endpoint.name, missed.endpoint.name))
 }
 
@@ -124,31 +143,39 @@ mod tests {
     #[test]
     fn a_drain_needs_another_region_only_for_a_common_majority() {
         let unneeded_by = |node: u64, reached: &[&str], locks_in: &[&str]| {
-            let members = [(1, "eu"), (2, "eu"), (3, "eu"), (4, "us"), (5, "ap")].map(|(id, region)| MemberStatus {
-                endpoint: NodeEndpoint {
-                    node: NodeId(id),
-                    name: String::new(),
-                    zone: String::new(),
-                    weight: 1,
-                    addresses: Vec::new(),
-                    region: region.into(),
-                },
-                liveness: Liveness::Alive,
-                linked: reached.contains(&region),
-                version: String::new(),
-                incarnation: None,
-                in_layout: true,
-                catching_up: false,
-                presence: Presence::Stays,
-                condition: MemberCondition::Working,
-                round_trip_us: None,
-                warnings: Vec::new(),
-                progress: RepairProgress::default(),
-            });
+            let members =
+                [(1, "eu"), (2, "eu"), (3, "eu"), (4, "us"), (5, "ap")].map(|(id, region)| {
+                    MemberStatus {
+                        endpoint: NodeEndpoint {
+                            node: NodeId(id),
+                            name: String::new(),
+                            zone: String::new(),
+                            weight: 1,
+                            addresses: Vec::new(),
+                            region: region.into(),
+                        },
+                        liveness: Liveness::Alive,
+                        linked: reached.contains(&region),
+                        version: String::new(),
+                        incarnation: None,
+                        in_layout: true,
+                        catching_up: false,
+                        presence: Presence::Stays,
+                        condition: MemberCondition::Working,
+                        round_trip_us: None,
+                        warnings: Vec::new(),
+                        progress: RepairProgress::default(),
+                    }
+                });
             let mut spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::Consistent);
             spec.class.is_spread = true;
             let area = Some(Area::new("locks", locks_in.iter().copied()));
-            let locks = KeyspaceInfo { id: KeyspaceId(1), name: KeyspaceName::new("locks").unwrap(), spec, area };
+            let locks = KeyspaceInfo {
+                id: KeyspaceId(1),
+                name: KeyspaceName::new("locks").unwrap(),
+                spec,
+                area,
+            };
             unneeded(&members, &[locks], NodeId(node)).iter().map(|node| node.0).collect::<Vec<_>>()
         };
         assert_eq!(unneeded_by(1, &["eu", "us"], &["eu"]), [4, 5, 1]);

@@ -40,9 +40,15 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         Err(error) if error.code() == "forbidden" => Vec::new(),
         views => views?,
     };
-    let damaged = |error: DecodeError| Error::Protocol { reason: format!("cannot decode a replica's object: {error}") };
+    let damaged = |error: DecodeError| Error::Protocol {
+        reason: format!("cannot decode a replica's object: {error}"),
+    };
     let known = ExplainedKey::of(&explanation, &repair, wall_time()).map_err(damaged)?;
-    if out.is_json() { out.document(&known.document(&args.address)) } else { print(&known, &args.address, out) }
+    if out.is_json() {
+        out.document(&known.document(&args.address))
+    } else {
+        print(&known, &args.address, out)
+    }
 }
 
 fn print(known: &ExplainedKey<'_>, address: &Address, out: &mut Output) -> Result<(), Failure> {
@@ -85,25 +91,41 @@ fn print(known: &ExplainedKey<'_>, address: &Address, out: &mut Output) -> Resul
         out.line(format_args!("hint      {holder} keeps for {target}: {}", kept(known, delta)))?;
     }
     known.pending_handoffs.iter().try_for_each(|(target, by)| {
-        out.line(format_args!("handoff   {target} missed writes of partition {index} and receives them from {by}"))
+        out.line(format_args!(
+            "handoff   {target} missed writes of partition {index} and receives them from {by}"
+        ))
     })
 }
 
 fn replicas_table(known: &ExplainedKey<'_>) -> Vec<Vec<String>> {
-    let head = ["REPLICA", "ROLE", "STATE", "DIGEST", "SIBLINGS", "LACKS"].map(str::to_owned).to_vec();
+    let head =
+        ["REPLICA", "ROLE", "STATE", "DIGEST", "SIBLINGS", "LACKS"].map(str::to_owned).to_vec();
     let row = |(replica, object): (&ReplicaView, &Option<Object>)| {
-        let mut cells =
-            vec![replica.name.clone(), role(replica.role).to_owned(), known.state(replica, object.as_ref())];
+        let mut cells = vec![
+            replica.name.clone(),
+            role(replica.role).to_owned(),
+            known.state(replica, object.as_ref()),
+        ];
         if let (Some(Ok(held)), Some(object)) = (&replica.held, object) {
             let lacks = known.whole.context().minus(object.context());
-            let siblings = object.live().iter().filter(|live| matches!(live.content, Content::Value(..))).count();
+            let siblings = object
+                .live()
+                .iter()
+                .filter(|live| matches!(live.content, Content::Value(..)))
+                .count();
             cells.push(format!("{:032x}", held.digest.0)[..DIGEST_CHARS].to_owned());
             cells.push(siblings.to_string());
-            cells.push(if lacks.is_empty() { "-".to_owned() } else { ranges_text(known, lacks.ranges()) });
+            cells.push(if lacks.is_empty() {
+                "-".to_owned()
+            } else {
+                ranges_text(known, lacks.ranges())
+            });
         }
         cells
     };
-    std::iter::once(head).chain(known.explanation.replicas.iter().zip(&known.objects).map(row)).collect()
+    std::iter::once(head)
+        .chain(known.explanation.replicas.iter().zip(&known.objects).map(row))
+        .collect()
 }
 
 fn content_table(known: &ExplainedKey<'_>, live: &[Live<'_>]) -> Vec<Vec<String>> {
@@ -111,9 +133,17 @@ fn content_table(known: &ExplainedKey<'_>, live: &[Live<'_>]) -> Vec<Vec<String>
     let row = |(piece, holders): (&Live<'_>, Vec<String>)| {
         let (by, had_seen) = match piece.by {
             Writer::Write(dot) => (dot_text(known, dot), had_seen(known, dot)),
-            Writer::All(actor) => (format!("{}, in total", writer_text(known, actor)), "-".to_owned()),
+            Writer::All(actor) => {
+                (format!("{}, in total", writer_text(known, actor)), "-".to_owned())
+            }
         };
-        vec![excerpt(&known.content(piece), CONTENT_CHARS), by, when(piece), holders.join(" "), had_seen]
+        vec![
+            excerpt(&known.content(piece), CONTENT_CHARS),
+            by,
+            when(piece),
+            holders.join(" "),
+            had_seen,
+        ]
     };
     std::iter::once(head).chain(live.iter().zip(known.holders(live)).map(row)).collect()
 }
@@ -127,15 +157,22 @@ fn had_seen(known: &ExplainedKey<'_>, dot: Dot) -> String {
 /// Describes a write that some replica still shows although another write replaced it.
 fn replaced(known: &ExplainedKey<'_>, old: Dot, content: &str, by: &[Dot]) -> String {
     let by: Vec<String> = by.iter().map(|dot| dot_text(known, *dot)).collect();
-    let end = if by.is_empty() { "deleted".to_owned() } else { format!("replaced by {}", by.join(" or ")) };
+    let end = if by.is_empty() {
+        "deleted".to_owned()
+    } else {
+        format!("replaced by {}", by.join(" or "))
+    };
     format!("{} ({}) was {end}", excerpt(content, CONTENT_CHARS), dot_text(known, old))
 }
 
 /// Formats a hint: its content and the writes that it had observed.
 fn kept(known: &ExplainedKey<'_>, delta: &Object) -> String {
     let live = delta.live();
-    let mut said =
-        live.iter().map(|piece| excerpt(&known.content(piece), CONTENT_CHARS)).collect::<Vec<_>>().join(", ");
+    let mut said = live
+        .iter()
+        .map(|piece| excerpt(&known.content(piece), CONTENT_CHARS))
+        .collect::<Vec<_>>()
+        .join(", ");
     if let [Live { by: Writer::Write(dot), .. }] = &live[..] {
         let seen = ranges_text(known, Gone::of(delta).before(*dot));
         let seen = if seen.is_empty() { "nothing" } else { &seen };
@@ -177,8 +214,12 @@ fn writer_text(known: &ExplainedKey<'_>, actor: Actor) -> String {
 
 fn when(piece: &Live<'_>) -> String {
     match piece.content {
-        Content::Value(_, hlc) => format!("{} ago", span(wall_time().0.saturating_sub(hlc.wall().0) / 1_000)),
-        Content::On | Content::Element(_) | Content::Removed(_) | Content::Part(_) => "-".to_owned(),
+        Content::Value(_, hlc) => {
+            format!("{} ago", span(wall_time().0.saturating_sub(hlc.wall().0) / 1_000))
+        }
+        Content::On | Content::Element(_) | Content::Removed(_) | Content::Part(_) => {
+            "-".to_owned()
+        }
     }
 }
 
@@ -210,8 +251,15 @@ mod tests {
     }
 
     fn replica(node: u64, held: Result<&Object, &str>) -> ReplicaView {
-        let held = held.map(|object| Held { object: object.encode(), digest: Digest(1) }).map_err(str::to_owned);
-        ReplicaView { node: NodeId(node), name: format!("n{node}"), role: ReplicaRole::Primary, held: Some(held) }
+        let held = held
+            .map(|object| Held { object: object.encode(), digest: Digest(1) })
+            .map_err(str::to_owned);
+        ReplicaView {
+            node: NodeId(node),
+            name: format!("n{node}"),
+            role: ReplicaRole::Primary,
+            held: Some(held),
+        }
     }
 
     /// A node wrote 1, two sessions replaced it concurrently, and one replica has only the first of their
@@ -229,7 +277,11 @@ mod tests {
         let hint = HintView { holder: NodeId(4), target: NodeId(2), delta: other.encode() };
         let explanation = Explanation {
             partition: Partition { class: ReplicationClass::new(3, 0, 0), index: 3 },
-            replicas: vec![replica(1, Ok(&whole)), replica(2, Ok(&behind)), replica(3, Err("no response"))],
+            replicas: vec![
+                replica(1, Ok(&whole)),
+                replica(2, Ok(&behind)),
+                replica(3, Err("no response")),
+            ],
             hints: vec![hint],
             stores: vec![(NODE, "n1".into())],
         };
@@ -265,7 +317,10 @@ mod tests {
         let said = |explanation: &Explanation| {
             let known = ExplainedKey::of(explanation, &[], WallTime(0)).unwrap();
             let outdated = known.outdated();
-            outdated.iter().map(|(old, content, by)| replaced(&known, *old, content, by)).collect::<Vec<_>>()
+            outdated
+                .iter()
+                .map(|(old, content, by)| replaced(&known, *old, content, by))
+                .collect::<Vec<_>>()
         };
         assert_eq!(said(&explanation(&whole)), ["1 (n1:1) was replaced by s-abcd:1"]);
         let deleted = Object::of_context(whole.context().clone());
@@ -283,7 +338,9 @@ mod tests {
             hints: Vec::new(),
             stores: Vec::new(),
         };
-        let shown = |now| ExplainedKey::of(&explanation, &[], WallTime(now)).unwrap().content(&object.live()[0]);
+        let shown = |now| {
+            ExplainedKey::of(&explanation, &[], WallTime(now)).unwrap().content(&object.live()[0])
+        };
         assert_eq!([shown(8), shown(9)], ["1", "expired"]);
     }
 

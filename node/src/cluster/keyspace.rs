@@ -7,7 +7,9 @@ use clap::ValueEnum;
 use serde_json::json;
 use shoal_client::{Client, Count};
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::client::{
+    KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode,
+};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
 use shoal_protocol::region::{Area, Level};
@@ -160,7 +162,11 @@ impl CreateArgs {
         let ttl_max_s = self.ttl_max;
         let merging = |conflict| KeyspaceKind::Merging { conflict, quorum, ttl_max_s };
         KeyspaceSpec {
-            class: ReplicationClass::new(self.n, self.r.unwrap_or(MAJORITY), self.w.unwrap_or(MAJORITY)),
+            class: ReplicationClass::new(
+                self.n,
+                self.r.unwrap_or(MAJORITY),
+                self.w.unwrap_or(MAJORITY),
+            ),
             layout: match self.layout {
                 LayoutArg::Collection => KeyspaceLayout::Collection,
                 LayoutArg::Key => KeyspaceLayout::Key,
@@ -178,21 +184,36 @@ impl CreateArgs {
     }
 
     fn area(&self) -> Option<Area> {
-        let name = self.area.clone().or_else(|| (!self.regions.is_empty()).then(|| self.name.to_string()))?;
+        let name = self
+            .area
+            .clone()
+            .or_else(|| (!self.regions.is_empty()).then(|| self.name.to_string()))?;
         Some(Area { name, regions: self.regions.clone(), is_confined: self.confined })
     }
 }
 
-pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    command: Command,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     let keyspaces = match command {
         Command::Create(create) => {
-            vec![client.create_keyspace_in(create.name.as_str(), create.spec(), create.area()).await?]
+            vec![
+                client
+                    .create_keyspace_in(create.name.as_str(), create.spec(), create.area())
+                    .await?,
+            ]
         }
         Command::List => client.list_keyspaces().await?,
         Command::Show { name } => vec![client.show_keyspace(name.as_str()).await?],
         Command::Set(SetArgs { name, quorum, ttl, level, placement }) => {
-            let change = KeyspaceChange { quorum: quorum.map(QuorumArg::mode), ttl_s: ttl.map(|ttl| ttl.0), level };
+            let change = KeyspaceChange {
+                quorum: quorum.map(QuorumArg::mode),
+                ttl_s: ttl.map(|ttl| ttl.0),
+                level,
+            };
             if let Some(area) = placement.own_area(&client, name.as_str()).await? {
                 // The regions are part of the layout, so a command that changed both could fail halfway.
                 if change != KeyspaceChange::default() {
@@ -206,16 +227,25 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
                 vec![client.set_keyspace(name.as_str(), change).await?]
             }
         }
-        Command::Drop { name, yes } => return drop_keyspace(&client, name.as_str(), yes, out).await,
+        Command::Drop { name, yes } => {
+            return drop_keyspace(&client, name.as_str(), yes, out).await;
+        }
     };
     print(&keyspaces, out)
 }
 
-async fn drop_keyspace(client: &Client, name: &str, yes: bool, out: &mut Output) -> Result<(), Failure> {
+async fn drop_keyspace(
+    client: &Client,
+    name: &str,
+    yes: bool,
+    out: &mut Output,
+) -> Result<(), Failure> {
     // A keyspace that is huge, or cannot be read, can still be dropped.
     let keyspace = client.keyspace(name).await?;
-    let count = tokio::time::timeout(COUNT_WITHIN, keyspace.scan().limit(COUNTED_KEYS_MAX).count()).await;
-    let Count { rows, complete } = count.ok().and_then(Result::ok).unwrap_or(Count { rows: 0, complete: false });
+    let count =
+        tokio::time::timeout(COUNT_WITHIN, keyspace.scan().limit(COUNTED_KEYS_MAX).count()).await;
+    let Count { rows, complete } =
+        count.ok().and_then(Result::ok).unwrap_or(Count { rows: 0, complete: false });
     let complete = complete && rows < COUNTED_KEYS_MAX;
     let keys = match (rows, complete) {
         (_, true) => plural(rows, "key"),
@@ -223,17 +253,21 @@ async fn drop_keyspace(client: &Client, name: &str, yes: bool, out: &mut Output)
         (_, false) => format!("at least {}", plural(rows, "key")),
     };
 
-    if !yes && !confirms(format_args!("Drop keyspace {name} with {keys}? This cannot be undone."))? {
+    if !yes && !confirms(format_args!("Drop keyspace {name} with {keys}? This cannot be undone."))?
+    {
         let failure = Failure::usage(format!("keyspace {name} has {keys}; nothing was dropped"));
         return Err(failure.hint("--yes drops it without confirmation"));
     }
     if client.show_keyspace(name).await?.id != keyspace.info().id {
-        return Err(Failure::usage(format!("keyspace {name} was created again meanwhile; nothing was dropped")));
+        return Err(Failure::usage(format!(
+            "keyspace {name} was created again meanwhile; nothing was dropped"
+        )));
     }
 
     let id = client.drop_keyspace(name).await?.id.to_string();
     if out.is_json() {
-        return out.document(&json!({ "dropped": name, "id": id, "keys": rows, "complete": complete }));
+        return out
+            .document(&json!({ "dropped": name, "id": id, "keys": rows, "complete": complete }));
     }
     out.line(format_args!("dropped keyspace {name} with {keys}"))
 }
@@ -242,7 +276,9 @@ fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return keyspaces.iter().try_for_each(|info| out.document(&KeyspaceDocument::from(info)));
     }
-    let mut head = ["NAME", "N", "R", "W", "LAYOUT", "KIND", "QUORUM", "TTL", "ID"].map(str::to_owned).to_vec();
+    let mut head = ["NAME", "N", "R", "W", "LAYOUT", "KIND", "QUORUM", "TTL", "ID"]
+        .map(str::to_owned)
+        .to_vec();
     if keyspaces.iter().any(|info| info.area.is_some()) {
         head.extend(["REGIONS", "LEVEL"].map(str::to_owned));
     }
@@ -260,7 +296,11 @@ fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
             info.id.to_string(),
         ];
         if let Some(area) = &info.area {
-            let level = if info.spec.kind.has_votes() { "-".to_owned() } else { info.spec.level.to_string() };
+            let level = if info.spec.kind.has_votes() {
+                "-".to_owned()
+            } else {
+                info.spec.level.to_string()
+            };
             cells.extend([region::regions_text(area), level]);
         }
         cells

@@ -100,7 +100,11 @@ pub(crate) struct Wait {
     pub(super) wait: bool,
 }
 
-pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    command: Command,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     let (change, waits) = match command {
         Command::Status => return print(&client, &client.layouts().await?, out).await,
@@ -115,7 +119,9 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Leave(args) => {
             // Files that were set aside do not move with the data, and their warning leaves with the node.
             let warnings = client.status().await?.warnings;
-            for text in warnings.iter().filter(|warning| warning.contains("#files-that-were-set-aside")) {
+            for text in
+                warnings.iter().filter(|warning| warning.contains("#files-that-were-set-aside"))
+            {
                 note(text);
             }
             let role = RoleChange { leaving: Some(true), ..RoleChange::default() };
@@ -134,20 +140,32 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
 }
 
 /// Makes a change, and with `waits` follows it until the data has moved.
-pub(super) async fn apply(client: &Client, change: LayoutChange, waits: bool) -> Result<Layouts, Failure> {
+pub(super) async fn apply(
+    client: &Client,
+    change: LayoutChange,
+    waits: bool,
+) -> Result<Layouts, Failure> {
     let named = if let LayoutChange::Set { node, .. } = &change {
         vec![*node]
     } else if waits && matches!(change, LayoutChange::Commit) {
-        client.layouts().await?.nodes.iter().filter(|one| one.staged.is_some()).map(|one| one.node).collect()
+        client
+            .layouts()
+            .await?
+            .nodes
+            .iter()
+            .filter(|one| one.staged.is_some())
+            .map(|one| one.node)
+            .collect()
     } else {
         Vec::new()
     };
-    let layouts = client.change_layout(change).await.map_err(|error| match Failure::from(error) {
-        failure if failure.code() == "unknown" => {
-            failure.hint("`shoal cluster status` shows whether the change was made")
-        }
-        failure => failure,
-    })?;
+    let layouts =
+        client.change_layout(change).await.map_err(|error| match Failure::from(error) {
+            failure if failure.code() == "unknown" => {
+                failure.hint("`shoal cluster status` shows whether the change was made")
+            }
+            failure => failure,
+        })?;
     if waits { settled(client, &named).await } else { Ok(layouts) }
 }
 
@@ -158,16 +176,28 @@ async fn accept_data_loss(client: &Client, yes: bool, out: &mut Output) -> Resul
     }
     let risk = "consistent keys that are unavailable can go back to older values, transactions lose a part, \
         and held locks be granted again";
-    if !losses.is_empty() && !yes && !confirms(format_args!("Accept this loss permanently? Then {risk}."))? {
-        return Err(Failure::usage("nothing was accepted").hint(format_args!("--yes accepts the loss; then {risk}")));
+    if !losses.is_empty()
+        && !yes
+        && !confirms(format_args!("Accept this loss permanently? Then {risk}."))?
+    {
+        return Err(Failure::usage("nothing was accepted")
+            .hint(format_args!("--yes accepts the loss; then {risk}")));
     }
     client.change_layout(LayoutChange::AcceptDataLoss).await?;
-    if out.is_json() { out.document(&json!({ "accepted": losses })) } else { out.line("accepted the loss") }
+    if out.is_json() {
+        out.document(&json!({ "accepted": losses }))
+    } else {
+        out.line("accepted the loss")
+    }
 }
 
 /// Returns the warnings that `accept-data-loss` would end.
 pub(crate) fn unaccepted_losses(status: Status) -> Vec<String> {
-    status.warnings.into_iter().filter(|warning| warning.contains("`shoal cluster accept-data-loss`")).collect()
+    status
+        .warnings
+        .into_iter()
+        .filter(|warning| warning.contains("`shoal cluster accept-data-loss`"))
+        .collect()
 }
 
 /// Takes a node out of the layout, and waits until the others have its data. A running node hands its data over; that of
@@ -203,7 +233,11 @@ async fn has_role(client: &Client, node: NodeId) -> Result<bool, Failure> {
     Ok(client.layouts().await?.nodes.iter().any(|known| known.node == node && known.role.is_some()))
 }
 
-async fn set(client: &Client, args: &RoleArgs, leaving: Option<bool>) -> Result<LayoutChange, Failure> {
+async fn set(
+    client: &Client,
+    args: &RoleArgs,
+    leaving: Option<bool>,
+) -> Result<LayoutChange, Failure> {
     let role = RoleChange { zone: args.zone.clone(), weight: args.weight, leaving };
     Ok(LayoutChange::Set { node: find(client, &args.node).await?, role, staged: args.stage })
 }
@@ -212,14 +246,18 @@ async fn set(client: &Client, args: &RoleArgs, leaving: Option<bool>) -> Result<
 pub(crate) async fn find(client: &Client, wanted: &str) -> Result<NodeId, Failure> {
     let status = client.status().await?;
     let layouts = client.layouts().await?;
-    let members = status.members.into_iter().map(|member| (member.endpoint.node, member.endpoint.name));
+    let members =
+        status.members.into_iter().map(|member| (member.endpoint.node, member.endpoint.name));
     let listed = layouts.nodes.into_iter().map(|node| (node.node, node.name));
     let mut known = members.chain(listed);
     // A node that was restarted does not know the names of members that are down, but an id follows from its name.
     let named = node_id(status.cluster, wanted);
-    let found = known.find(|(node, name)| name == wanted || *node == named || node.to_string() == wanted);
+    let found =
+        known.find(|(node, name)| name == wanted || *node == named || node.to_string() == wanted);
     let hint = "`shoal members` lists the nodes; a new one appears some seconds after it has reached a seed";
-    found.map(|(node, _)| node).ok_or_else(|| Failure::new(NOT_FOUND, format!("node `{wanted}` not found")).hint(hint))
+    found
+        .map(|(node, _)| node)
+        .ok_or_else(|| Failure::new(NOT_FOUND, format!("node `{wanted}` not found")).hint(hint))
 }
 
 /// Gives a node that was just started time to reach its seeds.
@@ -239,7 +277,9 @@ async fn until_known(client: &Client, wanted: &str) {
 /// Gives gossip time to find out that a silent node is down, because only such a node can be removed.
 pub(super) async fn until_down(client: &Client, node: NodeId) -> Result<(), Failure> {
     let is_undecided = |member: &MemberStatus| {
-        member.endpoint.node == node && !member.linked && matches!(member.liveness, Liveness::Alive | Liveness::Suspect)
+        member.endpoint.node == node
+            && !member.linked
+            && matches!(member.liveness, Liveness::Alive | Liveness::Suspect)
     };
     let decided = async {
         while client.status().await?.members.iter().any(is_undecided) {
@@ -251,7 +291,11 @@ pub(super) async fn until_down(client: &Client, node: NodeId) -> Result<(), Fail
     tokio::time::timeout(DOWN_WITHIN, decided).await.unwrap_or(Ok(()))
 }
 
-pub(super) async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn print(
+    client: &Client,
+    layouts: &Layouts,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let transfer = reports::total_progress(&client.repair().await?);
     if out.is_json() {
         let mut document = reports::layouts(layouts);
@@ -263,23 +307,33 @@ pub(super) async fn print(client: &Client, layouts: &Layouts, out: &mut Output) 
         None => out.line("layout    none; the cluster has not formed yet")?,
         Some((target, older)) => {
             out.line(format_args!("layout    {target}"))?;
-            older.iter().try_for_each(|older| out.line(format_args!("older     {older}, being replaced")))?;
+            older.iter().try_for_each(|older| {
+                out.line(format_args!("older     {older}, being replaced"))
+            })?;
         }
     }
     if transfer.left > 0 {
         out.line(format_args!("transfer  {}", line(&transfer, out.is_terminal())))?;
     }
 
-    let names = |nodes: &[NodeId]| nodes.iter().map(|node| name(layouts, *node)).collect::<Vec<_>>().join(", ");
+    let names = |nodes: &[NodeId]| {
+        nodes.iter().map(|node| name(layouts, *node)).collect::<Vec<_>>().join(", ")
+    };
     if !layouts.parting.is_empty() {
-        out.line(format_args!("waiting   {} to deliver the writes it holds for other nodes", names(&layouts.parting)))?;
+        out.line(format_args!(
+            "waiting   {} to deliver the writes it holds for other nodes",
+            names(&layouts.parting)
+        ))?;
     }
     for wait in &layouts.waits {
         if !wait.unfenced.is_empty() {
             out.line(format_args!("waiting   {} to learn of the layout", names(&wait.unfenced)))?;
         }
         if !wait.unsynced.is_empty() {
-            out.line(format_args!("waiting   {} to receive all of their data", names(&wait.unsynced)))?;
+            out.line(format_args!(
+                "waiting   {} to receive all of their data",
+                names(&wait.unsynced)
+            ))?;
         }
     }
 
@@ -287,9 +341,14 @@ pub(super) async fn print(client: &Client, layouts: &Layouts, out: &mut Output) 
     out.table(&table(layouts))?;
     unusable(layouts, out)?;
     let holders = layouts.nodes.iter().filter(|node| node.partitions.1 > 0);
-    let zones: BTreeSet<_> =
-        holders.filter_map(|node| node.role.as_ref()).map(|role| (&role.region, &role.zone)).collect();
-    if zones.iter().any(|(region, _)| zones.iter().filter(|(other, _)| other == region).count() == 2) {
+    let zones: BTreeSet<_> = holders
+        .filter_map(|node| node.role.as_ref())
+        .map(|role| (&role.region, &role.zone))
+        .collect();
+    if zones
+        .iter()
+        .any(|(region, _)| zones.iter().filter(|(other, _)| other == region).count() == 2)
+    {
         out.line("")?;
         out.line("There are two zones. If one is lost, many keys have no majority: see docs/operations/tuning.md#zones.")?;
     }
@@ -309,7 +368,10 @@ async fn plan(client: &Client, out: &mut Output) -> Result<(), Failure> {
         // A node that catches up receives data under one layout.
         let transfer = reports::total_progress(&client.repair().await?);
         if transfer.left > 0 {
-            return out.line(format_args!("no change is staged, but data is still moving: {}", line(&transfer, false)));
+            return out.line(format_args!(
+                "no change is staged, but data is still moving: {}",
+                line(&transfer, false)
+            ));
         }
         return out.line("no change is staged or running");
     }
@@ -319,7 +381,8 @@ async fn plan(client: &Client, out: &mut Output) -> Result<(), Failure> {
     for moves in &layouts.moves {
         let class = moves.class;
         let copies = plural_as(moves.partitions, "partition copy moves", "partition copies move");
-        let bytes = moves.bytes.map_or_else(String::new, |bytes| format!(", {}", HumanBytes(bytes)));
+        let bytes =
+            moves.bytes.map_or_else(String::new, |bytes| format!(", {}", HumanBytes(bytes)));
         out.line(format_args!("{class}: {copies}{bytes}"))?;
     }
     Ok(())
@@ -349,13 +412,18 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
     }
 
     let row = |node: &LayoutNode| {
-        let role = |what: fn(&NodeRole) -> String| node.role.as_ref().map_or_else(|| "-".to_owned(), what);
+        let role =
+            |what: fn(&NodeRole) -> String| node.role.as_ref().map_or_else(|| "-".to_owned(), what);
         let mut cells = vec![
             node.name.clone(),
             node.node.to_string(),
             role(|role| zone_text(&role.region, &role.zone)),
             role(|role| role.weight.to_string()),
-            if node.has_left { "left".to_owned() } else { role(|role| reports::role_word(role.state).to_owned()) },
+            if node.has_left {
+                "left".to_owned()
+            } else {
+                role(|role| reports::role_word(role.state).to_owned())
+            },
             change(node.partitions.0, node.partitions.1),
             node.staged.as_ref().map_or_else(|| "-".to_owned(), staged),
         ];
@@ -366,7 +434,8 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
     };
 
     // A removed node stays in the layout. Once its name is forgotten, only `--json` lists it.
-    let is_shown = |node: &&LayoutNode| !(node.has_left && node.name.is_empty() && node.staged.is_none());
+    let is_shown =
+        |node: &&LayoutNode| !(node.has_left && node.name.is_empty() && node.staged.is_none());
     std::iter::once(head.into_iter().map(str::to_owned).collect())
         .chain(layouts.nodes.iter().filter(is_shown).map(row))
         .collect()

@@ -31,7 +31,11 @@ pub(crate) struct LocateArgs {
     address: Address,
 }
 
-pub(crate) async fn ring(args: RingArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn ring(
+    args: RingArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     let keyspace = client.keyspace(args.keyspace.as_str()).await?;
     let class = keyspace.info().spec.class;
@@ -56,8 +60,9 @@ pub(crate) async fn ring(args: RingArgs, connect: &Connect, out: &mut Output) ->
         return out.document(&document);
     }
 
-    let head =
-        ["NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "PARTITIONS", "FIRST REPLICA"].map(str::to_owned).to_vec();
+    let head = ["NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "PARTITIONS", "FIRST REPLICA"]
+        .map(str::to_owned)
+        .to_vec();
     let rows = rows.map(|(node, share)| {
         vec![
             node.name.clone(),
@@ -72,7 +77,11 @@ pub(crate) async fn ring(args: RingArgs, connect: &Connect, out: &mut Output) ->
     out.table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())
 }
 
-pub(crate) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn locate(
+    args: LocateArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     let keyspace = client.keyspace(args.address.keyspace.as_str()).await?;
     let info = keyspace.info();
@@ -84,7 +93,8 @@ pub(crate) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output
     let alive = liveness(&client).await?;
     let partition = args.address.place(info.id).partition(class).index;
     let preference = routes.preference.get(usize::from(partition)).map_or(&[][..], Vec::as_slice);
-    let nodes: Vec<_> = preference.iter().filter_map(|index| routes.nodes.get(usize::from(*index))).collect();
+    let nodes: Vec<_> =
+        preference.iter().filter_map(|index| routes.nodes.get(usize::from(*index))).collect();
     let role = |at: usize| if at < replicas_max(info) { "primary" } else { "fallback" };
 
     if out.is_json() {
@@ -117,7 +127,8 @@ pub(crate) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output
 /// Returns the most replicas of a key, in all regions together.
 pub(crate) fn replicas_max(info: &KeyspaceInfo) -> usize {
     let class = info.spec.class;
-    usize::from(class.n) * info.area.as_ref().filter(|_| !class.is_spread).map_or(1, |area| area.regions.len())
+    usize::from(class.n)
+        * info.area.as_ref().filter(|_| !class.is_spread).map_or(1, |area| area.regions.len())
 }
 
 /// Number of partitions of a node.
@@ -147,7 +158,11 @@ async fn liveness(client: &Client) -> Result<BTreeMap<NodeId, bool>, Failure> {
     let status = client.status().await?;
     let itself = status.node;
     let of = |node, alive| (node, alive || node == itself);
-    Ok(status.members.iter().map(|member| of(member.endpoint.node, member.is_reachable())).collect())
+    Ok(status
+        .members
+        .iter()
+        .map(|member| of(member.endpoint.node, member.is_reachable()))
+        .collect())
 }
 
 fn state(alive: &BTreeMap<NodeId, bool>, node: NodeId) -> &'static str {
@@ -184,7 +199,8 @@ mod tests {
             nodes: vec![node(1), node(2), node(3)],
             preference: vec![vec![0, 1, 2], vec![2, 0, 1]],
         };
-        let held: Vec<_> = shares(&routes, 2).iter().map(|share| (share.held, share.first)).collect();
+        let held: Vec<_> =
+            shares(&routes, 2).iter().map(|share| (share.held, share.first)).collect();
         assert_eq!(held, [(2, 1), (1, 0), (1, 1)]);
     }
 }

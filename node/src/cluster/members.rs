@@ -37,12 +37,17 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
     let mut views = client.member_views().await?;
     views.sort_by(|one, other| one.name.cmp(&other.name));
-    if out.is_json() { out.document(&reports::views(&views)) } else { out.table(&views_table(&views)) }
+    if out.is_json() {
+        out.document(&reports::views(&views))
+    } else {
+        out.table(&views_table(&views))
+    }
 }
 
 /// Returns one row per member, as `viewer` sees it.
 pub(crate) fn table(viewer: NodeId, members: &[MemberStatus]) -> Vec<Vec<String>> {
-    let head = ["NAME", "NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "HOLDER", "VERSION", "INCARNATION"];
+    let head =
+        ["NAME", "NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "HOLDER", "VERSION", "INCARNATION"];
     let row = |member: &MemberStatus| {
         let MemberStatus { endpoint, version, incarnation, in_layout, .. } = member;
         let layout = if *in_layout { redundancy::fault(member).unwrap_or("yes") } else { "no" };
@@ -64,13 +69,19 @@ pub(crate) fn table(viewer: NodeId, members: &[MemberStatus]) -> Vec<Vec<String>
 
 /// Returns one row per member, with one column per responding node.
 fn views_table(views: &[MemberView]) -> Vec<Vec<String>> {
-    let name = |view: &MemberView| if view.name.is_empty() { view.node.to_string() } else { view.name.clone() };
-    let head = std::iter::once("MEMBER".to_owned()).chain(views.iter().map(|view| format!("SEEN BY {}", name(view))));
+    let name = |view: &MemberView| {
+        if view.name.is_empty() { view.node.to_string() } else { view.name.clone() }
+    };
+    let head = std::iter::once("MEMBER".to_owned())
+        .chain(views.iter().map(|view| format!("SEEN BY {}", name(view))));
     let row = |seen: &MemberView| {
         let by = |viewer: &MemberView| {
             let Some(members) = &viewer.members else { return "?".to_owned() };
             let found = members.iter().find(|member| member.endpoint.node == seen.node);
-            found.map_or_else(|| "unknown".to_owned(), |member| state(viewer.node, member) + &round_trip(member))
+            found.map_or_else(
+                || "unknown".to_owned(),
+                |member| state(viewer.node, member) + &round_trip(member),
+            )
         };
         std::iter::once(name(seen)).chain(views.iter().map(by)).collect()
     };
@@ -79,7 +90,10 @@ fn views_table(views: &[MemberView]) -> Vec<Vec<String>> {
 
 fn round_trip(member: &MemberStatus) -> String {
     let is_told = member.linked && member.liveness == Liveness::Alive;
-    let time = member.round_trip_us.filter(|_| is_told).map(|us| format!(", {:.1} ms", f64::from(us) / 1_000.0));
+    let time = member
+        .round_trip_us
+        .filter(|_| is_told)
+        .map(|us| format!(", {:.1} ms", f64::from(us) / 1_000.0));
     time.unwrap_or_default()
 }
 
@@ -93,5 +107,9 @@ fn state(viewer: NodeId, member: &MemberStatus) -> String {
         return format!("itself{going}");
     }
     let link = if member.linked || member.liveness != Liveness::Alive { "" } else { ", no link" };
-    format!("{}{link}{}", reports::state_word(member.liveness), if member.liveness.is_live() { going } else { "" })
+    format!(
+        "{}{link}{}",
+        reports::state_word(member.liveness),
+        if member.liveness.is_live() { going } else { "" }
+    )
 }

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use serde_json::json;
 use shoal_client::Client;
 use shoal_protocol::access::Rights;
-use shoal_protocol::policy::{AccessCheck, ExplainedVerdict, PUBLIC_ROLE, Policy, PolicyError, UserId};
+use shoal_protocol::policy::{
+    AccessCheck, ExplainedVerdict, PUBLIC_ROLE, Policy, PolicyError, UserId,
+};
 use shoal_server::auth::jwks;
 
 use crate::connection::Connect;
@@ -36,7 +38,11 @@ pub(crate) enum Command {
     },
 }
 
-pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    command: Command,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     match command {
         Command::Apply { file } => {
             let policy = read(&file).inspect(warn)?;
@@ -47,31 +53,48 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
                 note(format_args!("note: {text}"));
             }
             if let Ok(all) = client.list_keyspaces().await {
-                for name in policy.keyspaces().iter().filter(|name| all.iter().all(|info| info.name != **name)) {
+                for name in policy
+                    .keyspaces()
+                    .iter()
+                    .filter(|name| all.iter().all(|info| info.name != **name))
+                {
                     note(format_args!("note: the keyspace `{name}` does not exist yet"));
                 }
             }
-            if out.is_json() { out.document(policy.file()) } else { out.line("the policy is applied") }
+            if out.is_json() {
+                out.document(policy.file())
+            } else {
+                out.line("the policy is applied")
+            }
         }
         Command::Show => print(&connect.open().await?.policy().await?, out),
         Command::Check { subject, address: None } => {
             // The error for a missing file would print the token.
             if !Path::new(&subject).exists() {
-                return Err(Failure::usage("there is no such file").hint("to check a token, add an address"));
+                return Err(Failure::usage("there is no such file")
+                    .hint("to check a token, add an address"));
             }
             let policy = read(Path::new(&subject)).inspect(warn)?;
-            if out.is_json() { out.document(policy.file()) } else { out.line("the policy is valid") }
+            if out.is_json() {
+                out.document(policy.file())
+            } else {
+                out.line("the policy is valid")
+            }
         }
-        Command::Check { subject, address: Some(address) } => check(&subject, &address, connect, out).await,
+        Command::Check { subject, address: Some(address) } => {
+            check(&subject, &address, connect, out).await
+        }
     }
 }
 
 /// Reads and validates a policy file.
 pub(crate) fn read(path: &Path) -> Result<Policy, Failure> {
-    let invalid = |error: &dyn std::error::Error| Failure::new(CONFIG, format!("{}: {error}", path.display()));
+    let invalid = |error: &dyn std::error::Error| {
+        Failure::new(CONFIG, format!("{}: {error}", path.display()))
+    };
     let text = std::fs::read_to_string(path).map_err(|error| Failure::file(path, &error))?;
-    let policy =
-        Policy::new(toml::from_str(&text).map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))?;
+    let policy = Policy::new(toml::from_str(&text).map_err(|error| invalid(&error))?)
+        .map_err(|error| invalid(&error))?;
     for (name, issuer) in &policy.file().issuer {
         if let Some(Err(reason)) = issuer.jwks.as_ref().map(|text| jwks::parse(text.as_bytes())) {
             return Err(invalid(&PolicyError { setting: format!("issuer.{name}.jwks"), reason }));
@@ -91,7 +114,8 @@ pub(crate) fn print(policy: &Policy, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return out.document(policy.file());
     }
-    let text = toml::to_string_pretty(policy.file()).map_err(|error| Failure::new(CONFIG, error))?;
+    let text =
+        toml::to_string_pretty(policy.file()).map_err(|error| Failure::new(CONFIG, error))?;
     text.lines().try_for_each(|line| out.line(line))
 }
 
@@ -100,18 +124,31 @@ fn consequences(before: &Policy, after: &Policy) -> Vec<String> {
     let mut all = Vec::new();
     for (name, old) in &before.file().issuer {
         let first_url = old.former_url.as_ref().unwrap_or(&old.url);
-        if after.file().issuer.get(name).is_some_and(|new| new.former_url.as_ref().unwrap_or(&new.url) != first_url) {
+        if after
+            .file()
+            .issuer
+            .get(name)
+            .is_some_and(|new| new.former_url.as_ref().unwrap_or(&new.url) != first_url)
+        {
             all.push(format!("the users of `{name}` have new ids; `former_url = \"{first_url}\"` keeps the old ones"));
         }
     }
     for (kind, roles) in &before.file().group {
-        let removed = roles.keys().filter(|role| *role != PUBLIC_ROLE && !after.has_role(kind, role));
-        all.extend(removed.map(|role| format!("members with the role `{role}` of `{kind}` have no grants any more")));
+        let removed =
+            roles.keys().filter(|role| *role != PUBLIC_ROLE && !after.has_role(kind, role));
+        all.extend(removed.map(|role| {
+            format!("members with the role `{role}` of `{kind}` have no grants any more")
+        }));
     }
     all
 }
 
-async fn check(subject: &str, address: &str, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+async fn check(
+    subject: &str,
+    address: &str,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     let (rights, notes) = rights_of(subject, &client, connect).await?;
     let caller = rights.describe();
@@ -137,16 +174,26 @@ async fn check(subject: &str, address: &str, connect: &Connect, out: &mut Output
     }
     if let Some(user) = caller.user.filter(|user| !user.issuer.is_empty()) {
         out.line(format_args!("user    {} of the issuer `{}`", user.id, user.issuer))?;
-        out.line(format_args!("e-mail  {}", user.email.as_deref().unwrap_or("none that is verified").escape_debug()))?;
+        out.line(format_args!(
+            "e-mail  {}",
+            user.email.as_deref().unwrap_or("none that is verified").escape_debug()
+        ))?;
     }
     caller.grants.iter().try_for_each(|grant| out.line(format_args!("grant   {grant}")))?;
     verdicts.iter().try_for_each(|ExplainedVerdict { right, allowed, reason }| {
-        out.line(format_args!("{right:8}{}: {reason}", if *allowed { "allowed" } else { "refused" }))
+        out.line(format_args!(
+            "{right:8}{}: {reason}",
+            if *allowed { "allowed" } else { "refused" }
+        ))
     })
 }
 
 /// Returns the rights of a user or a token, with notes on what they leave out.
-async fn rights_of(subject: &str, client: &Client, connect: &Connect) -> Result<(Rights, Vec<String>), Failure> {
+async fn rights_of(
+    subject: &str,
+    client: &Client,
+    connect: &Connect,
+) -> Result<(Rights, Vec<String>), Failure> {
     let policy = &Arc::new(client.policy().await?);
     if let Ok(id) = subject.parse::<UserId>() {
         let (presumed, notes) = policy.presume(id, &client.profile(id).await?);
@@ -155,11 +202,21 @@ async fn rights_of(subject: &str, client: &Client, connect: &Connect) -> Result<
 
     let token = match subject {
         "anonymous" => return Ok((Rights::anonymous(policy), Vec::new())),
-        "-" => std::io::read_to_string(std::io::stdin()).map_err(|error| Failure::file(Path::new("-"), &error))?,
+        "-" => std::io::read_to_string(std::io::stdin())
+            .map_err(|error| Failure::file(Path::new("-"), &error))?,
         token => token.into(),
     };
     let client = connect.open_with_token(token.trim()).await;
-    let client = client.map_err(|failure| failure.hint("this is the response to the token that was to be checked"))?;
+    let client = client.map_err(|failure| {
+        failure.hint("this is the response to the token that was to be checked")
+    })?;
     let caller = client.caller().await?;
-    Ok((if caller.user.is_some() { Rights::under(policy, caller) } else { Rights::of(&caller.grants) }, Vec::new()))
+    Ok((
+        if caller.user.is_some() {
+            Rights::under(policy, caller)
+        } else {
+            Rights::of(&caller.grants)
+        },
+        Vec::new(),
+    ))
 }

@@ -30,7 +30,11 @@ pub(crate) enum Command {
     },
 }
 
-pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    command: Command,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     match command {
         Command::Set { scope, bytes } => {
@@ -43,7 +47,9 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
             if let Some((_, name)) = scope.to_string().split_once('/')
                 && name.contains('/')
             {
-                note(format_args!("note: quotas do not apply to keys; all of `{name}` is taken as a collection"));
+                note(format_args!(
+                    "note: quotas do not apply to keys; all of `{name}` is taken as a collection"
+                ));
             }
             print(&all, out)
         }
@@ -59,7 +65,9 @@ fn print(quotas: &[QuotaInfo], out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return quotas.iter().try_for_each(|info| out.document(info));
     }
-    let mut table = vec![["SCOPE", "LIMIT", "USED", "DELETED", "EXCEEDED", "FULLEST"].map(str::to_owned).to_vec()];
+    let mut table = vec![
+        ["SCOPE", "LIMIT", "USED", "DELETED", "EXCEEDED", "FULLEST"].map(str::to_owned).to_vec(),
+    ];
     for info in quotas {
         table.push(vec![
             info.scope.to_string(),

@@ -27,7 +27,9 @@ pub(crate) struct Args {
 pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     if args.reset || args.rate.is_some() {
-        let set = client.set_repair_rate(RateOverride { bytes_per_s: args.rate, objects_per_s: args.objects }).await;
+        let set = client
+            .set_repair_rate(RateOverride { bytes_per_s: args.rate, objects_per_s: args.objects })
+            .await;
         set.map_err(|error| match Failure::from(error) {
             failure if failure.code() == "unknown" => {
                 failure.hint("`shoal repair rate` shows whether the change was made")
@@ -47,11 +49,17 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 }
 
 fn row(view: &RepairView) -> Vec<String> {
-    let Some(report) = &view.report else { return vec![view.name.clone(), "no response".to_owned()] };
+    let Some(report) = &view.report else {
+        return vec![view.name.clone(), "no response".to_owned()];
+    };
     let origin = |set: Option<u64>| if set.is_some() { "override" } else { "setting" };
     vec![
         view.name.clone(),
-        format!("{}/s ({})", HumanBytes(report.rate.bytes), origin(report.rate_override.bytes_per_s)),
+        format!(
+            "{}/s ({})",
+            HumanBytes(report.rate.bytes),
+            origin(report.rate_override.bytes_per_s)
+        ),
         format!("{}/s ({})", report.rate.keys, origin(report.rate_override.objects_per_s)),
     ]
 }
@@ -61,10 +69,13 @@ fn parse_rate(text: &str) -> Result<u64, &'static str> {
 }
 
 pub(super) fn parse_bytes(text: &str) -> Result<u64, &'static str> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let (number, unit) =
+        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let factor = UNITS.iter().find(|(name, _)| *name == unit.trim_start());
     let bytes = factor.and_then(|(_, factor)| number.parse::<u64>().ok()?.checked_mul(*factor));
-    bytes.ok_or("expected a whole number of bytes, KiB, MiB, GiB, TiB, KB, MB, GB or TB, such as `500MiB`")
+    bytes.ok_or(
+        "expected a whole number of bytes, KiB, MiB, GiB, TiB, KB, MB, GB or TB, such as `500MiB`",
+    )
 }
 
 const UNITS: [(&str, u64); 9] = [
@@ -85,7 +96,14 @@ mod tests {
 
     #[test]
     fn a_rate_is_in_bytes_and_never_in_bits() {
-        assert_eq!(["2048", "3MiB", "2 GB/s"].map(parse_rate), [Ok(2_048), Ok(3 << 20), Ok(2_000_000_000)]);
-        assert!(["", "MiB", "10Mb", "-1", "1.5GiB", "99999999999999GiB"].iter().all(|text| parse_rate(text).is_err()));
+        assert_eq!(
+            ["2048", "3MiB", "2 GB/s"].map(parse_rate),
+            [Ok(2_048), Ok(3 << 20), Ok(2_000_000_000)]
+        );
+        assert!(
+            ["", "MiB", "10Mb", "-1", "1.5GiB", "99999999999999GiB"]
+                .iter()
+                .all(|text| parse_rate(text).is_err())
+        );
     }
 }

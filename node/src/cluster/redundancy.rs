@@ -10,9 +10,14 @@ pub(super) fn summary(status: &Status) -> String {
     let count = plural(status.under_replicated_partitions, "under-replicated partition");
     let cause = |member: &MemberStatus| {
         let responds = member.is_reachable() || member.endpoint.node == status.node;
-        Some(format!("{}: {}", member.endpoint.name, if responds { fault(member)? } else { "no response" }))
+        Some(format!(
+            "{}: {}",
+            member.endpoint.name,
+            if responds { fault(member)? } else { "no response" }
+        ))
     };
-    let causes: Vec<String> = status.members.iter().filter(|member| member.in_layout).filter_map(cause).collect();
+    let causes: Vec<String> =
+        status.members.iter().filter(|member| member.in_layout).filter_map(cause).collect();
     if causes.is_empty() { count } else { format!("{count} ({})", causes.join(", ")) }
 }
 
@@ -22,7 +27,9 @@ pub(super) const fn fault(member: &MemberStatus) -> Option<&'static str> {
         MemberCondition::StoreFailed => Some("store failed"),
         MemberCondition::DiskStalled => Some("disk hangs"),
         MemberCondition::DiskFull => Some("disk full"),
-        MemberCondition::Working | MemberCondition::Incomplete if member.catching_up => Some("catching up"),
+        MemberCondition::Working | MemberCondition::Incomplete if member.catching_up => {
+            Some("catching up")
+        }
         MemberCondition::Incomplete if member.is_reachable() => Some("unconfirmed"),
         MemberCondition::Working | MemberCondition::Incomplete => None,
     }

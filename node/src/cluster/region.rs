@@ -89,13 +89,21 @@ pub(crate) struct AreaChange {
     wait: bool,
 }
 
-pub(crate) async fn region(command: RegionCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn region(
+    command: RegionCommand,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     let (change, Wait { wait }) = match command {
         RegionCommand::Status => return status(&client, out).await,
         RegionCommand::Sync { from, within } => {
             sync(&client, from, within).await?;
-            return if out.is_json() { out.document(&json!({ "synced": true })) } else { out.line("synced") };
+            return if out.is_json() {
+                out.document(&json!({ "synced": true }))
+            } else {
+                out.line("synced")
+            };
         }
         RegionCommand::Add { region, wait } => {
             let mut area = find_area(&client, Area::DEFAULT).await?;
@@ -105,7 +113,13 @@ pub(crate) async fn region(command: RegionCommand, connect: &Connect, out: &mut 
             (LayoutChange::SetArea(area), wait)
         }
         RegionCommand::Remove { region, accept_data_loss, wait } => {
-            for member in client.status().await?.members.iter().filter(|member| member.endpoint.region == region) {
+            for member in client
+                .status()
+                .await?
+                .members
+                .iter()
+                .filter(|member| member.endpoint.region == region)
+            {
                 layout::until_down(&client, member.endpoint.node).await?;
             }
             (LayoutChange::RemoveRegion { region, accept_data_loss }, wait)
@@ -115,7 +129,11 @@ pub(crate) async fn region(command: RegionCommand, connect: &Connect, out: &mut 
     layout::print(&client, &layout::apply(&client, change, wait).await?, out).await
 }
 
-pub(crate) async fn area(command: AreaCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn area(
+    command: AreaCommand,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     if let AreaCommand::Set { area, settings } = command {
         settings.apply(&client, find_area(&client, &area).await?).await?;
@@ -137,13 +155,18 @@ pub(crate) async fn area(command: AreaCommand, connect: &Connect, out: &mut Outp
 
 impl AreaChange {
     /// Returns the area that this change applies to, if it changes anything. No other keyspace may move with it.
-    pub(super) async fn own_area(&self, client: &Client, keyspace: &str) -> Result<Option<Area>, Failure> {
+    pub(super) async fn own_area(
+        &self,
+        client: &Client,
+        keyspace: &str,
+    ) -> Result<Option<Area>, Failure> {
         if self.regions.is_empty() && self.confined.is_none() {
             return Ok(None);
         }
         let area = client.show_keyspace(keyspace).await?.area;
-        let area =
-            area.ok_or_else(|| Failure::usage(format!("`{keyspace}` is in no named region")).hint(NAME_FIRST))?;
+        let area = area.ok_or_else(|| {
+            Failure::usage(format!("`{keyspace}` is in no named region")).hint(NAME_FIRST)
+        })?;
         if area.name == Area::DEFAULT {
             return Err(Failure::usage(format!(
                 "`{keyspace}` was created without --regions, so it has the default ones"
@@ -152,8 +175,12 @@ impl AreaChange {
         }
         if keyspaces_in(client, &area).await?.len() > 1 {
             let name = &area.name;
-            return Err(Failure::usage(format!("`{keyspace}` shares its regions with all keyspaces of area `{name}`"))
-                .hint(format_args!("`shoal area set {name}` changes them together; `shoal area list` names them")));
+            return Err(Failure::usage(format!(
+                "`{keyspace}` shares its regions with all keyspaces of area `{name}`"
+            ))
+            .hint(format_args!(
+                "`shoal area set {name}` changes them together; `shoal area list` names them"
+            )));
         }
         Ok(Some(area))
     }
@@ -181,7 +208,8 @@ async fn find_area(client: &Client, name: &str) -> Result<Area, Failure> {
 
 async fn keyspaces_in(client: &Client, area: &Area) -> Result<Vec<String>, Failure> {
     let all = client.list_keyspaces().await?;
-    let inside = all.iter().filter(|info| info.area.as_ref().is_some_and(|own| own.name == area.name));
+    let inside =
+        all.iter().filter(|info| info.area.as_ref().is_some_and(|own| own.name == area.name));
     Ok(inside.map(|info| info.name.to_string()).collect())
 }
 
@@ -195,14 +223,19 @@ async fn status(client: &Client, out: &mut Output) -> Result<(), Failure> {
 
     let mut rows = vec![["REGION", "NODES", "AREAS"].map(str::to_owned).to_vec()];
     for region in document.regions {
-        rows.push(vec![region.name, format!("{}/{}", region.responded, region.nodes), region.areas.join(", ")]);
+        rows.push(vec![
+            region.name,
+            format!("{}/{}", region.responded, region.nodes),
+            region.areas.join(", "),
+        ]);
     }
     out.table(&rows)?;
     if document.links.is_empty() {
         return Ok(());
     }
 
-    let mut rows = vec![["FROM", "TO", "ROUND TRIP", "LAG", "LAST COMPARED"].map(str::to_owned).to_vec()];
+    let mut rows =
+        vec![["FROM", "TO", "ROUND TRIP", "LAG", "LAST COMPARED"].map(str::to_owned).to_vec()];
     for link in document.links {
         let lag = match link.lag_s {
             None => "unknown".to_owned(),
@@ -217,8 +250,13 @@ async fn status(client: &Client, out: &mut Output) -> Result<(), Failure> {
     out.table(&rows)
 }
 
-async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -> Result<(), Failure> {
-    let request = RegionSync { id: getrandom::u64().map_err(|error| Failure::new(SYSTEM, error))?, from };
+async fn sync(
+    client: &Client,
+    from: Option<String>,
+    within: Option<Duration>,
+) -> Result<(), Failure> {
+    let request =
+        RegionSync { id: getrandom::u64().map_err(|error| Failure::new(SYSTEM, error))?, from };
     let began = Instant::now();
     let mut note_after = NOTE_PERIOD;
     // A walk that begins before the hints are delivered can miss their writes.
@@ -226,11 +264,17 @@ async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -
     loop {
         let sent = (step == SyncStep::Walks).then_some(&request);
         let look = async || Ok((client.regions(sent.cloned()).await?, client.layouts().await?));
-        let (mut views, layouts) = patiently(within.map(|all| all.saturating_sub(began.elapsed())), look).await?;
+        let (mut views, layouts) =
+            patiently(within.map(|all| all.saturating_sub(began.elapsed())), look).await?;
         views.retain(|view| {
-            layouts.nodes.iter().any(|one| one.node == view.node && one.role.is_some() && !one.has_left)
+            layouts
+                .nodes
+                .iter()
+                .any(|one| one.node == view.node && one.role.is_some() && !one.has_left)
         });
-        if let Some(from) = request.from.as_ref().filter(|from| views.iter().all(|view| view.region != **from)) {
+        if let Some(from) =
+            request.from.as_ref().filter(|from| views.iter().all(|view| view.region != **from))
+        {
             return Err(Failure::new(NOT_FOUND, format!("no node is in region `{from}`")));
         }
 
@@ -242,7 +286,10 @@ async fn sync(client: &Client, from: Option<String>, within: Option<Duration>) -
             continue;
         };
         if within.is_some_and(|within| began.elapsed() >= within) {
-            return Err(Failure::new(INCOMPLETE, format!("not synced: still waiting for {awaited}")));
+            return Err(Failure::new(
+                INCOMPLETE,
+                format!("not synced: still waiting for {awaited}"),
+            ));
         } else if began.elapsed() >= note_after {
             note_after += NOTE_PERIOD;
             note(format_args!("waiting for {awaited}"));
@@ -259,17 +306,21 @@ enum SyncStep {
 
 /// Describes what a step still waits for. Nodes outside of `from` count only as the peers of walks.
 fn awaited(views: &[RegionView], from: Option<&str>, step: SyncStep) -> Option<String> {
-    let sources: Vec<_> = views.iter().filter(|view| from.is_none_or(|from| view.region == from)).collect();
+    let sources: Vec<_> =
+        views.iter().filter(|view| from.is_none_or(|from| view.region == from)).collect();
     let mut links = sources.iter().flat_map(|view| view.links.iter().flatten());
     let work = match step {
-        SyncStep::Hints => links.any(|link| link.has_hints).then(|| "the delivery of hints".to_owned()),
+        SyncStep::Hints => {
+            links.any(|link| link.has_hints).then(|| "the delivery of hints".to_owned())
+        }
         SyncStep::Walks => {
             let count: u64 = links.map(|link| link.unsynced_count).sum();
             (count > 0).then(|| plural(count, "anti-entropy exchange"))
         }
     };
 
-    let silent: Vec<_> = views.iter().filter(|view| view.links.is_none()).map(|view| view.name.as_str()).collect();
+    let silent: Vec<_> =
+        views.iter().filter(|view| view.links.is_none()).map(|view| view.name.as_str()).collect();
     if sources.is_empty() {
         Some("a layout".to_owned())
     } else if sources.iter().any(|view| view.links.is_none()) {
@@ -308,15 +359,25 @@ mod tests {
 
     #[test]
     fn a_sync_waits_for_the_responses_hints_and_walks_of_its_sources_only() {
-        let view =
-            |region: &str, links| RegionView { node: NodeId(1), name: region.into(), region: region.into(), links };
+        let view = |region: &str, links| RegionView {
+            node: NodeId(1),
+            name: region.into(),
+            region: region.into(),
+            links,
+        };
         let waits = |link: RegionLink, from: Option<&str>| {
             let views = [view("eu", Some(vec![link])), view("us", None)];
             [SyncStep::Hints, SyncStep::Walks].map(|step| awaited(&views, from, step).is_some())
         };
         assert_eq!(waits(RegionLink::default(), None), [true, true]);
         assert_eq!(waits(RegionLink::default(), Some("eu")), [false, false]);
-        assert_eq!(waits(RegionLink { has_hints: true, ..RegionLink::default() }, Some("eu")), [true, false]);
-        assert_eq!(waits(RegionLink { unsynced_count: 1, ..RegionLink::default() }, Some("eu")), [false, true]);
+        assert_eq!(
+            waits(RegionLink { has_hints: true, ..RegionLink::default() }, Some("eu")),
+            [true, false]
+        );
+        assert_eq!(
+            waits(RegionLink { unsynced_count: 1, ..RegionLink::default() }, Some("eu")),
+            [false, true]
+        );
     }
 }

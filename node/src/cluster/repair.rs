@@ -37,7 +37,11 @@ pub(crate) struct Args {
     partitions: bool,
 }
 
-pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    command: Command,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     match command {
         Command::Status(args) => status(args, connect, out).await,
         Command::Rate(args) => rate::run(args, connect, out).await,
@@ -75,8 +79,9 @@ async fn status(args: Args, connect: &Connect, out: &mut Output) -> Result<(), F
     out.table(&repaired_table(&views))?;
 
     let receiving = reports(&views).filter(|(_, report)| report.progress.left > 0);
-    let lines: Vec<String> =
-        receiving.map(|(name, report)| format!("{name}: {}", line(&report.progress, out.is_terminal()))).collect();
+    let lines: Vec<String> = receiving
+        .map(|(name, report)| format!("{name}: {}", line(&report.progress, out.is_terminal())))
+        .collect();
     if !lines.is_empty() {
         out.line("")?;
     }
@@ -86,7 +91,8 @@ async fn status(args: Args, connect: &Connect, out: &mut Output) -> Result<(), F
 /// Formats the line for the case that no node reports pending handoffs; it says so if nodes did not respond.
 /// Operators take "No pending handoffs" to mean that no write is missing, so it is withheld while one may be.
 fn nothing_pending(views: &[RepairView]) -> String {
-    let silent: Vec<&str> = views.iter().filter(|view| view.report.is_none()).map(|view| view.name.as_str()).collect();
+    let silent: Vec<&str> =
+        views.iter().filter(|view| view.report.is_none()).map(|view| view.name.as_str()).collect();
     let unsettled: u64 = reports(views).map(|(_, report)| report.unsettled_count).sum();
     match (unsettled, &silent[..]) {
         (0, []) if reports(views).any(|(_, report)| !report.failing.is_empty()) => {
@@ -130,8 +136,13 @@ fn nodes_table(views: &[RepairView]) -> Vec<Vec<String>> {
 fn failing_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
     let row = |name: &str, failing: &FailingRepair| {
         let (first, others) = failing.partitions.split_first()?;
-        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        let state = format!("{} for {}", if failing.is_stalled { "stalled" } else { "retrying" }, span(failing.for_s));
+        let more =
+            if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        let state = format!(
+            "{} for {}",
+            if failing.is_stalled { "stalled" } else { "retrying" },
+            span(failing.for_s)
+        );
         Some(vec![
             name.to_owned(),
             names.name(failing.peer),
@@ -140,7 +151,8 @@ fn failing_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
             failing.cause.clone(),
         ])
     };
-    let rows = reports(views).flat_map(|(name, report)| report.failing.iter().filter_map(move |one| row(name, one)));
+    let rows = reports(views)
+        .flat_map(|(name, report)| report.failing.iter().filter_map(move |one| row(name, one)));
     with_head(&["FAILING ON", "WITH", "PARTITION", "STATE", "CAUSE"], rows)
 }
 
@@ -154,15 +166,25 @@ fn handoff_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
         };
         vec![names.name(*target), by.to_owned(), missed, counted(*hints), oldest]
     };
-    let rows =
-        reports(views).flat_map(|(by, report)| report.pending_handoffs.iter().map(move |pending| row(by, pending)));
+    let rows = reports(views).flat_map(|(by, report)| {
+        report.pending_handoffs.iter().map(move |pending| row(by, pending))
+    });
     with_head(&["HANDOFF TO", "BY", "PENDING", "HINTS", "OLDEST HINT"], rows)
 }
 
 fn repaired_table(views: &[RepairView]) -> Vec<Vec<String>> {
-    let head = ["REPAIRED ON", "READ REPAIR", "HINTED HANDOFF", "ANTI-ENTROPY", "TRANSFER", "DAMAGE REPAIR"];
+    let head = [
+        "REPAIRED ON",
+        "READ REPAIR",
+        "HINTED HANDOFF",
+        "ANTI-ENTROPY",
+        "TRANSFER",
+        "DAMAGE REPAIR",
+    ];
     let row = |(name, report): (&str, &RepairReport)| {
-        let amount = |wanted| report.repaired.iter().find(|(cause, _)| *cause == wanted).map(|(_, amount)| *amount);
+        let amount = |wanted| {
+            report.repaired.iter().find(|(cause, _)| *cause == wanted).map(|(_, amount)| *amount)
+        };
         let cells = CAUSES.map(|cause| counted(amount(cause).unwrap_or_default()));
         std::iter::once(name.to_owned()).chain(cells).collect()
     };
@@ -172,10 +194,20 @@ fn repaired_table(views: &[RepairView]) -> Vec<Vec<String>> {
 fn partitions_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
     let row = |name: &str, exchange: &ExchangeStatus| {
         let ExchangeStatus { partition, peer, clean_s, held_s } = exchange;
-        let clean = clean_s.map_or_else(|| format!("not in {}", span(*held_s)), |ago| format!("{} ago", span(ago)));
-        vec![name.to_owned(), names.name(*peer), partition.class.to_string(), partition.index.to_string(), clean]
+        let clean = clean_s.map_or_else(
+            || format!("not in {}", span(*held_s)),
+            |ago| format!("{} ago", span(ago)),
+        );
+        vec![
+            name.to_owned(),
+            names.name(*peer),
+            partition.class.to_string(),
+            partition.index.to_string(),
+            clean,
+        ]
     };
-    let rows = reports(views).flat_map(|(name, report)| report.anti_entropy.iter().map(move |one| row(name, one)));
+    let rows = reports(views)
+        .flat_map(|(name, report)| report.anti_entropy.iter().map(move |one| row(name, one)));
     with_head(&["NODE", "WITH", "REPLICATION CLASS", "PARTITION", "LAST EQUAL"], rows)
 }
 
@@ -184,12 +216,21 @@ fn with_head(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Vec<Vec<
 }
 
 fn counted(amount: Amount) -> String {
-    if amount == Amount::default() { "0".to_owned() } else { format!("{} ({})", amount.keys, HumanBytes(amount.bytes)) }
+    if amount == Amount::default() {
+        "0".to_owned()
+    } else {
+        format!("{} ({})", amount.keys, HumanBytes(amount.bytes))
+    }
 }
 
 /// The causes in the order of the table's columns.
-const CAUSES: [RepairCause; 5] =
-    [RepairCause::ReadRepair, RepairCause::Handoff, RepairCause::AntiEntropy, RepairCause::Transfer, RepairCause::Heal];
+const CAUSES: [RepairCause; 5] = [
+    RepairCause::ReadRepair,
+    RepairCause::Handoff,
+    RepairCause::AntiEntropy,
+    RepairCause::Transfer,
+    RepairCause::Heal,
+];
 
 #[cfg(test)]
 mod tests {
@@ -201,11 +242,16 @@ mod tests {
     fn partitions_that_were_never_equal_and_silent_nodes_are_marked() {
         let partition = Partition { class: ReplicationClass::new(3, 0, 2), index: 7 };
         let one = |clean_s| ExchangeStatus { partition, peer: NodeId(2), clean_s, held_s: 40 };
-        let report = RepairReport { anti_entropy: vec![one(Some(5)), one(None)], ..RepairReport::default() };
-        let view = |n, name: &str, report| RepairView { node: NodeId(n), name: name.into(), report };
+        let report =
+            RepairReport { anti_entropy: vec![one(Some(5)), one(None)], ..RepairReport::default() };
+        let view =
+            |n, name: &str, report| RepairView { node: NodeId(n), name: name.into(), report };
         let views = [view(1, "a", Some(report)), view(2, "b", None)];
         let names = Names::of(&views);
-        assert_eq!(nodes_table(&views)[1..], [vec!["a", "1 of 2", "5 s", "0"], vec!["b", "no response"]]);
+        assert_eq!(
+            nodes_table(&views)[1..],
+            [vec!["a", "1 of 2", "5 s", "0"], vec!["b", "no response"]]
+        );
         let table = partitions_table(&views, &names);
         assert_eq!(table[1], ["a", "b", "n=3 r=majority w=2", "7", "5 s ago"]);
         assert_eq!(table[2][4], "not in 40 s");
@@ -219,8 +265,15 @@ mod tests {
 
     #[test]
     fn the_status_gives_no_all_clear_while_an_exchange_fails() {
-        let partitions = [7, 9].map(|index| Partition { class: ReplicationClass::new(3, 0, 2), index }).into();
-        let failing = FailingRepair { peer: NodeId(2), partitions, cause: "why".into(), for_s: 180, is_stalled: true };
+        let partitions =
+            [7, 9].map(|index| Partition { class: ReplicationClass::new(3, 0, 2), index }).into();
+        let failing = FailingRepair {
+            peer: NodeId(2),
+            partitions,
+            cause: "why".into(),
+            for_s: 180,
+            is_stalled: true,
+        };
         let view = |n, name: &str, failing| RepairView {
             node: NodeId(n),
             name: name.into(),

@@ -48,13 +48,20 @@ pub(crate) struct StatusArgs {
     all: bool,
 }
 
-pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn status(
+    args: StatusArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let status = connect.open().await?.status().await?;
     if out.is_json() {
         return out.document(&reports::status(&status));
     }
 
-    out.line(format_args!("node      {} {}, version {}", status.name, status.node, status.version))?;
+    out.line(format_args!(
+        "node      {} {}, version {}",
+        status.name, status.node, status.version
+    ))?;
     out.line(format_args!("cluster   {}", status.cluster))?;
     match (reports::limitation(&status), &status.serving) {
         (Some(limitation), _) => out.line(format_args!("serving   {limitation}"))?,
@@ -67,7 +74,11 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
     out.line(format_args!("replicas  {}", redundancy::summary(&status)))?;
     out.line(format_args!("layout    {}", or_dash(status.layout)))?;
     out.line(format_args!("purged    {}", reports::purged(&status)))?;
-    for member in status.members.iter().filter(|member| member.progress.bytes_done + member.progress.bytes_left > 0) {
+    for member in status
+        .members
+        .iter()
+        .filter(|member| member.progress.bytes_done + member.progress.bytes_left > 0)
+    {
         let label = if member.progress.is_transfer { "transfer" } else { "repair" };
         let progress = transfer::line(&member.progress, out.is_terminal());
         out.line(format_args!("{label:<10}{}: {progress}", member.endpoint.name))?;
@@ -77,7 +88,10 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
     out.table(&members::table(status.node, &status.members))?;
     if !status.warnings.is_empty() {
         out.line("")?;
-        status.warnings.iter().try_for_each(|warning| out.line(format_args!("warning   {warning}")))?;
+        status
+            .warnings
+            .iter()
+            .try_for_each(|warning| out.line(format_args!("warning   {warning}")))?;
     }
 
     if !args.all {
@@ -88,7 +102,11 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
     out.table(&metrics.collect::<Vec<_>>())
 }
 
-pub(crate) async fn healthcheck(args: HealthcheckArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn healthcheck(
+    args: HealthcheckArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let status = Contact::find(args.source, connect)?.open().await?.status().await?;
     let name = &status.name;
     let limitation = reports::limitation(&status);
@@ -100,7 +118,9 @@ pub(crate) async fn healthcheck(args: HealthcheckArgs, connect: &Connect, out: &
     if !is_healthy {
         Err(Failure::new(NOT_SERVING, text))
     } else if out.is_json() {
-        out.document(&json!({ "serving": status.serving.is_ok(), "limitation": limitation, "node": name }))
+        out.document(
+            &json!({ "serving": status.serving.is_ok(), "limitation": limitation, "node": name }),
+        )
     } else {
         out.line(text)
     }
@@ -123,7 +143,9 @@ pub(crate) async fn connect_info(
     } else if let Ok(Ok(client)) = timeout(OWN_NODE_PATIENCE, contact.open()).await {
         contact.url_of_members(&client).await?
     } else {
-        note("warning: cannot connect to this node, so the URL names no other; `shoal healthcheck` says why");
+        note(
+            "warning: cannot connect to this node, so the URL names no other; `shoal healthcheck` says why",
+        );
         contact.url.clone()
     };
     if out.is_json() {
@@ -136,19 +158,25 @@ pub(crate) async fn connect_info(
 /// Prints the CA certificate for HTTPS, or two while the cluster secret is being replaced.
 fn https_ca(source: ConfigSource, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let secrets = if !source.names_a_file() && connect.names_a_cluster() {
-        let operator = connect.as_operator(source.operator_of_flags()?).operator(&connect.url()?)?;
+        let operator =
+            connect.as_operator(source.operator_of_flags()?).operator(&connect.url()?)?;
         operator.ok_or_else(no_secret)?.secrets
     } else {
         let settings = source.settings()?;
         if let Some(file) = &settings.http_cert_file {
             let file = file.display();
-            return Err(Failure::new(CONFIG, format!("this node uses the certificate in {file} for HTTPS"))
-                .hint("clients need the CA that issued it; most systems already trust public CAs"));
+            return Err(Failure::new(
+                CONFIG,
+                format!("this node uses the certificate in {file} for HTTPS"),
+            )
+            .hint("clients need the CA that issued it; most systems already trust public CAs"));
         }
         match settings.secrets()? {
             Some(secrets) => secrets,
             None if is_complete(&settings) => {
-                note("note: this node has no secret, so its CA key is public; trust this CA in tests only");
+                note(
+                    "note: this node has no secret, so its CA key is public; trust this CA in tests only",
+                );
                 ClusterSecrets::public()
             }
             // A forgotten secret must not make a program trust the public CA.
@@ -156,9 +184,14 @@ fn https_ca(source: ConfigSource, connect: &Connect, out: &mut Output) -> Result
         }
     };
 
-    let authorities = secrets.iter().map(|secret| Ok(HttpsAuthority::derive(secret)?.pem().to_owned()));
+    let authorities =
+        secrets.iter().map(|secret| Ok(HttpsAuthority::derive(secret)?.pem().to_owned()));
     let pem = authorities.collect::<Result<String, Failure>>()?;
-    if out.is_json() { out.document(&json!({ "https_ca": pem })) } else { out.bytes(pem.as_bytes()) }
+    if out.is_json() {
+        out.document(&json!({ "https_ca": pem }))
+    } else {
+        out.bytes(pem.as_bytes())
+    }
 }
 
 fn no_secret() -> Failure {
@@ -192,7 +225,11 @@ impl Contact {
         }
 
         let settings = source.settings()?;
-        let origin = if is_complete(&settings) { UrlOrigin::CompleteSettings } else { UrlOrigin::PartialSettings };
+        let origin = if is_complete(&settings) {
+            UrlOrigin::CompleteSettings
+        } else {
+            UrlOrigin::PartialSettings
+        };
         let url = connect.apply_via(url_of(&settings)?)?;
         Ok(Self { url, origin, connect: connect.as_operator(operator_of(&settings)?) })
     }
@@ -202,7 +239,11 @@ impl Contact {
         let members = client.status().await?.members.into_iter().filter(|member| member.in_layout);
         let addresses: Vec<String> =
             members.filter_map(|member| member.endpoint.addresses.into_iter().next()).collect();
-        Ok(if addresses.is_empty() { self.url.clone() } else { ClusterUrl { addresses, ca: self.url.ca } })
+        Ok(if addresses.is_empty() {
+            self.url.clone()
+        } else {
+            ClusterUrl { addresses, ca: self.url.ca }
+        })
     }
 
     async fn open(&self) -> Result<Client, Failure> {

@@ -11,7 +11,9 @@ use shoal_server::os::disk::DirectoryDisk;
 use shoal_storage::CellPlace;
 use shoal_storage::engine::cells::{directory, directory_name};
 use shoal_storage::engine::damage;
-use shoal_storage::engine::inspect::{FileSize, IdentityReport, Inspection, StoppedStore, Verification, cell_place};
+use shoal_storage::engine::inspect::{
+    FileSize, IdentityReport, Inspection, StoppedStore, Verification, cell_place,
+};
 use shoal_storage::engine::wal::{SegmentInfo, SegmentState};
 use shoal_storage::engine::{META_FILE, OpenError, WalMode, set_aside};
 
@@ -55,13 +57,24 @@ pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
         Command::Verify(_) => verify(&stores()?, out, refused),
         Command::Export(args) => export::run(args, &stores()?, out, refused),
         Command::SetAside(_) => {
-            if !data_dir.join(META_FILE).exists() || cell_place(&home).is_ok_and(|place| !place.cell.is_home()) {
-                let failure = Failure::new(DATA_DIR, format!("{} is not a whole data directory", data_dir.display()));
-                return Err(failure.hint("mount its disk, or start the node with an empty directory"));
+            if !data_dir.join(META_FILE).exists()
+                || cell_place(&home).is_ok_and(|place| !place.cell.is_home())
+            {
+                let failure = Failure::new(
+                    DATA_DIR,
+                    format!("{} is not a whole data directory", data_dir.display()),
+                );
+                return Err(
+                    failure.hint("mount its disk, or start the node with an empty directory")
+                );
             }
             let moved = move_aside(&home).map_err(refused)?;
             let directory = data_dir.join(moved).display().to_string();
-            if out.is_json() { out.document(&json!({ "directory": directory })) } else { out.line(directory) }
+            if out.is_json() {
+                out.document(&json!({ "directory": directory }))
+            } else {
+                out.line(directory)
+            }
         }
     }
 }
@@ -92,7 +105,10 @@ fn move_aside(home: &DirectoryDisk) -> Result<String, OpenError> {
         set_aside::begin(home, None)?;
         set_aside::finish(home).map_err(failed)?;
     }
-    let new = set_aside::numbers(home).map_err(failed)?.into_iter().find(|number| !earlier.contains(number));
+    let new = set_aside::numbers(home)
+        .map_err(failed)?
+        .into_iter()
+        .find(|number| !earlier.contains(number));
     Ok(new.map(set_aside::name).unwrap_or_default())
 }
 
@@ -105,7 +121,9 @@ fn disks(home: &DirectoryDisk, path: &Path) -> Result<Vec<DirectoryDisk>, OpenEr
     }
     let disk = |place: CellPlace| {
         // Each store sets its files aside within its own directory.
-        let set_aside = path.with_file_name(directory_name(place.cell)).join(path.file_name().unwrap_or_default());
+        let set_aside = path
+            .with_file_name(directory_name(place.cell))
+            .join(path.file_name().unwrap_or_default());
         if place.cell.is_home() {
             Ok(home.clone())
         } else if set_aside.is_dir() {
@@ -117,7 +135,11 @@ fn disks(home: &DirectoryDisk, path: &Path) -> Result<Vec<DirectoryDisk>, OpenEr
     CellPlace::all(count).map(disk).collect()
 }
 
-fn inspect(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError) -> Failure) -> Result<(), Failure> {
+fn inspect(
+    disks: &[DirectoryDisk],
+    out: &mut Output,
+    refused: impl Fn(OpenError) -> Failure,
+) -> Result<(), Failure> {
     let mut stores = Vec::new();
     for disk in disks {
         let store = StoppedStore::open(disk).map_err(&refused)?;
@@ -160,10 +182,17 @@ fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
     })
 }
 
-fn print(identity: &IdentityReport, inspection: &Inspection, out: &mut Output) -> Result<(), Failure> {
+fn print(
+    identity: &IdentityReport,
+    inspection: &Inspection,
+    out: &mut Output,
+) -> Result<(), Failure> {
     out.line(format_args!("store        {}", identity.place))?;
     out.line(format_args!("incarnation  {}", identity.leases.incarnation))?;
-    out.line(format_args!("bytes        {} plain, {} stored", inspection.plain_bytes, inspection.stored_bytes))?;
+    out.line(format_args!(
+        "bytes        {} plain, {} stored",
+        inspection.plain_bytes, inspection.stored_bytes
+    ))?;
     out.line(format_args!("pieces       {}", inspection.pieces_count))?;
     out.line(format_args!("dictionaries {}", inspection.dictionaries_count))?;
     out.line(format_args!("hints        {}", inspection.hints_count))?;
@@ -176,10 +205,13 @@ fn print(identity: &IdentityReport, inspection: &Inspection, out: &mut Output) -
     let after = inspection.at.replay_from.0;
     let mode = wal_mode(inspection.wal_mode);
     out.line(format_args!("wal          {records} after lsn {after}, written {mode}"))?;
-    let mut files = vec![["FILE", "BYTES", "ALLOCATED", "STATE", "LSNS"].map(str::to_owned).to_vec()];
+    let mut files =
+        vec![["FILE", "BYTES", "ALLOCATED", "STATE", "LSNS"].map(str::to_owned).to_vec()];
     for FileSize { name, bytes, allocated_bytes } in &inspection.files {
         let segment = inspection.segments.iter().find(|segment| segment.name == *name);
-        let lsns = segment.and_then(|segment| segment.records).map(|(first, last)| format!("{}..{}", first.0, last.0));
+        let lsns = segment
+            .and_then(|segment| segment.records)
+            .map(|(first, last)| format!("{}..{}", first.0, last.0));
         let state = segment.map_or("", |segment| state(segment.state));
         files.push(vec![
             path(identity, name),
@@ -225,7 +257,11 @@ const fn state(state: SegmentState) -> &'static str {
 }
 
 /// Checks every store.
-fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError) -> Failure) -> Result<(), Failure> {
+fn verify(
+    disks: &[DirectoryDisk],
+    out: &mut Output,
+    refused: impl Fn(OpenError) -> Failure,
+) -> Result<(), Failure> {
     let mut found = Vec::new();
     let mut damaged_file = None;
     for disk in disks {
@@ -250,7 +286,8 @@ fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError)
         found.push((identity, verified.map_err(&refused)?));
     }
 
-    let first_damage = found.iter().find_map(|(identity, found)| first_damage(identity, found)).or(damaged_file);
+    let first_damage =
+        found.iter().find_map(|(identity, found)| first_damage(identity, found)).or(damaged_file);
     if out.is_json() {
         out.document(&json!({
             "stores": found.iter().map(|(_, found)| verdict(found)).collect::<Vec<_>>(),
@@ -290,11 +327,18 @@ fn verdict(found: &Verification) -> Value {
     })
 }
 
-fn print_verdict(identity: &IdentityReport, found: &Verification, out: &mut Output) -> Result<(), Failure> {
+fn print_verdict(
+    identity: &IdentityReport,
+    found: &Verification,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let rows = &found.rows;
     let damaged = rows.damaged_rows.len();
     out.line(format_args!("store    {}", identity.place))?;
-    out.line(format_args!("rows     {} ({} bytes), {damaged} damaged", rows.rows, rows.rows_bytes))?;
+    out.line(format_args!(
+        "rows     {} ({} bytes), {damaged} damaged",
+        rows.rows, rows.rows_bytes
+    ))?;
     let wrong = rows.ranges_wrong.len() + rows.counts_wrong.len();
     out.line(format_args!("trees    {}, {wrong} wrong", plural(rows.partitions, "partition")))?;
     let feed_wrong = rows.feed_missing;

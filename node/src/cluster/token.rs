@@ -95,23 +95,34 @@ struct LimitOptions {
 impl LimitOptions {
     fn change(&self) -> Option<LimitsChange> {
         let Self { weight, rate, watches, connections } = *self;
-        Some(LimitsChange { weight, rate, watches, connections }).filter(|change| *change != LimitsChange::default())
+        Some(LimitsChange { weight, rate, watches, connections })
+            .filter(|change| *change != LimitsChange::default())
     }
 
     /// Limits a new credential. Its secret is printed only afterwards, so it is never used without the limits.
     async fn apply_to_new(&self, client: &Client, name: &str) -> Result<(), Failure> {
         let Some(change) = self.change() else { return Ok(()) };
-        let hint = "the credential was registered, but its secret is discarded; run the command again";
-        client.set_limits(name, change).await.map(drop).map_err(|error| Failure::from(error).hint(hint))
+        let hint =
+            "the credential was registered, but its secret is discarded; run the command again";
+        client
+            .set_limits(name, change)
+            .await
+            .map(drop)
+            .map_err(|error| Failure::from(error).hint(hint))
     }
 }
 
-pub(crate) async fn token(command: TokenCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn token(
+    command: TokenCommand,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     match command {
         TokenCommand::Create { named: Named { name, grants, limits }, expires_in } => {
             note_doubtful_grants(&client, &grants).await;
-            let expires_at = expires_in.map(|seconds| WallTime(client.time().0 + u64::from(seconds) * 1_000));
+            let expires_at =
+                expires_in.map(|seconds| WallTime(client.time().0 + u64::from(seconds) * 1_000));
             let token = client.create_token(&name, grants, expires_at).await?;
             limits.apply_to_new(&client, &name).await?;
             if out.is_json() {
@@ -126,7 +137,11 @@ pub(crate) async fn token(command: TokenCommand, connect: &Connect, out: &mut Ou
     }
 }
 
-pub(crate) async fn signing_key(command: KeyCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn signing_key(
+    command: KeyCommand,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     match command {
         KeyCommand::Create(Named { name, grants, limits }) => {
@@ -143,8 +158,14 @@ pub(crate) async fn signing_key(command: KeyCommand, connect: &Connect, out: &mu
     }
 }
 
-async fn set(client: &Client, SetLimits { name, limits }: SetLimits, out: &mut Output) -> Result<(), Failure> {
-    let change = limits.change().ok_or_else(|| Failure::usage("give --weight, --rate, --watches or --connections"))?;
+async fn set(
+    client: &Client,
+    SetLimits { name, limits }: SetLimits,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let change = limits
+        .change()
+        .ok_or_else(|| Failure::usage("give --weight, --rate, --watches or --connections"))?;
     let limits = client.set_limits(&name, change).await?;
     if out.is_json() {
         return out.document(&json!({ "name": name, "limits": limits }));
@@ -153,8 +174,16 @@ async fn set(client: &Client, SetLimits { name, limits }: SetLimits, out: &mut O
 }
 
 fn limits_text(TenantLimits { weight, rate, watches, connections }: TenantLimits) -> String {
-    let all = [("weight", Some(u32::from(weight))), ("rate", rate), ("watches", watches), ("connections", connections)];
-    all.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect::<Vec<_>>().join(" ")
+    let all = [
+        ("weight", Some(u32::from(weight))),
+        ("rate", rate),
+        ("watches", watches),
+        ("connections", connections),
+    ];
+    all.into_iter()
+        .filter_map(|(name, value)| Some(format!("{name}={}", value?)))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 async fn revoke(client: &Client, id: CredentialId) -> Result<(), Failure> {
@@ -174,7 +203,9 @@ async fn note_doubtful_grants(client: &Client, grants: &[Grant]) {
         }
         match client.show_keyspace(name.as_str()).await {
             Err(error) if error.code() == "unknown_keyspace" => {
-                note(format_args!("note: there is no keyspace `{name}`; the grant has no effect until one is created"));
+                note(format_args!(
+                    "note: there is no keyspace `{name}`; the grant has no effect until one is created"
+                ));
             }
             Ok(info) if info.spec.layout == KeyspaceLayout::Key && text.contains('/') => {
                 note(format_args!("note: `{name}` has no collections, so `{text}` has no effect"));

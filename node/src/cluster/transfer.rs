@@ -11,15 +11,18 @@ pub(crate) fn line(progress: &RepairProgress, with_bar: bool) -> String {
     let RepairProgress { left, bytes_done, bytes_left, bytes_per_s, seconds_left, .. } = *progress;
     let done = HumanBytes(bytes_done);
     let partitions = plural(left, "partition");
-    let time = seconds_left.map_or_else(|| "time unknown".to_owned(), |seconds| format!("about {}", span(seconds)));
+    let time = seconds_left
+        .map_or_else(|| "time unknown".to_owned(), |seconds| format!("about {}", span(seconds)));
     if bytes_left == 0 {
         return format!("{done} done, {partitions} left to compare, {time}");
     }
 
     let percent = bytes_done * 100 / (bytes_done + bytes_left);
     let filled = usize::try_from(percent).unwrap_or_default() * BAR_CHARS / 100;
-    let bar = if with_bar { format!("{:░<BAR_CHARS$} ", "█".repeat(filled)) } else { String::new() };
-    let speed = seconds_left.map_or_else(String::new, |_| format!(" at {}/s", HumanBytes(bytes_per_s)));
+    let bar =
+        if with_bar { format!("{:░<BAR_CHARS$} ", "█".repeat(filled)) } else { String::new() };
+    let speed =
+        seconds_left.map_or_else(String::new, |_| format!(" at {}/s", HumanBytes(bytes_per_s)));
     format!("{bar}{done} done ({percent}%), {} left, {time}{speed}", HumanBytes(bytes_left))
 }
 

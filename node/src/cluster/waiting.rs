@@ -32,14 +32,22 @@ pub(super) async fn settled(client: &Client, named: &[NodeId]) -> Result<Layouts
             .iter()
             .filter(|node| !holds_nothing(&layouts, **node))
             .find_map(|node| unconfirmed(*node, &members, &views));
-        let awaited = unconfirmed
-            .or_else(|| (status.under_replicated_partitions > 0).then(|| format!("waiting for {}", summary(&status))));
-        let is_moving = views.iter().flat_map(|view| &view.report).any(|report| report.progress.is_transfer);
-        if layouts.active.len() <= 1 && layouts.parting.is_empty() && !is_moving && awaited.is_none() {
+        let awaited = unconfirmed.or_else(|| {
+            (status.under_replicated_partitions > 0)
+                .then(|| format!("waiting for {}", summary(&status)))
+        });
+        let is_moving =
+            views.iter().flat_map(|view| &view.report).any(|report| report.progress.is_transfer);
+        if layouts.active.len() <= 1
+            && layouts.parting.is_empty()
+            && !is_moving
+            && awaited.is_none()
+        {
             bar.finish_and_clear();
             return Ok(layouts);
         }
-        if status.metrics.iter().any(|(name, count)| name == "lost_votes_partitions" && *count > 0) {
+        if status.metrics.iter().any(|(name, count)| name == "lost_votes_partitions" && *count > 0)
+        {
             let failure = Failure::new(
                 NOT_SERVING,
                 "the change was made, but cannot complete while replicas of consistent keys have lost their votes",
@@ -64,7 +72,8 @@ fn holds_nothing(layouts: &Layouts, node: NodeId) -> bool {
 
 /// Returns what to wait for, unless the node itself says that it is a member and has caught up.
 fn unconfirmed(node: NodeId, members: &[MemberView], views: &[RepairView]) -> Option<String> {
-    let mut seen = members.iter().filter(|view| view.node == node).flat_map(|view| &view.members).flatten();
+    let mut seen =
+        members.iter().filter(|view| view.node == node).flat_map(|view| &view.members).flatten();
     let has_report = views.iter().any(|view| view.node == node && view.report.is_some());
     let reason = match seen.find(|own| own.endpoint.node == node).filter(|_| has_report) {
         None => "does not respond",
@@ -76,11 +85,20 @@ fn unconfirmed(node: NodeId, members: &[MemberView], views: &[RepairView]) -> Op
 }
 
 /// Asks for the members before the repair, because a node misses no partition until it has joined.
-async fn look(client: &Client) -> Result<(Layouts, Vec<MemberView>, Vec<RepairView>, Status), Failure> {
+async fn look(
+    client: &Client,
+) -> Result<(Layouts, Vec<MemberView>, Vec<RepairView>, Status), Failure> {
     let ask = async || {
-        Ok((client.layouts().await?, client.member_views().await?, client.repair().await?, client.status().await?))
+        Ok((
+            client.layouts().await?,
+            client.member_views().await?,
+            client.repair().await?,
+            client.status().await?,
+        ))
     };
-    patiently(None, ask).await.map_err(|failure| failure.hint("rebalancing continues: see `shoal cluster status`"))
+    patiently(None, ask)
+        .await
+        .map_err(|failure| failure.hint("rebalancing continues: see `shoal cluster status`"))
 }
 
 /// Repeats requests that fail, for as long as a node needs to restart, or for `within` if that is less.
@@ -93,7 +111,8 @@ pub(super) async fn patiently<T>(
         match ask().await {
             Err(failure)
                 if began.elapsed() < within.unwrap_or(OUTAGE_MAX).min(OUTAGE_MAX)
-                    && !["unauthenticated", "forbidden", "bad_request"].contains(&failure.code()) =>
+                    && !["unauthenticated", "forbidden", "bad_request"]
+                        .contains(&failure.code()) =>
             {
                 tokio::time::sleep(PAUSE_MAX).await;
             }
@@ -110,10 +129,18 @@ struct Receivers {
 }
 
 impl Receivers {
-    fn describe(&mut self, views: &[RepairView], awaited: Option<String>, with_bar: bool) -> String {
+    fn describe(
+        &mut self,
+        views: &[RepairView],
+        awaited: Option<String>,
+        with_bar: bool,
+    ) -> String {
         let mut progress = total_progress(views);
-        let each = views.iter().filter_map(|view| Some((view.node, view.report.as_ref()?.progress)));
-        self.done_bytes.extend(each.filter(|(_, one)| one.is_transfer).map(|(node, one)| (node, one.bytes_done)));
+        let each =
+            views.iter().filter_map(|view| Some((view.node, view.report.as_ref()?.progress)));
+        self.done_bytes.extend(
+            each.filter(|(_, one)| one.is_transfer).map(|(node, one)| (node, one.bytes_done)),
+        );
         progress.bytes_done = self.done_bytes.values().sum();
         let is_any_silent = views.iter().any(|view| view.report.is_none());
         let text = match awaited {
@@ -122,7 +149,8 @@ impl Receivers {
             Some(awaited) if is_any_silent => format!("{}; {awaited}", line(&progress, with_bar)),
             Some(_) | None => line(&progress, with_bar),
         };
-        let mut failing = views.iter().flat_map(|view| &view.report).flat_map(|report| &report.failing);
+        let mut failing =
+            views.iter().flat_map(|view| &view.report).flat_map(|report| &report.failing);
         match failing.find(|one| one.is_stalled) {
             Some(stalled) => format!("{text}; repair is stalled, because {}", stalled.cause),
             None => text,

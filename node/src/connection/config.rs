@@ -34,7 +34,8 @@ impl ConfigSource {
     /// Combines the sources: flags override `SHOAL_*`, which override the file.
     pub(crate) fn settings(self) -> Result<Settings, Failure> {
         let environment = Settings::from_env(variables()?)?;
-        let file = self.config.map(|path| Settings::from_file(&path)).transpose()?.unwrap_or_default();
+        let file =
+            self.config.map(|path| Settings::from_file(&path)).transpose()?.unwrap_or_default();
         Ok(Settings::merge([file, environment, self.flags])?)
     }
 
@@ -53,14 +54,17 @@ impl ConfigSource {
 pub(crate) fn url_of_environment() -> Option<ClusterUrl> {
     let config = variable("SHOAL_CONFIG").map(PathBuf::from);
     let settings = ConfigSource { config, flags: Settings::default() }.settings().ok()?;
-    let names_a_node = is_complete(&settings) || settings.secret.is_some() || settings.secret_file.is_some();
+    let names_a_node =
+        is_complete(&settings) || settings.secret.is_some() || settings.secret_file.is_some();
     url_of(&settings).ok().filter(|_| names_a_node)
 }
 
 /// Returns the operator's credentials if the environment configures a node.
 pub(crate) fn operator_of_environment() -> Result<Option<Operator>, Failure> {
     let named = ["SHOAL_SECRET", "SHOAL_SECRET_FILE", "SHOAL_CA_FILE"];
-    let given = named.into_iter().filter_map(|name| Some((name.to_owned(), variable(name)?.into_string().ok()?)));
+    let given = named
+        .into_iter()
+        .filter_map(|name| Some((name.to_owned(), variable(name)?.into_string().ok()?)));
     operator_of(&Settings::from_env(given)?)
 }
 
@@ -94,14 +98,19 @@ pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
             let config = source.resolve()?;
             config.ca_pin()?;
             config.web.certificate.as_ref().map_or(Ok(()), HttpsFiles::check)?;
-            if out.is_json() { out.document(&serde_json::json!({ "ok": true })) } else { out.line("ok") }
+            if out.is_json() {
+                out.document(&serde_json::json!({ "ok": true }))
+            } else {
+                out.line("ok")
+            }
         }
         Command::Show(source) => {
             let shown = source.resolve()?.show().to_string();
             if !out.is_json() {
                 return out.bytes(shown.as_bytes());
             }
-            let table: serde_json::Value = toml::from_str(&shown).map_err(|error| Failure::new(CONFIG, error))?;
+            let table: serde_json::Value =
+                toml::from_str(&shown).map_err(|error| Failure::new(CONFIG, error))?;
             out.document(&table)
         }
     }
@@ -131,7 +140,11 @@ pub(crate) fn url_of(settings: &Settings) -> Result<ClusterUrl, Failure> {
 /// Returns the address at which a listener is reached from its own machine.
 fn reachable(mut listen: SocketAddr) -> SocketAddr {
     if listen.ip().is_unspecified() {
-        listen.set_ip(if listen.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+        listen.set_ip(if listen.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
     }
     listen
 }
@@ -145,7 +158,8 @@ mod tests {
         assert_eq!(url_of(&Settings::default()).unwrap().addresses, ["127.0.0.1:7400"]);
         let everywhere = Settings { listen: "0.0.0.0:7401".parse().ok(), ..Settings::default() };
         assert_eq!(url_of(&everywhere).unwrap().addresses, ["127.0.0.1:7401"]);
-        let advertised = Settings { advertise_client: Some(vec!["db.example:7400".into()]), ..everywhere };
+        let advertised =
+            Settings { advertise_client: Some(vec!["db.example:7400".into()]), ..everywhere };
         assert_eq!(url_of(&advertised).unwrap().addresses, ["db.example:7400"]);
     }
 
@@ -153,7 +167,8 @@ mod tests {
     fn the_url_needs_neither_the_name_nor_the_data_directory() {
         for secret in [None, Some(ClusterSecrets::parse(&"ab".repeat(32)).unwrap())] {
             let least = Settings { secret, ..Settings::default() };
-            let complete = Settings { data_dir: Some("d".into()), name: Some("a".into()), ..least.clone() };
+            let complete =
+                Settings { data_dir: Some("d".into()), name: Some("a".into()), ..least.clone() };
             assert_eq!(url_of(&least).unwrap(), url_of(&complete).unwrap());
         }
     }

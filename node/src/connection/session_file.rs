@@ -55,7 +55,8 @@ impl SessionFile {
 
     /// Stores the session for the next command.
     pub(crate) fn put_back(&self, session: &StoredSession) -> Result<(), Failure> {
-        private_files::replace(&self.path, &session.encode()).map_err(|error| Failure::file(&self.path, &error))
+        private_files::replace(&self.path, &session.encode())
+            .map_err(|error| Failure::file(&self.path, &error))
     }
 }
 
@@ -69,7 +70,10 @@ pub(crate) fn state_dir() -> Result<PathBuf, Failure> {
     let set = |name| variable(name).map(PathBuf::from);
     let state = set("XDG_STATE_HOME").or_else(|| Some(set("HOME")?.join(".local/state")));
     let missing = || {
-        Failure::new(crate::terminal::failure::CONFIG, "cannot store sessions: neither XDG_STATE_HOME nor HOME is set")
+        Failure::new(
+            crate::terminal::failure::CONFIG,
+            "cannot store sessions: neither XDG_STATE_HOME nor HOME is set",
+        )
     };
     Ok(state.ok_or_else(|| missing().hint("set one of them, or use --sessionless"))?.join("shoal"))
 }
@@ -101,7 +105,8 @@ mod tests {
     const CA: CaPin = CaPin([7; 32]);
 
     fn stored(n: u64) -> StoredSession {
-        Session::new(SessionGrant { actor: Actor(1 << 63 | n), mac: [0; 16], lag_days: 0 }).suspend()
+        Session::new(SessionGrant { actor: Actor(1 << 63 | n), mac: [0; 16], lag_days: 0 })
+            .suspend()
     }
 
     #[test]
@@ -121,7 +126,8 @@ mod tests {
     #[test]
     fn concurrent_commands_have_different_sessions() {
         let dir = tempfile::tempdir().unwrap();
-        let files: Vec<_> = (0..SLOTS).map(|_| SessionFile::take(dir.path(), &CA).unwrap().unwrap()).collect();
+        let files: Vec<_> =
+            (0..SLOTS).map(|_| SessionFile::take(dir.path(), &CA).unwrap().unwrap()).collect();
         assert!(SessionFile::take(dir.path(), &CA).unwrap().is_none());
         let other = CaPin([8; 32]);
         assert!(SessionFile::take(dir.path(), &other).unwrap().is_some());

@@ -41,7 +41,10 @@ impl Unknowns {
         let lock = lock.map_err(|error| Failure::file(&lock_path, &error))?;
         let operations = match std::fs::read(&path) {
             Ok(bytes) => decode(&bytes).ok_or_else(|| {
-                Failure::new(CONFIG, format!("{} has an unknown format or is damaged", path.display()))
+                Failure::new(
+                    CONFIG,
+                    format!("{} has an unknown format or is damaged", path.display()),
+                )
             })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(Failure::file(&path, &error)),
@@ -58,7 +61,8 @@ impl Unknowns {
     fn save(&self) -> Result<(), Failure> {
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&codec::encode(&self.operations));
-        private_files::replace(&self.path, &bytes).map_err(|error| Failure::file(&self.path, &error))
+        private_files::replace(&self.path, &bytes)
+            .map_err(|error| Failure::file(&self.path, &error))
     }
 }
 

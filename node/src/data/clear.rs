@@ -49,7 +49,8 @@ fn confirm(count: u64) -> Result<(), Failure> {
         return Ok(());
     }
     let matches = plural_as(count, "key matches", "keys match");
-    Err(Failure::usage(format!("{matches}; nothing was deleted")).hint("--yes deletes them without confirmation"))
+    Err(Failure::usage(format!("{matches}; nothing was deleted"))
+        .hint("--yes deletes them without confirmation"))
 }
 
 fn report(member: &str, count: u64, out: &mut Output) -> Result<(), Failure> {

@@ -83,7 +83,9 @@ impl ConditionArgs {
         has_other_condition: bool,
     ) -> Result<Option<Versioned>, Failure> {
         let is_conditional = has_other_condition || self != Self::default();
-        if is_conditional || client.keyspace(address.keyspace.as_str()).await?.info().spec.kind.has_versions() {
+        if is_conditional
+            || client.keyspace(address.keyspace.as_str()).await?.info().spec.kind.has_versions()
+        {
             return Ok(Some(self.fence.of(versioned(client, address).await?)));
         }
         Ok(None)
@@ -119,11 +121,19 @@ pub(crate) async fn versioned(client: &Client, address: &Address) -> Result<Vers
 }
 
 /// Applies a change, and prints the new version as JSON; without `--json`, success prints nothing.
-pub(crate) async fn apply(key: &Versioned, change: Change, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn apply(
+    key: &Versioned,
+    change: Change,
+    out: &mut Output,
+) -> Result<(), Failure> {
     print_version(key, key.apply(change).await?.version, out)
 }
 
-pub(crate) fn print_version(key: &Versioned, version: Version, out: &mut Output) -> Result<(), Failure> {
+pub(crate) fn print_version(
+    key: &Versioned,
+    version: Version,
+    out: &mut Output,
+) -> Result<(), Failure> {
     if out.is_json() {
         out.document(&json!({ "address": key.key().address().to_string(), "version": version }))
     } else {
@@ -139,7 +149,11 @@ pub(crate) async fn add(args: AddArgs, connect: &Connect, out: &mut Output) -> R
     if out.is_json() { out.document(&json!({ "value": value })) } else { out.line(value) }
 }
 
-pub(crate) async fn next(args: NextArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn next(
+    args: NextArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let block = versioned(&connect.open().await?, &args.address).await?.next(args.count).await?;
     if out.is_json() {
         out.document(&json!({ "first": block.start, "last": block.end - 1 }))
@@ -148,7 +162,11 @@ pub(crate) async fn next(args: NextArgs, connect: &Connect, out: &mut Output) ->
     }
 }
 
-pub(crate) async fn refence(args: RefenceArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn refence(
+    args: RefenceArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let key = versioned(&connect.open().await?, &args.address).await?.fenced(Version(args.fence));
     apply(&key, Change::Refence { wrong: Version(args.wrong) }, out).await
 }

@@ -23,14 +23,18 @@ impl FilterArgs {
     }
 
     pub(crate) fn read(&self) -> Result<Filter, Failure> {
-        let all = self.conditions.iter().try_fold(Filter::new(), |all, text| parse(text).map(|one| all.and(one)))?;
+        let all = self
+            .conditions
+            .iter()
+            .try_fold(Filter::new(), |all, text| parse(text).map(|one| all.and(one)))?;
         let branches = self.any.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>()?;
         Ok(if branches.is_empty() { all } else { all.any_of(branches) })
     }
 }
 
 fn parse(text: &str) -> Result<Filter, shoal_client::Error> {
-    let wrong = |reason: &str| RequestError::BadQuery { place: text.to_owned(), reason: reason.into() };
+    let wrong =
+        |reason: &str| RequestError::BadQuery { place: text.to_owned(), reason: reason.into() };
     Filter::from_json(&as_json(text.trim()).map_err(wrong)?)
 }
 
@@ -60,18 +64,19 @@ fn as_json(text: &str) -> Result<String, &'static str> {
         _ if value.is_empty() => return Err("the value is missing; write \"\" for an empty text"),
         _ if value.starts_with(['[', '{']) => return Err(NO_SCALAR),
         _ if value.contains(['=', '<', '>']) => return Err(SEVERAL),
-        _ if value.starts_with(['"', '\'']) => return Err("write a text without quotes, or between double quotes"),
+        _ if value.starts_with(['"', '\'']) => {
+            return Err("write a text without quotes, or between double quotes");
+        }
         _ => json!(value).to_string(),
     };
     Ok(format!(r#"{{{}:{{"{operator}":{operand}}}}}"#, json!(path.trim())))
 }
 
 const SIGNS: [char; 6] = ['=', '!', '<', '>', '^', '~'];
-const NO_OPERATOR: &str =
-    r#"expected a comparison such as 'due<20', in quotes for the shell, or JSON such as '{"due":{"exists":true}}'"#;
-const NO_SCALAR: &str =
-    r#"expected one value; for several write '{"FIELD":{"in":[1,2]}}', and for a nested field a.b=1"#;
-const SEVERAL: &str = "give each condition its own --where or --any; a text with = < or > needs double quotes";
+const NO_OPERATOR: &str = r#"expected a comparison such as 'due<20', in quotes for the shell, or JSON such as '{"due":{"exists":true}}'"#;
+const NO_SCALAR: &str = r#"expected one value; for several write '{"FIELD":{"in":[1,2]}}', and for a nested field a.b=1"#;
+const SEVERAL: &str =
+    "give each condition its own --where or --any; a text with = < or > needs double quotes";
 
 #[cfg(test)]
 mod tests {
@@ -94,8 +99,22 @@ mod tests {
 
     #[test]
     fn other_query_languages_are_refused_and_not_taken_for_text() {
-        for text in ["due", "=1", "a=", "a=>1", "a<>1", "a~=x", "a=1 and b=2", "1<a<5", "a=[1]", "a='x'", "{a:1}"] {
-            let refused = FilterArgs { conditions: vec![text.into()], any: Vec::new() }.read().expect_err(text);
+        for text in [
+            "due",
+            "=1",
+            "a=",
+            "a=>1",
+            "a<>1",
+            "a~=x",
+            "a=1 and b=2",
+            "1<a<5",
+            "a=[1]",
+            "a='x'",
+            "{a:1}",
+        ] {
+            let refused = FilterArgs { conditions: vec![text.into()], any: Vec::new() }
+                .read()
+                .expect_err(text);
             assert_eq!(refused.code(), "bad_query", "{text}");
         }
     }

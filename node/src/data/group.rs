@@ -98,7 +98,11 @@ impl ConfirmedGroup {
     }
 }
 
-pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    command: Command,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     let (id, change) = match command {
         Command::List { user } => return list(&client, user, out).await,
@@ -106,11 +110,19 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Purge(chosen) => return purge(&client, &chosen, out).await,
         Command::Create { kind } => {
             let created = client.create_group(&kind).await?;
-            return if out.is_json() { out.document(&group::membership(&created)) } else { out.line(created.id) };
+            return if out.is_json() {
+                out.document(&group::membership(&created))
+            } else {
+                out.line(created.id)
+            };
         }
         Command::Invite { group, role, email } => {
             let secret = client.invite(group, &role, email.as_deref()).await?;
-            return if out.is_json() { out.document(&group::invited(group, secret)) } else { out.line(secret) };
+            return if out.is_json() {
+                out.document(&group::invited(group, secret))
+            } else {
+                out.line(secret)
+            };
         }
         Command::Withdraw { group, invitation } => (group, GroupChange::Withdraw(invitation)),
         Command::Add { group, user, role } => (group, GroupChange::SetRole { user, role }),
@@ -129,12 +141,17 @@ async fn list(client: &Client, user: Option<UserId>, out: &mut Output) -> Result
     while let Some(row) = rows.next().await {
         let row = row?;
         let key = String::from_utf8_lossy(&row.key);
-        let value = if let Some(View::Register { values }) = &row.view { values.first() } else { None };
+        let value =
+            if let Some(View::Register { values }) = &row.view { values.first() } else { None };
         let id: Option<GroupId> = key.trim_start_matches(Group::PREFIX).parse().ok();
         match id.zip(value.and_then(Group::decode)) {
-            None => note(format_args!("warning: the row {key:?} is malformed, and gives no rights")),
+            None => {
+                note(format_args!("warning: the row {key:?} is malformed, and gives no rights"))
+            }
             Some((_, group)) if user.is_some_and(|user| group.role_of(user).is_none()) => {}
-            Some((id, group)) if out.is_json() => out.document(&group::document(id, &group, None))?,
+            Some((id, group)) if out.is_json() => {
+                out.document(&group::document(id, &group, None))?
+            }
             Some((id, group)) => {
                 table.push(vec![
                     id.to_string(),
@@ -159,12 +176,16 @@ async fn show(client: &Client, id: GroupId, out: &mut Output) -> Result<(), Fail
     out.line(format_args!("{} {id}, {}", group.kind, state(group)))?;
 
     let inviter = |user: Option<UserId>| user.map_or_else(|| "-".into(), |user| user.to_string());
-    let mut table = vec![["TYPE", "ID", "ROLE", "INVITER", "EMAIL", "NAME"].map(str::to_owned).to_vec()];
-    let shown = |text: Option<String>| text.map_or_else(|| "-".into(), |text| text.replace(is_formatting, ""));
+    let mut table =
+        vec![["TYPE", "ID", "ROLE", "INVITER", "EMAIL", "NAME"].map(str::to_owned).to_vec()];
+    let shown = |text: Option<String>| {
+        text.map_or_else(|| "-".into(), |text| text.replace(is_formatting, ""))
+    };
     // The token of a user shows the group, but no profiles.
     let has_profiles = client.caller().await?.user.is_none();
     for (user, member) in &group.members {
-        let Profile { email, name, .. } = if has_profiles { client.profile(*user).await? } else { Profile::default() };
+        let Profile { email, name, .. } =
+            if has_profiles { client.profile(*user).await? } else { Profile::default() };
         table.push(vec![
             "member".into(),
             user.to_string(),
@@ -192,13 +213,21 @@ async fn purge(client: &Client, chosen: &ConfirmedGroup, out: &mut Output) -> Re
     let group = client.show_group(chosen.group).await?;
     let policy = client.policy().await?;
     if !group.is_deleted {
-        return Err(Failure::usage("the group is not deleted").hint("run `shoal group delete` first"));
+        return Err(
+            Failure::usage("the group is not deleted").hint("run `shoal group delete` first")
+        );
     }
     if !policy.has_kind(&group.kind) {
-        return Err(Failure::usage(format!("the policy no longer says where the data of a `{}` is", group.kind)));
+        return Err(Failure::usage(format!(
+            "the policy no longer says where the data of a `{}` is",
+            group.kind
+        )));
     }
     let id = chosen.confirm("Delete all data of")?;
-    note(format_args!("waiting {:?}, after which no former member can write", policy.revoke_within()));
+    note(format_args!(
+        "waiting {:?}, after which no former member can write",
+        policy.revoke_within()
+    ));
     tokio::time::sleep(policy.revoke_within()).await;
 
     let mut count = 0;

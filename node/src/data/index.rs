@@ -63,24 +63,39 @@ pub(super) type PathList = Vec<FieldPath>;
 /// Warns of a list such as `a, b`. Names are literal, so its second field is not `b`.
 pub(super) fn note_spaces(paths: &[FieldPath]) {
     for path in paths.iter().filter(|path| path.to_string().starts_with(' ')) {
-        note(format_args!("note: the field `{path}` begins with a space; separate fields by commas alone"));
+        note(format_args!(
+            "note: the field `{path}` begins with a space; separate fields by commas alone"
+        ));
     }
 }
 
-pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    command: Command,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let client = connect.open().await?;
     match command {
         Command::Create(IndexArgs { scope, paths, name, across, wait }) => {
             let keyspace = client.keyspace(&scope.keyspace).await?;
             note_spaces(&paths);
-            let spec = IndexSpec { collection: scope.collection.unwrap_or_default().into(), paths, across };
+            let spec = IndexSpec {
+                collection: scope.collection.unwrap_or_default().into(),
+                paths,
+                across,
+            };
             if spec.collection.contains(&b'*') {
-                note("note: `*` is not a wildcard here; an index of `app/user` also covers `app/user:ada`");
+                note(
+                    "note: `*` is not a wildcard here; an index of `app/user` also covers `app/user:ada`",
+                );
             }
-            let created = keyspace.create_index(&name.unwrap_or_else(|| default_name(&spec)), spec).await?;
+            let created =
+                keyspace.create_index(&name.unwrap_or_else(|| default_name(&spec)), spec).await?;
             print(&[if wait { built(&keyspace, created).await? } else { created }], out)
         }
-        Command::List { keyspace } => print(&client.keyspace(keyspace.as_str()).await?.indexes().await?, out),
+        Command::List { keyspace } => {
+            print(&client.keyspace(keyspace.as_str()).await?.indexes().await?, out)
+        }
         Command::Drop { keyspace, name } => {
             client.keyspace(keyspace.as_str()).await?.drop_index(&name).await?;
             if out.is_json() { out.document(&json!({ "dropped": name })) } else { Ok(()) }
@@ -97,8 +112,11 @@ fn default_name(spec: &IndexSpec) -> String {
         collection if collection.is_empty() => format!("{paths}{across}"),
         collection => format!("{collection}-{paths}{across}"),
     };
-    let valid: String =
-        name.chars().filter(|c| c.is_ascii_alphanumeric() || "_-.".contains(*c)).take(NAME_CHARS).collect();
+    let valid: String = name
+        .chars()
+        .filter(|c| c.is_ascii_alphanumeric() || "_-.".contains(*c))
+        .take(NAME_CHARS)
+        .collect();
     let mut checksum = flate2::Crc::new();
     checksum.update(&[&spec.collection[..], name.as_bytes()].concat());
     if valid == name { name } else { format!("{valid}_{:08x}", checksum.sum()) }
@@ -112,14 +130,17 @@ async fn built(keyspace: &Keyspace, mut info: IndexInfo) -> Result<IndexInfo, Fa
     let mut noted_tenths = 0;
     while !info.is_ready() {
         let line = format!("building {name}: {} %", info.percent());
-        if bar.is_hidden() && std::mem::replace(&mut noted_tenths, info.percent() / 10) != noted_tenths {
+        if bar.is_hidden()
+            && std::mem::replace(&mut noted_tenths, info.percent() / 10) != noted_tenths
+        {
             note(&line);
         }
         bar.set_message(line);
         sleep(pause).await;
         pause = (pause * 2).min(PAUSE_LONGEST);
 
-        let found = keyspace.indexes().await?.into_iter().find(|listed| listed.index.id == info.index.id);
+        let found =
+            keyspace.indexes().await?.into_iter().find(|listed| listed.index.id == info.index.id);
         info = found.ok_or_else(|| Failure::new(NOT_FOUND, format!("index {name} was dropped")))?;
     }
     bar.finish_and_clear();
@@ -127,22 +148,34 @@ async fn built(keyspace: &Keyspace, mut info: IndexInfo) -> Result<IndexInfo, Fa
 }
 
 fn print(indexes: &[IndexInfo], out: &mut Output) -> Result<(), Failure> {
-    for node in indexes.iter().take(1).flat_map(|info| &info.nodes).filter(|node| node.progress.is_none()) {
-        note(format_args!("note: {} did not respond; it builds its indexes when it is back", node.name));
+    for node in
+        indexes.iter().take(1).flat_map(|info| &info.nodes).filter(|node| node.progress.is_none())
+    {
+        note(format_args!(
+            "note: {} did not respond; it builds its indexes when it is back",
+            node.name
+        ));
     }
     if out.is_json() {
         return indexes.iter().try_for_each(|info| out.document(&IndexDocument::from(info)));
     }
 
-    let mut table = vec![["NAME", "COLLECTION", "PATHS", "STATE", "ENTRIES", "SIZE"].map(str::to_owned).to_vec()];
+    let mut table = vec![
+        ["NAME", "COLLECTION", "PATHS", "STATE", "ENTRIES", "SIZE"].map(str::to_owned).to_vec(),
+    ];
     for info in indexes {
         let IndexSpec { collection, paths, across } = &info.index.spec;
-        let collection = if collection.is_empty() { "*".to_owned() } else { encode_part(collection) };
+        let collection =
+            if collection.is_empty() { "*".to_owned() } else { encode_part(collection) };
         table.push(vec![
             info.index.name.clone(),
             collection + if *across { ", across" } else { "" },
             FieldPath::join(paths),
-            if info.is_ready() { "ready".to_owned() } else { format!("building, {} %", info.percent()) },
+            if info.is_ready() {
+                "ready".to_owned()
+            } else {
+                format!("building, {} %", info.percent())
+            },
             info.entries().to_string(),
             HumanBytes(info.bytes()).to_string(),
         ]);
@@ -175,7 +208,11 @@ mod tests {
 
     #[test]
     fn a_default_name_is_that_of_the_python_client() {
-        let spec = IndexSpec { collection: "a/b".into(), paths: vec!["名".parse().unwrap()], across: false };
+        let spec = IndexSpec {
+            collection: "a/b".into(),
+            paths: vec!["名".parse().unwrap()],
+            across: false,
+        };
         assert_eq!(default_name(&spec), "ab-_35d9293c");
     }
 }

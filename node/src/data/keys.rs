@@ -78,23 +78,35 @@ pub(crate) async fn get(args: GetArgs, connect: &Connect, out: &mut Output) -> R
 pub(crate) async fn put(args: PutArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let value = args.value.read()?;
     let put = async |client| {
-        let Some(key) = args.conditions.key(&client, &args.target.address, args.if_absent).await? else {
-            return print_written(&args.target.address, &put_value(&client, &args, value).await?, out);
+        let Some(key) = args.conditions.key(&client, &args.target.address, args.if_absent).await?
+        else {
+            return print_written(
+                &args.target.address,
+                &put_value(&client, &args, value).await?,
+                out,
+            );
         };
         if !args.target.path.is_empty() || args.acks.is_given() {
-            return Err(Failure::usage("a consistent keyspace has no maps, and takes neither --w nor --sloppy"));
+            return Err(Failure::usage(
+                "a consistent keyspace has no maps, and takes neither --w nor --sloppy",
+            ));
         }
         let key = args.value.lifetime().map_or(key.clone(), |time| key.expires_in(time));
         let mut value = value;
         if args.value.keep_expiry {
             value.expires_at = key.read().await?.expires_at();
         }
-        conditional::apply(&key, Change::Put { value, condition: args.conditions.condition(args.if_absent) }, out).await
+        conditional::apply(
+            &key,
+            Change::Put { value, condition: args.conditions.condition(args.if_absent) },
+            out,
+        )
+        .await
     };
     connect.in_session(put).await.map_err(|failure| match failure.code() {
-        "wrong_type" if args.target.path.is_empty() => {
-            failure.hint("add --document to write a document; `shoal del` removes what is there, of any type")
-        }
+        "wrong_type" if args.target.path.is_empty() => failure.hint(
+            "add --document to write a document; `shoal del` removes what is there, of any type",
+        ),
         _ => to_write(failure),
     })
 }
@@ -113,7 +125,9 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
 
     let conflict = match client.keyspace(target.address.keyspace.as_str()).await?.info().spec.kind {
         KeyspaceKind::Merging { conflict, .. } => conflict,
-        KeyspaceKind::Consistent => return Ok(key.operate(target.wrap(Operation::Put { value })).await?),
+        KeyspaceKind::Consistent => {
+            return Ok(key.operate(target.wrap(Operation::Put { value })).await?);
+        }
     };
     let operation = target.wrap(match conflict {
         Conflict::Lww | Conflict::DeleteWins => Operation::Put { value },
@@ -125,9 +139,17 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
     }
 
     // A write that has observed another one replaces it, whatever the clocks show.
-    let read = if args.value.keep_expiry { Some(read_lifetimes(&key).await?) } else { key.read_before_write().await? };
+    let read = if args.value.keep_expiry {
+        Some(read_lifetimes(&key).await?)
+    } else {
+        key.read_before_write().await?
+    };
     let Some(snapshot) = read else { return Ok(key.r(1).operate(operation).await?) };
-    let there = if conflict.is_lww() { None } else { nested::only(target.views(&snapshot)?, TypeTag::Register)? };
+    let there = if conflict.is_lww() {
+        None
+    } else {
+        nested::only(target.views(&snapshot)?, TypeTag::Register)?
+    };
     let written = snapshot.operate(operation).await?;
     if let Some(view) = &there {
         note_removed_content("replaces", view);
@@ -141,14 +163,19 @@ pub(crate) async fn del(args: DelArgs, connect: &Connect, out: &mut Output) -> R
             if args.acks.is_given() {
                 return Err(Failure::usage("a consistent keyspace takes neither --w nor --sloppy"));
             }
-            return conditional::apply(&key, Change::Delete { condition: args.conditions.condition(false) }, out).await;
+            return conditional::apply(
+                &key,
+                Change::Delete { condition: args.conditions.condition(false) },
+                out,
+            )
+            .await;
         }
 
         match delete(&client, &args).await? {
             Some(written) => print_written(&args.address, &written, out),
-            None if out.is_json() => {
-                out.document(&serde_json::json!({ "address": args.address.to_string(), "acks": null }))
-            }
+            None if out.is_json() => out.document(
+                &serde_json::json!({ "address": args.address.to_string(), "acks": null }),
+            ),
             None => Ok(()),
         }
     };
@@ -160,7 +187,9 @@ async fn delete(client: &Client, args: &DelArgs) -> Result<Option<Written>, Fail
     if args.blind {
         return Ok(Some(key.delete().await?));
     }
-    let Some(snapshot) = key.read_before_write().await? else { return Ok(Some(key.r(1).delete().await?)) };
+    let Some(snapshot) = key.read_before_write().await? else {
+        return Ok(Some(key.r(1).delete().await?));
+    };
     if snapshot.is_absent() {
         note(format_args!("note: {} is absent", args.address));
         return Ok(None);
@@ -180,7 +209,9 @@ fn note_removed_content(verb: &str, view: &View) {
         View::Register { values } if values.len() > 1 => {
             note(format_args!("note: {verb} {} siblings: {shown}", values.len()));
         }
-        View::Conflict(views) => note(format_args!("note: {verb} {} live types: {shown}", views.len())),
+        View::Conflict(views) => {
+            note(format_args!("note: {verb} {} live types: {shown}", views.len()))
+        }
         View::Register { .. } | View::Flag(_) | View::Set(_) | View::Counter(_) | View::Map(_) => {
             note(format_args!("note: {verb} {shown}"));
         }

@@ -57,31 +57,40 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args, connect: &Connect) -> Result<(), Failure> {
     let program = Path::new(&args.command[0]);
-    let holder =
-        args.holder.clone().unwrap_or_else(|| format!("{}, process {}", program.display(), std::process::id()));
+    let holder = args
+        .holder
+        .clone()
+        .unwrap_or_else(|| format!("{}, process {}", program.display(), std::process::id()));
     let key = versioned(&connect.open().await?, &args.address).await?;
     let lock = key.key().lock().hold_for(args.length).holder(&holder)?;
     let mut signals = Signals::listen()?;
-    let lease = acquire_unless_signalled(&lock, args.wait, &mut signals).await.map_err(|error| {
-        if matches!(error, Error::Unmet(Unmet::Exists { .. })) {
-            Failure::from(error).hint("the key has a value and is not a lock; `shoal del` frees it")
-        } else if matches!(error, Error::Unmet(Unmet::Held { .. })) {
-            Failure::from(error).hint(format_args!("`shoal get {}` prints its holder", args.address))
-        } else {
-            error.into()
-        }
-    })?;
+    let lease =
+        acquire_unless_signalled(&lock, args.wait, &mut signals).await.map_err(|error| {
+            if matches!(error, Error::Unmet(Unmet::Exists { .. })) {
+                Failure::from(error)
+                    .hint("the key has a value and is not a lock; `shoal del` frees it")
+            } else if matches!(error, Error::Unmet(Unmet::Held { .. })) {
+                Failure::from(error)
+                    .hint(format_args!("`shoal get {}` prints its holder", args.address))
+            } else {
+                error.into()
+            }
+        })?;
 
     let ended = run_command(&args, &lease, &mut signals).await.transpose();
     let Some(ended) = ended.filter(|_| lease.is_held()) else {
         let _ = timeout(lease.remaining(), lease.release()).await;
         let lost = Failure::from(Error::Unmet(Unmet::NotHeld));
-        return Err(lost.hint("the lease could not be renewed while the command ran; another holder may have begun"));
+        return Err(lost.hint(
+            "the lease could not be renewed while the command ran; another holder may have begun",
+        ));
     };
     match lease.release().await {
         Ok(()) => {}
         Err(error @ Error::Unmet(_)) => return Err(error.into()),
-        Err(error) => note(format_args!("note: the lock stays taken until its lease ends: {error}")),
+        Err(error) => {
+            note(format_args!("note: the lock stays taken until its lease ends: {error}"))
+        }
     }
 
     let status = ended?;
@@ -90,13 +99,19 @@ pub(crate) async fn run(args: Args, connect: &Connect) -> Result<(), Failure> {
 
 /// Acquires the lock. A signal ends this process, but first a lock that a request in flight gets is released. A second signal
 /// does not wait for that.
-async fn acquire_unless_signalled(lock: &Lock, wait: Option<Duration>, signals: &mut Signals) -> Result<Lease, Error> {
+async fn acquire_unless_signalled(
+    lock: &Lock,
+    wait: Option<Duration>,
+    signals: &mut Signals,
+) -> Result<Lease, Error> {
     let cancelled = Notify::new();
     let stop = async { _ = timeout(wait.unwrap_or(Duration::MAX), cancelled.notified()).await };
     let mut acquiring = pin!(async {
         let mut stop = pin!(stop);
         match lock.try_acquire().await {
-            Err(error) if wait != Some(Duration::ZERO) && stop.as_mut().now_or_never().is_none() => {
+            Err(error)
+                if wait != Some(Duration::ZERO) && stop.as_mut().now_or_never().is_none() =>
+            {
                 if matches!(error, Error::Unmet(Unmet::Held { .. })) {
                     note(format_args!("waiting: {error}"));
                 }
@@ -120,7 +135,11 @@ async fn acquire_unless_signalled(lock: &Lock, wait: Option<Duration>, signals: 
 }
 
 /// Runs the command and its children to their end. Returns `None` if they were stopped because the lease was ending.
-async fn run_command(args: &Args, lease: &Lease, signals: &mut Signals) -> Result<Option<ExitStatus>, Failure> {
+async fn run_command(
+    args: &Args,
+    lease: &Lease,
+    signals: &mut Signals,
+) -> Result<Option<ExitStatus>, Failure> {
     let program = Path::new(&args.command[0]);
     let margin = stop_margin(args.length);
     if lease.remaining() <= margin {
@@ -128,7 +147,8 @@ async fn run_command(args: &Args, lease: &Lease, signals: &mut Signals) -> Resul
     }
     let mut command = Command::new(program);
     command.args(&args.command[1..]).env(FENCE_VARIABLE, lease.fence().to_string());
-    let mut family = ProcessFamily::spawn(&mut command).map_err(|error| Failure::file(program, &error))?;
+    let mut family =
+        ProcessFamily::spawn(&mut command).map_err(|error| Failure::file(program, &error))?;
 
     tokio::select! {
         biased;
@@ -150,13 +170,19 @@ fn stop_margin(length: Duration) -> Duration {
 
 /// Returns the time from SIGTERM to SIGKILL, if so much of the lease remains.
 fn grace(remaining: Duration, margin: Duration) -> Duration {
-    if remaining.is_zero() { GRACE_AFTER_LOSS.min(margin / 2) } else { remaining.saturating_sub(margin / 2) }
+    if remaining.is_zero() {
+        GRACE_AFTER_LOSS.min(margin / 2)
+    } else {
+        remaining.saturating_sub(margin / 2)
+    }
 }
 
 /// Returns the exit code as a shell reports it.
 pub(crate) fn exit_code(status: ExitStatus) -> u8 {
     #[cfg(unix)]
-    let code = status.code().or_else(|| Some(128 + std::os::unix::process::ExitStatusExt::signal(&status)?));
+    let code = status
+        .code()
+        .or_else(|| Some(128 + std::os::unix::process::ExitStatusExt::signal(&status)?));
     #[cfg(not(unix))]
     let code = status.code();
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
@@ -185,7 +211,13 @@ mod tests {
     #[test]
     fn sigkill_precedes_the_end_of_the_lease_also_if_sigterm_was_late() {
         let ms = Duration::from_millis;
-        assert_eq!([300, 2_000, 10_000, 3_600_000].map(ms).map(stop_margin), [100, 500, 2_000, 60_000].map(ms));
-        assert_eq!([2_000, 1_300, 400].map(|remaining| grace(ms(remaining), ms(2_000))), [1_000, 300, 0].map(ms));
+        assert_eq!(
+            [300, 2_000, 10_000, 3_600_000].map(ms).map(stop_margin),
+            [100, 500, 2_000, 60_000].map(ms)
+        );
+        assert_eq!(
+            [2_000, 1_300, 400].map(|remaining| grace(ms(remaining), ms(2_000))),
+            [1_000, 300, 0].map(ms)
+        );
     }
 }

@@ -35,7 +35,9 @@ struct ListedScope {
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let Some(scope) = args.scope else { return keyspace::run(keyspace::Command::List, connect, out).await };
+    let Some(scope) = args.scope else {
+        return keyspace::run(keyspace::Command::List, connect, out).await;
+    };
     let keyspace = connect.open().await?.keyspace(scope.keyspace.as_str()).await?;
     let prefix = decode_part(&args.prefix.unwrap_or_default());
     match (scope.collection, keyspace.info().spec.layout) {
@@ -43,21 +45,31 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
             collections(&keyspace.collection(root)?.below().collections(prefix).await?, out)
         }
         (None, _) if args.below => Err(lacks_root()),
-        (Some(collection), _) => keys(keyspace.collection(collection)?.scan().prefix(prefix), out).await,
+        (Some(collection), _) => {
+            keys(keyspace.collection(collection)?.scan().prefix(prefix), out).await
+        }
         (None, KeyspaceLayout::Key) => keys(keyspace.scan().prefix(prefix), out).await,
-        (None, KeyspaceLayout::Collection) => collections(&keyspace.collections(prefix).await?, out),
+        (None, KeyspaceLayout::Collection) => {
+            collections(&keyspace.collections(prefix).await?, out)
+        }
     }
 }
 
 fn collections(list: &CollectionList, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
-        list.collections.iter().try_for_each(|size| out.document(&CollectionDocument::from(size)))?;
+        list.collections
+            .iter()
+            .try_for_each(|size| out.document(&CollectionDocument::from(size)))?;
     } else if list.collections.is_empty() {
         note("note: no collections");
     } else {
         let mut table = vec![["COLLECTION", "KEYS", "SIZE"].map(str::to_owned).to_vec()];
         for size in &list.collections {
-            table.push(vec![encode_part(&size.name), size.keys.to_string(), HumanBytes(size.bytes).to_string()]);
+            table.push(vec![
+                encode_part(&size.name),
+                size.keys.to_string(),
+                HumanBytes(size.bytes).to_string(),
+            ]);
         }
         out.table(&table)?;
     }
@@ -69,7 +81,9 @@ async fn keys(scan: Scan, out: &mut Output) -> Result<(), Failure> {
     while let Some(row) = rows.next().await {
         let row = row?;
         if out.is_json() {
-            record::lines(&row.collection, &row.key, &View::Absent)?.iter().try_for_each(|line| out.line(line))?;
+            record::lines(&row.collection, &row.key, &View::Absent)?
+                .iter()
+                .try_for_each(|line| out.line(line))?;
         } else {
             out.line(encode_part(&row.key))?;
         }
@@ -79,9 +93,13 @@ async fn keys(scan: Scan, out: &mut Output) -> Result<(), Failure> {
 
 fn scope(text: &str) -> Result<ListedScope, String> {
     let text = text.strip_suffix('/').unwrap_or(text);
-    let (name, collection) = text.split_once('/').map_or((text, None), |(name, rest)| (name, Some(rest)));
+    let (name, collection) =
+        text.split_once('/').map_or((text, None), |(name, rest)| (name, Some(rest)));
     if collection.is_some_and(|collection| collection.is_empty() || collection.contains('/')) {
         return Err("expected KEYSPACE or KEYSPACE/COLLECTION; --prefix selects keys".into());
     }
-    Ok(ListedScope { keyspace: keyspace::name(name)?, collection: collection.map(|name| decode_part(name).into()) })
+    Ok(ListedScope {
+        keyspace: keyspace::name(name)?,
+        collection: collection.map(|name| decode_part(name).into()),
+    })
 }

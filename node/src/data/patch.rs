@@ -54,9 +54,12 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let merge = json_object(&source(args.merge.as_deref().unwrap_or("{}"))?)?;
     let filter = args.filter.read()?;
     let patch = async |client: Client| {
-        let Some(key) = args.conditions.key(&client, &args.address, args.filter.is_given()).await? else {
+        let Some(key) = args.conditions.key(&client, &args.address, args.filter.is_given()).await?
+        else {
             let key = args.acks.of(client.key(&args.address).await?);
-            let key = args.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
+            let key = args
+                .expires_in
+                .map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
             let written = if args.keep_expiry {
                 let operation = args.patch(&merge).into_operation()?;
                 read_lifetimes(&key).await?.operate(operation).await
@@ -72,8 +75,14 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
                 "a consistent keyspace takes only a merge patch, its conditions and its expiry",
             ));
         }
-        let key = args.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
-        print_version(&key, key.patch_when(&merge, &filter, args.conditions.condition(false)).await?, out)
+        let key = args
+            .expires_in
+            .map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
+        print_version(
+            &key,
+            key.patch_when(&merge, &filter, args.conditions.condition(false)).await?,
+            out,
+        )
     };
     connect.in_session(patch).await.map_err(|failure| match failure.code() {
         "wrong_type" => failure,
@@ -84,8 +93,12 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
 impl Args {
     fn patch(&self, merge: &RawValue) -> Patch {
-        let patch = self.add.iter().fold(Patch::new().merge(merge), |patch, (path, by)| patch.add(path, *by));
-        let patch = self.set_add.iter().fold(patch, |patch, (path, element)| patch.set_add(path, element));
+        let patch = self
+            .add
+            .iter()
+            .fold(Patch::new().merge(merge), |patch, (path, by)| patch.add(path, *by));
+        let patch =
+            self.set_add.iter().fold(patch, |patch, (path, element)| patch.set_add(path, element));
         self.set_remove.iter().fold(patch, |patch, (path, element)| patch.set_remove(path, element))
     }
 }
@@ -97,7 +110,8 @@ fn explained(error: Error) -> Failure {
         let failure = Failure::from(error).reworded("the key is not a document");
         failure.hint("`shoal put --document` creates or replaces a whole document")
     } else {
-        Failure::from(error).hint("`shoal get` shows the fields; a merge patch replaces one of any type")
+        Failure::from(error)
+            .hint("`shoal get` shows the fields; a merge patch replaces one of any type")
     }
 }
 
@@ -120,9 +134,15 @@ mod tests {
 
     #[test]
     fn a_refused_addition_blames_the_field() {
-        let error =
-            RequestError::WrongType { found: TypeTag::Register, wanted: TypeTag::Counter, field: vec!["n".into()] };
+        let error = RequestError::WrongType {
+            found: TypeTag::Register,
+            wanted: TypeTag::Counter,
+            field: vec!["n".into()],
+        };
         let text = explained(error.into()).to_string();
-        assert!(text.starts_with("error[wrong_type]: field `n` is not a signed 64-bit integer"), "{text}");
+        assert!(
+            text.starts_with("error[wrong_type]: field `n` is not a signed 64-bit integer"),
+            "{text}"
+        );
     }
 }

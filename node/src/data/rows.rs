@@ -5,7 +5,8 @@ use std::io;
 use futures_util::StreamExt;
 use serde_json::value::RawValue;
 use shoal_client::{
-    Aggregate, AggregateFunction, Aggregates, Client, Cursor, FieldPath, Row, Rows, Scan, SelectedRow, View,
+    Aggregate, AggregateFunction, Aggregates, Client, Cursor, FieldPath, Row, Rows, Scan,
+    SelectedRow, View,
 };
 use shoal_protocol::address::{decode_part, encode_part};
 use shoal_server::json::document::{DocumentRow, FieldsRow};
@@ -99,19 +100,31 @@ pub(super) struct ScanAddress {
     pub(super) collection: Option<Vec<u8>>,
 }
 
-pub(crate) async fn scan(args: ScanArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn scan(
+    args: ScanArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let (scan, is_weak) = args.rows.scan(&connect.open().await?).await?;
     let print = |row: &Row, view: &View, out: &mut Output| {
         if out.is_json() {
             return print_records(row, view, out);
         }
-        out.line(format_args!("{}\t{}", args.name(&row.collection, &row.key), plain_view(view).replace('\n', "\t")))
+        out.line(format_args!(
+            "{}\t{}",
+            args.name(&row.collection, &row.key),
+            plain_view(view).replace('\n', "\t")
+        ))
     };
     let (rows, _) = args.print(scan, print, out).await?;
     complete(rows.is_complete(), is_weak, out)
 }
 
-pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn find(
+    args: FindArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let filter = args.filter.read()?;
     let (scan, is_weak) = args.scan.rows.scan(&connect.open().await?).await?;
     let scan = args.order.iter().fold(scan.filter(filter), Scan::order);
@@ -120,7 +133,10 @@ pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) ->
     if !paths.is_empty() {
         let print = |row: &SelectedRow, out: &mut Output| -> Result<(), Failure> {
             if out.is_json() {
-                return out.document(&FieldsRow::new(&row.collection, &row.key, &row.json).map_err(io::Error::from)?);
+                return out.document(
+                    &FieldsRow::new(&row.collection, &row.key, &row.json)
+                        .map_err(io::Error::from)?,
+                );
             }
             let name = args.scan.name(&row.collection, &row.key);
             out.line(format_args!("{name}\t{}", String::from_utf8_lossy(&row.json)))
@@ -133,7 +149,8 @@ pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) ->
 
     let print = |row: &Row, view: &View, out: &mut Output| {
         if out.is_json() {
-            let document = DocumentRow::new(&row.collection, &row.key, view, None).expiring(view, row.lifetime);
+            let document = DocumentRow::new(&row.collection, &row.key, view, None)
+                .expiring(view, row.lifetime);
             return out.document(&document.versioned(Versioning::new(row.version, row.lease)));
         }
         let name = args.scan.name(&row.collection, &row.key);
@@ -144,11 +161,17 @@ pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) ->
     complete(rows.is_complete(), is_weak, out)
 }
 
-pub(crate) async fn count(args: CountArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn count(
+    args: CountArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let filter = args.filter.read()?;
     let (scan, is_weak) = args.rows.scan(&connect.open().await?).await?;
     let mut aggregates = Vec::new();
-    for (function, paths) in AggregateFunction::ALL.into_iter().zip([&args.sum, &args.min, &args.max]) {
+    for (function, paths) in
+        AggregateFunction::ALL.into_iter().zip([&args.sum, &args.min, &args.max])
+    {
         aggregates.extend(paths.iter().map(|path| (function, path.as_str())));
     }
     let Aggregates { count, values } = scan.filter(filter).aggregate(&aggregates).await?;
@@ -171,7 +194,9 @@ pub(crate) async fn count(args: CountArgs, connect: &Connect, out: &mut Output) 
 
 impl FindArgs {
     fn note_cost<R>(&self, rows: &Rows<R>, is_empty: bool) {
-        let how = rows.index().map_or_else(|| "without an index".to_owned(), |name| format!("with the index {name}"));
+        let how = rows
+            .index()
+            .map_or_else(|| "without an index".to_owned(), |name| format!("with the index {name}"));
         note(format_args!("note: examined {} {how}", plural(rows.examined(), "row")));
         if let Some(order) = self.order.as_ref().filter(|_| is_empty && rows.examined() > 0) {
             note(format_args!(

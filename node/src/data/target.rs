@@ -111,7 +111,11 @@ impl Target {
     }
 
     /// Reads this place and fails if its content is not of type `wanted`.
-    pub(crate) async fn read_as(&self, connect: &Connect, wanted: TypeTag) -> Result<Option<View>, Failure> {
+    pub(crate) async fn read_as(
+        &self,
+        connect: &Connect,
+        wanted: TypeTag,
+    ) -> Result<Option<View>, Failure> {
         let snapshot = self.read(connect).await?;
         Ok(nested::typed_at(snapshot.view().clone(), &self.path, wanted)?)
     }
@@ -135,11 +139,22 @@ impl Target {
                 let Address { collection, key, .. } = &self.address;
                 let collection = (!collection.is_empty()).then(|| Name::of(collection));
                 let key = Name::of(key);
-                out.document(&ReadDocument { address, collection, key, field, content, context, versioning })
+                out.document(&ReadDocument {
+                    address,
+                    collection,
+                    key,
+                    field,
+                    content,
+                    context,
+                    versioning,
+                })
             });
         }
         if views.len() > 1 {
-            note(format_args!("note: the key holds values of {} types; `shoal del` removes them all", views.len()));
+            note(format_args!(
+                "note: the key holds values of {} types; `shoal del` removes them all",
+                views.len()
+            ));
         }
         views.iter().try_for_each(|view| {
             if let View::Map(_) = view {
@@ -171,9 +186,15 @@ pub(crate) fn print_view(view: &View, out: &mut Output) -> Result<(), Failure> {
 }
 
 /// Prints the result of a write as JSON; without `--json`, success prints nothing.
-pub(crate) fn print_written(address: &Address, written: &Written, out: &mut Output) -> Result<(), Failure> {
+pub(crate) fn print_written(
+    address: &Address,
+    written: &Written,
+    out: &mut Output,
+) -> Result<(), Failure> {
     if written.weak {
-        note("note: the write is weak; reads or queries can miss it, and it is lost if the nodes that have it fail");
+        note(
+            "note: the write is weak; reads or queries can miss it, and it is lost if the nodes that have it fail",
+        );
     }
     if written.at_least_once {
         note(
@@ -199,12 +220,16 @@ pub(crate) fn print_written(address: &Address, written: &Written, out: &mut Outp
 
 /// Prints one value: JSON and text as a line, other types as raw bytes.
 fn print_value(value: &Value, out: &mut Output) -> Result<(), Failure> {
-    let is_line = value.content_type == ContentType::Json || value.content_type.name().starts_with("text/");
+    let is_line =
+        value.content_type == ContentType::Json || value.content_type.name().starts_with("text/");
     if !is_line && out.is_terminal() {
         let bytes = value.bytes.len();
         let kind = &value.content_type;
-        return Err(Failure::usage(format!("refusing to print {} of {kind} on a terminal", plural(bytes, "byte")))
-            .hint("redirect standard output, or use --json"));
+        return Err(Failure::usage(format!(
+            "refusing to print {} of {kind} on a terminal",
+            plural(bytes, "byte")
+        ))
+        .hint("redirect standard output, or use --json"));
     }
     if out.is_terminal() {
         return out.line(String::from_utf8_lossy(&value.bytes));

@@ -32,24 +32,47 @@ pub(crate) struct SnapshotArgs {
     addresses: Vec<Address>,
 }
 
-pub(crate) async fn run(args: TransactionArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    args: TransactionArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let text = source(&if args.file == "-" { args.file } else { format!("@{}", args.file) })?;
     let client = connect.open().await?;
     let transaction = JsonTransaction::parse(&text, client.time()).map_err(Error::from)?;
     commit(&client, &transaction, out).await
 }
 
-pub(crate) async fn snapshot(args: SnapshotArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let get = |address: Address| JsonAction { at: address.to_string(), address, kind: ActionKind::Get, fence: None };
-    let transaction = JsonTransaction { idempotency_key: None, actions: args.addresses.into_iter().map(get).collect() };
+pub(crate) async fn snapshot(
+    args: SnapshotArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let get = |address: Address| JsonAction {
+        at: address.to_string(),
+        address,
+        kind: ActionKind::Get,
+        fence: None,
+    };
+    let transaction = JsonTransaction {
+        idempotency_key: None,
+        actions: args.addresses.into_iter().map(get).collect(),
+    };
     commit(&connect.open().await?, &transaction, out).await
 }
 
-async fn commit(client: &Client, transaction: &JsonTransaction, out: &mut Output) -> Result<(), Failure> {
+async fn commit(
+    client: &Client,
+    transaction: &JsonTransaction,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let mut actions = Vec::new();
     for JsonAction { address, kind, fence, .. } in &transaction.actions {
         let key = versioned(client, address).await?;
-        actions.push(Action::new(&fence.map_or_else(|| key.clone(), |fence| key.fenced(fence)), kind.clone()));
+        actions.push(Action::new(
+            &fence.map_or_else(|| key.clone(), |fence| key.fenced(fence)),
+            kind.clone(),
+        ));
     }
     let outcome = match transaction.idempotency_key {
         Some(idempotency_key) => client.commit_once(idempotency_key, actions).await,
@@ -58,8 +81,10 @@ async fn commit(client: &Client, transaction: &JsonTransaction, out: &mut Output
     if out.is_json()
         && let Err(Error::Refused(refused)) = &outcome
     {
-        let unmet: Vec<_> =
-            refused.iter().map(|action| UnmetAction { index: action.index as u16, unmet: action.unmet }).collect();
+        let unmet: Vec<_> = refused
+            .iter()
+            .map(|action| UnmetAction { index: action.index as u16, unmet: action.unmet })
+            .collect();
         // The exit code must tell of the refusal, also if standard output is closed.
         drop(out.document(&transaction.refusal(&unmet)).and_then(|()| out.flush()));
     }
@@ -68,12 +93,15 @@ async fn commit(client: &Client, transaction: &JsonTransaction, out: &mut Output
         if is_repeatable { Failure::from(error).hint(SAFE_TO_REPEAT) } else { error.into() }
     })?;
     if out.is_json() {
-        return out.document(&transaction.response(&results).map_err(|error| Failure::new(SYSTEM, error))?);
+        return out.document(
+            &transaction.response(&results).map_err(|error| Failure::new(SYSTEM, error))?,
+        );
     }
 
     // Values can be too long for the columns of a table.
     for (action, result) in transaction.actions.iter().zip(&results) {
-        let version = result.version.map_or_else(|| "absent".to_owned(), |version| version.to_string());
+        let version =
+            result.version.map_or_else(|| "absent".to_owned(), |version| version.to_string());
         match result.value.as_ref().map(plain).or(result.number.map(|number| number.to_string())) {
             Some(value) => out.line(format_args!("{}\t{version}\t{value}", action.address))?,
             None => out.line(format_args!("{}\t{version}", action.address))?,
@@ -82,4 +110,5 @@ async fn commit(client: &Client, transaction: &JsonTransaction, out: &mut Output
     Ok(())
 }
 
-const SAFE_TO_REPEAT: &str = "read the keys, or run the command again: with the same `idempotency_key` it counts once";
+const SAFE_TO_REPEAT: &str =
+    "read the keys, or run the command again: with the same `idempotency_key` it counts once";

@@ -33,7 +33,11 @@ pub(crate) enum RegisterCommand {
     Del(DelArgs),
 }
 
-pub(crate) async fn register(command: RegisterCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn register(
+    command: RegisterCommand,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     match command {
         RegisterCommand::Get(args) => keys::get(args, connect, out).await,
         RegisterCommand::Put(args) => keys::put(args, connect, out).await,
@@ -67,10 +71,16 @@ pub(crate) enum CounterCommand {
 }
 
 pub(super) fn amount(text: &str) -> Result<i64, &'static str> {
-    text.parse().map_err(|_| "a counter takes whole numbers of 64 bits; count in a smaller unit, such as cents")
+    text.parse().map_err(
+        |_| "a counter takes whole numbers of 64 bits; count in a smaller unit, such as cents",
+    )
 }
 
-pub(crate) async fn counter(command: CounterCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn counter(
+    command: CounterCommand,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     match command {
         CounterCommand::Get(target) => {
             let value = match target.read_as(connect, TypeTag::Counter).await? {
@@ -79,8 +89,12 @@ pub(crate) async fn counter(command: CounterCommand, connect: &Connect, out: &mu
             };
             if out.is_json() { out.document(&json!({ "value": value })) } else { out.line(value) }
         }
-        CounterCommand::Add { change, by } => change.operate(vec![Operation::CounterAdd { by }], connect, out).await,
-        CounterCommand::Reset(change) => change.operate(vec![Operation::CounterReset], connect, out).await,
+        CounterCommand::Add { change, by } => {
+            change.operate(vec![Operation::CounterAdd { by }], connect, out).await
+        }
+        CounterCommand::Reset(change) => {
+            change.operate(vec![Operation::CounterReset], connect, out).await
+        }
     }
 }
 
@@ -124,16 +138,24 @@ impl Elements {
             return Ok(Element::Bytes(bytes.into()));
         }
         let text = String::from_utf8(bytes);
-        let text = text.map_err(|_| Failure::usage("an element is not UTF-8").hint("use --bytes"))?;
+        let text =
+            text.map_err(|_| Failure::usage("an element is not UTF-8").hint("use --bytes"))?;
         if !self.int {
             return Ok(Element::Text(text));
         }
-        let int = text.trim().parse().map_err(|_| Failure::usage(format!("`{argument}` is not a 64-bit integer")))?;
+        let int = text
+            .trim()
+            .parse()
+            .map_err(|_| Failure::usage(format!("`{argument}` is not a 64-bit integer")))?;
         Ok(Element::Int(int))
     }
 }
 
-pub(crate) async fn set(command: SetCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn set(
+    command: SetCommand,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     match command {
         SetCommand::Get(target) => {
             let elements = match target.read_as(connect, TypeTag::Set).await? {
@@ -148,11 +170,13 @@ pub(crate) async fn set(command: SetCommand, connect: &Connect, out: &mut Output
             }
         }
         SetCommand::Add(elements) => {
-            let operations = elements.read()?.into_iter().map(|element| Operation::SetAdd { element });
+            let operations =
+                elements.read()?.into_iter().map(|element| Operation::SetAdd { element });
             elements.change.operate(operations.collect(), connect, out).await
         }
         SetCommand::Remove(elements) => {
-            let operations = elements.read()?.into_iter().map(|element| Operation::SetRemove { element });
+            let operations =
+                elements.read()?.into_iter().map(|element| Operation::SetRemove { element });
             elements.change.operate(operations.collect(), connect, out).await
         }
         SetCommand::Clear(change) => change.operate(vec![Operation::SetClear], connect, out).await,
@@ -188,7 +212,11 @@ pub(crate) enum MapCommand {
     },
 }
 
-pub(crate) async fn map(command: MapCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn map(
+    command: MapCommand,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     match command {
         MapCommand::Get(args) => keys::get(args, connect, out).await,
         MapCommand::Fields(target) => {
@@ -197,7 +225,11 @@ pub(crate) async fn map(command: MapCommand, connect: &Connect, out: &mut Output
                 _ => SortedMap::new(),
             };
             let names: Vec<&String> = fields.keys().collect();
-            if out.is_json() { out.document(&names) } else { names.iter().try_for_each(|name| out.line(name)) }
+            if out.is_json() {
+                out.document(&names)
+            } else {
+                names.iter().try_for_each(|name| out.line(name))
+            }
         }
         MapCommand::SetField { change: WriteArgs { target, acks }, name: field, value } => {
             let target = target.field(field);
@@ -233,13 +265,23 @@ pub(crate) enum FlagCommand {
     Disable(WriteArgs),
 }
 
-pub(crate) async fn flag(command: FlagCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn flag(
+    command: FlagCommand,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     match command {
         FlagCommand::Get(target) => {
             let on = target.read_as(connect, TypeTag::Flag).await?.unwrap_or(View::Flag(false));
-            if out.is_json() { out.document(&json!({ "value": on == View::Flag(true) })) } else { print_view(&on, out) }
+            if out.is_json() {
+                out.document(&json!({ "value": on == View::Flag(true) }))
+            } else {
+                print_view(&on, out)
+            }
         }
         FlagCommand::Enable(change) => change.operate(vec![Operation::Enable], connect, out).await,
-        FlagCommand::Disable(change) => change.operate(vec![Operation::Disable], connect, out).await,
+        FlagCommand::Disable(change) => {
+            change.operate(vec![Operation::Disable], connect, out).await
+        }
     }
 }

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use serde_json::json;
-use shoal_client::{Client, KeyspaceLayout, Row, View, Watch, WatchEvent, WatchFrom, WatchPosition};
+use shoal_client::{
+    Client, KeyspaceLayout, Row, View, Watch, WatchEvent, WatchFrom, WatchPosition,
+};
 use shoal_protocol::address::{decode_part, encode_part};
 use shoal_server::json::record;
 use shoal_server::os::private_files;
@@ -89,10 +91,13 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         }
         out.flush()?;
 
-        let gathered = match select(stop.as_mut(), pin!(args.gather(&mut changes, out.is_json(), &mut lines))).await {
-            Either::Left(_) => return Ok(()),
-            Either::Right((gathered, _)) => gathered,
-        };
+        let gathered =
+            match select(stop.as_mut(), pin!(args.gather(&mut changes, out.is_json(), &mut lines)))
+                .await
+            {
+                Either::Left(_) => return Ok(()),
+                Either::Right((gathered, _)) => gathered,
+            };
         if gathered.is_err() {
             return args.deliver(lines, out).await.and(gathered);
         }
@@ -118,19 +123,30 @@ fn lock_position(position_file: &Path) -> Result<File, Failure> {
 
 impl Args {
     /// Collects the lines of the next batch. There may be none, because a position also advances while nothing changes.
-    async fn gather(&self, changes: &mut Watch, is_json: bool, lines: &mut Vec<String>) -> Result<(), Failure> {
+    async fn gather(
+        &self,
+        changes: &mut Watch,
+        is_json: bool,
+        lines: &mut Vec<String>,
+    ) -> Result<(), Failure> {
         let is_batched = self.position.is_some() || !self.command.is_empty();
         let mut until = Instant::now() + QUIET_POSITION_EVERY;
         let mut bytes = 0;
         while let Ok(Some(event)) = timeout_at(until, changes.next()).await {
             match event {
                 Ok(event) => {
-                    let more = lines_of(&event, self.below || self.scope.first.is_none(), is_json || is_batched)?;
+                    let more = lines_of(
+                        &event,
+                        self.below || self.scope.first.is_none(),
+                        is_json || is_batched,
+                    )?;
                     bytes += more.iter().map(String::len).sum::<usize>();
                     lines.extend(more);
                 }
                 Err(error) if changes.has_ended() => return Err(error.into()),
-                Err(error) => note(format_args!("warning[{}]: {error}; the watch tries again", error.code())),
+                Err(error) => {
+                    note(format_args!("warning[{}]: {error}; the watch tries again", error.code()))
+                }
             }
             until = until.min(Instant::now() + GATHER);
             if !is_batched || bytes >= BATCH_BYTES_MAX {
@@ -142,19 +158,23 @@ impl Args {
 
     /// Prints a batch, or runs the command with it.
     async fn deliver(&self, lines: Vec<String>, out: &mut Output) -> Result<(), Failure> {
-        let Some((program, words)) = self.command.split_first().filter(|_| !lines.is_empty()) else {
+        let Some((program, words)) = self.command.split_first().filter(|_| !lines.is_empty())
+        else {
             return lines.iter().try_for_each(|line| out.line(line));
         };
         // Unlike a pipe, a file holds the whole batch even if this process dies.
         let mut input = tempfile::tempfile()?;
         writeln!(input, "{}", lines.join("\n"))?;
         input.rewind()?;
-        let status = Command::new(program).args(words).stdin(input).kill_on_drop(true).status().await;
+        let status =
+            Command::new(program).args(words).stdin(input).kill_on_drop(true).status().await;
         let status = status.map_err(|error| Failure::file(Path::new(program), &error))?;
         if status.success() {
             return Ok(());
         }
-        note(format_args!("note: the command has failed ({status}); the position stays before its batch"));
+        note(format_args!(
+            "note: the command has failed ({status}); the position stays before its batch"
+        ));
         Err(Failure::exit(status.code().and_then(|code| code.try_into().ok()).unwrap_or(1)))
     }
 
@@ -163,17 +183,20 @@ impl Args {
         match &self.position_file {
             Some(path) => private_files::replace(path, position.to_string().as_bytes())
                 .map_err(|error| Failure::file(path, &error)),
-            None if self.position.is_some() => out.document(&json!({ "position": position.to_string() })),
+            None if self.position.is_some() => {
+                out.document(&json!({ "position": position.to_string() }))
+            }
             None => Ok(()),
         }
     }
 
     fn stored_position(&self) -> Result<Option<WatchFrom>, Failure> {
-        let text = match self.position_file.as_ref().map(|path| (path, std::fs::read_to_string(path))) {
-            Some((_, Err(error))) if error.kind() == ErrorKind::NotFound => None,
-            Some((path, text)) => Some(text.map_err(|error| Failure::file(path, &error))?),
-            None => self.position.clone().filter(|text| !text.is_empty()),
-        };
+        let text =
+            match self.position_file.as_ref().map(|path| (path, std::fs::read_to_string(path))) {
+                Some((_, Err(error))) if error.kind() == ErrorKind::NotFound => None,
+                Some((path, text)) => Some(text.map_err(|error| Failure::file(path, &error))?),
+                None => self.position.clone().filter(|text| !text.is_empty()),
+            };
         Ok(text.map(|text| text.parse()).transpose()?.map(WatchFrom::Position))
     }
 
@@ -195,17 +218,25 @@ impl Args {
             (KeyspaceLayout::Collection | KeyspaceLayout::Key, Some(key)) => {
                 keyspace.collection(first.clone())?.key(key.clone())?.watch(from).await?
             }
-            (KeyspaceLayout::Collection, None) => keyspace.collection(first.clone())?.watch(from).await?,
+            (KeyspaceLayout::Collection, None) => {
+                keyspace.collection(first.clone())?.watch(from).await?
+            }
         })
     }
 }
 
 /// Returns the lines for an event. Without JSON, an event that names no key is a note instead.
-fn lines_of(event: &WatchEvent<Row>, names_collection: bool, is_json: bool) -> Result<Vec<String>, Failure> {
+fn lines_of(
+    event: &WatchEvent<Row>,
+    names_collection: bool,
+    is_json: bool,
+) -> Result<Vec<String>, Failure> {
     let (name, remark) = match event {
         WatchEvent::Changed(row) => return lines_of_row(row, names_collection, is_json),
         WatchEvent::CaughtUp => ("caught_up", "note: end of the current content; changes follow"),
-        WatchEvent::Restarted => ("restarted", "note: changes may have been missed; the current content follows"),
+        WatchEvent::Restarted => {
+            ("restarted", "note: changes may have been missed; the current content follows")
+        }
     };
     if is_json {
         return Ok(vec![json!({ name: true }).to_string()]);

@@ -60,8 +60,8 @@ struct ChaosRun<'a> {
 }
 
 pub(super) async fn run(args: ChaosArgs, dev: &RunningDev<'_>) -> Result<(), Failure> {
-    let _lock =
-        lock_chaos(dev.path)?.ok_or_else(|| Failure::usage("another `shoal dev chaos` runs on this cluster"))?;
+    let _lock = lock_chaos(dev.path)?
+        .ok_or_else(|| Failure::usage("another `shoal dev chaos` runs on this cluster"))?;
     let seed = match args.seed {
         Some(seed) => seed,
         None => u64::from(getrandom::u32().map_err(|error| Failure::new(SYSTEM, error))?),
@@ -78,8 +78,10 @@ pub(super) async fn run(args: ChaosArgs, dev: &RunningDev<'_>) -> Result<(), Fai
     };
 
     let mut signals = Signals::listen()?;
-    let mut family = ProcessFamily::spawn(Command::new(program).args(arguments).env("SHOAL_URL", dev.url.to_string()))
-        .map_err(|error| Failure::file(Path::new(program), &error))?;
+    let mut family = ProcessFamily::spawn(
+        Command::new(program).args(arguments).env("SHOAL_URL", dev.url.to_string()),
+    )
+    .map_err(|error| Failure::file(Path::new(program), &error))?;
     let ended = Notify::new();
     let command = async {
         let status = family.run(&mut signals).await;
@@ -88,7 +90,8 @@ pub(super) async fn run(args: ChaosArgs, dev: &RunningDev<'_>) -> Result<(), Fai
         chaos.log(&format!("the command has ended with exit code {code}"));
         Ok::<_, Failure>(code)
     };
-    let (injected, code) = join(chaos.inject_until(storm, timeout(length, ended.notified())), command).await;
+    let (injected, code) =
+        join(chaos.inject_until(storm, timeout(length, ended.notified())), command).await;
 
     let checked = match injected {
         Ok(()) => match select(pin!(chaos.check()), pin!(signals.next())).await {
@@ -115,7 +118,9 @@ impl<'a> ChaosRun<'a> {
         let mut probes = Vec::new();
         for DevNode { name, address, running, .. } in &nodes {
             if !running {
-                return Err(Failure::usage(format!("{name} is stopped; run `shoal dev start {name}` first")));
+                return Err(Failure::usage(format!(
+                    "{name} is stopped; run `shoal dev start {name}` first"
+                )));
             }
             let url = format!("shoal://{address}/?ca={}", dev.url.ca);
             probes.push(Client::builder().unrouted().access_token(&dev.token).connect(&url).await?);
@@ -135,7 +140,11 @@ impl<'a> ChaosRun<'a> {
                 fault = Fault::Kill;
             }
             let node = &self.nodes[index].name;
-            give(&self.dev.access, &NodeOrder::Inject { node: node.clone(), fault, is_chaos: true }).await?;
+            give(
+                &self.dev.access,
+                &NodeOrder::Inject { node: node.clone(), fault, is_chaos: true },
+            )
+            .await?;
             self.log(&format!("{fault} {node}"));
 
             let is_over = timeout(ROUND_UNIT * lasting, end.as_mut()).await.is_ok();
@@ -160,9 +169,11 @@ impl<'a> ChaosRun<'a> {
     async fn survives_wipe(&self) -> Result<bool, Failure> {
         let keyspaces = self.probes[0].list_keyspaces().await?;
         let mut classes = keyspaces.iter().map(|keyspace| keyspace.spec.class);
-        let has_neighbours =
-            |node: &DevNode| self.nodes.iter().filter(|other| other.region == node.region).count() >= 3;
-        Ok(self.nodes.iter().all(has_neighbours) && classes.all(|class| class.n >= 3 && class.w != 1))
+        let has_neighbours = |node: &DevNode| {
+            self.nodes.iter().filter(|other| other.region == node.region).count() >= 3
+        };
+        Ok(self.nodes.iter().all(has_neighbours)
+            && classes.all(|class| class.n >= 3 && class.w != 1))
     }
 
     /// Waits until every two holders of every partition have found their copies equal, after this call.
@@ -174,7 +185,10 @@ impl<'a> ChaosRun<'a> {
         give(&self.dev.access, &NodeOrder::AntiEntropy).await?;
         self.until(async || {
             let seconds = since.elapsed().as_secs();
-            agree_within(&self.probes[0].repair().await.map_err(|error| error.to_string())?, seconds)
+            agree_within(
+                &self.probes[0].repair().await.map_err(|error| error.to_string())?,
+                seconds,
+            )
         })
         .await?;
         self.log("the replicas agree");
@@ -189,8 +203,15 @@ impl<'a> ChaosRun<'a> {
         let began = Instant::now();
         while let Err(reason) = condition().await {
             if began.elapsed() >= self.recover_within {
-                let hint = format!("see `shoal repair status` and the logs in {}", self.dev.path.display());
-                return Err(Failure::new(NOT_RECOVERED, format!("the cluster has not recovered: {reason}")).hint(hint));
+                let hint = format!(
+                    "see `shoal repair status` and the logs in {}",
+                    self.dev.path.display()
+                );
+                return Err(Failure::new(
+                    NOT_RECOVERED,
+                    format!("the cluster has not recovered: {reason}"),
+                )
+                .hint(hint));
             }
             sleep(LOOK_EVERY).await;
         }

@@ -52,7 +52,8 @@ impl Child {
         let name = format!("n{number}");
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
 
-        let mut arguments: Vec<String> = ["server", "--cluster", CLUSTER_NAME].map(str::to_owned).into();
+        let mut arguments: Vec<String> =
+            ["server", "--cluster", CLUSTER_NAME].map(str::to_owned).into();
         let settings = [
             ("--name", name.clone()),
             ("--zone", name.clone()),
@@ -60,7 +61,8 @@ impl Child {
             ("--data-dir", text(directory.data(&name))),
             ("--secret-file", text(directory.secret_file())),
         ];
-        arguments.extend(settings.into_iter().flat_map(|(option, value)| [option.to_owned(), value]));
+        arguments
+            .extend(settings.into_iter().flat_map(|(option, value)| [option.to_owned(), value]));
         arguments.extend_from_slice(common);
 
         let log = directory.log(&name);
@@ -88,7 +90,9 @@ impl Child {
         let log = log.map_err(|error| Failure::file(&self.log, &error))?;
         let mut command = Command::new(&self.program);
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("SHOAL_") && !PASSED_VARIABLES.iter().any(|passed| name == *passed) {
+            if name.to_string_lossy().starts_with("SHOAL_")
+                && !PASSED_VARIABLES.iter().any(|passed| name == *passed)
+            {
                 command.env_remove(name);
             }
         }
@@ -194,14 +198,20 @@ impl Child {
         let Ok(status) = timeout(within, running.process.wait()).await else {
             running.process.kill().await?;
             self.running = None;
-            return Err(Failure::new(ENDED, format!("{} did not stop within {} s", self.name, within.as_secs())));
+            return Err(Failure::new(
+                ENDED,
+                format!("{} did not stop within {} s", self.name, within.as_secs()),
+            ));
         };
         let status = status?;
         self.running = None;
         if status.success() {
             return Ok(());
         }
-        Err(Failure::new(ENDED, format!("{} has ended with {status}; see {}", self.name, self.log.display())))
+        Err(Failure::new(
+            ENDED,
+            format!("{} has ended with {status}; see {}", self.name, self.log.display()),
+        ))
     }
 }
 

@@ -63,18 +63,31 @@ pub(super) struct RunningDev<'a> {
     pub(super) access: ControlAccess,
 }
 
-pub(super) async fn run(command: DevCommand, path: &Path, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn run(
+    command: DevCommand,
+    path: &Path,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let info = || DevInfo::read(path)?.ok_or_else(dev_does_not_run);
     match command {
-        DevCommand::Nodes(command) => change_nodes(command, &RunningDev::new(path, info()?)?, out).await,
-        DevCommand::Faults(command) => faults::run(command, &RunningDev::new(path, info()?)?, out).await,
+        DevCommand::Nodes(command) => {
+            change_nodes(command, &RunningDev::new(path, info()?)?, out).await
+        }
+        DevCommand::Faults(command) => {
+            faults::run(command, &RunningDev::new(path, info()?)?, out).await
+        }
         DevCommand::Chaos(args) => chaos::run(args, &RunningDev::new(path, info()?)?).await,
         DevCommand::Token(args) => login::token(args, &info()?, out).await,
         DevCommand::Login(args) => login::run(args, connect, out).await,
     }
 }
 
-async fn change_nodes(command: NodeCommand, dev: &RunningDev<'_>, out: &mut Output) -> Result<(), Failure> {
+async fn change_nodes(
+    command: NodeCommand,
+    dev: &RunningDev<'_>,
+    out: &mut Output,
+) -> Result<(), Failure> {
     if matches!(command, NodeCommand::Add { .. } | NodeCommand::Remove { .. }) {
         let nodes = give(&dev.access, &NodeOrder::List).await?;
         if let Some(node) = nodes.iter().find(|node| node.paused || !node.cut_from.is_empty()) {
@@ -94,9 +107,13 @@ async fn change_nodes(command: NodeCommand, dev: &RunningDev<'_>, out: &mut Outp
             (dev.serving(named(&node, &nodes)?).await?, "serving")
         }
         NodeCommand::Add { region } => {
-            let added = give(&dev.access, &NodeOrder::Add(region)).await?.pop().ok_or_else(dev_does_not_run)?;
+            let added = give(&dev.access, &NodeOrder::Add(region))
+                .await?
+                .pop()
+                .ok_or_else(dev_does_not_run)?;
             let added = dev.serving(added).await?;
-            layout::until_member(&dev.client(vec![added.address.clone()]).await?, &added.name).await?;
+            layout::until_member(&dev.client(vec![added.address.clone()]).await?, &added.name)
+                .await?;
             (added, "joined")
         }
         NodeCommand::Remove { node } => (dev.remove(&node).await?, "removed"),
@@ -106,14 +123,20 @@ async fn change_nodes(command: NodeCommand, dev: &RunningDev<'_>, out: &mut Outp
 
 pub(super) fn print(node: &DevNode, state: &str, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
-        return out.document(&json!({ "name": node.name, "address": node.address, "state": state }));
+        return out
+            .document(&json!({ "name": node.name, "address": node.address, "state": state }));
     }
     out.line(format_args!("{}  {}  {state}", node.name, node.address))
 }
 
 impl<'a> RunningDev<'a> {
     fn new(path: &'a Path, info: DevInfo) -> Result<Self, Failure> {
-        Ok(Self { path, url: info.url.parse()?, token: directory::token_in(path)?, access: info.control })
+        Ok(Self {
+            path,
+            url: info.url.parse()?,
+            token: directory::token_in(path)?,
+            access: info.control,
+        })
     }
 
     /// Ends all faults, and waits until the running nodes serve and reach each other.
@@ -135,7 +158,9 @@ impl<'a> RunningDev<'a> {
             }
             Ok(nodes
                 .iter()
-                .filter(|other| other.running && !other.paused && !other.cut_from.contains(&node.name))
+                .filter(|other| {
+                    other.running && !other.paused && !other.cut_from.contains(&node.name)
+                })
                 .count())
         };
         readiness::of_node(&self.url, &node.address, &self.token, running_count).await?;
@@ -153,10 +178,14 @@ impl<'a> RunningDev<'a> {
         let others = nodes.into_iter().filter(|other| other.running && other.name != name);
         let addresses: Vec<_> = others.map(|other| other.address).collect();
         if addresses.is_empty() {
-            return Err(Failure::usage(format!("no other node runs that could take the data of {name}")));
+            return Err(Failure::usage(format!(
+                "no other node runs that could take the data of {name}"
+            )));
         }
 
-        note(format_args!("moving the data of {name} to the other nodes; `shoal cluster status` shows what is left"));
+        note(format_args!(
+            "moving the data of {name} to the other nodes; `shoal cluster status` shows what is left"
+        ));
         layout::let_go(&self.client(addresses).await?, name, node.running).await?;
         give(&self.access, &NodeOrder::Remove(name.to_owned())).await?;
         Ok(node)

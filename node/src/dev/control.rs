@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
-use axum::http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, AUTHORIZATION, HOST, ORIGIN};
+use axum::http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, AUTHORIZATION, HOST, ORIGIN,
+};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -125,19 +127,25 @@ pub(super) fn serve(listener: TcpListener, routes: Router) {
             };
             let service = TowerToHyperService::new(routes.clone());
             tokio::spawn(
-                http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service),
+                http1::Builder::new()
+                    .timer(TokioTimer::new())
+                    .serve_connection(TokioIo::new(stream), service),
             );
         }
     });
 }
 
 /// Gives an order to a running `shoal dev`, and returns its nodes afterwards.
-pub(super) async fn give(access: &ControlAccess, order: &NodeOrder) -> Result<Vec<DevNode>, Failure> {
+pub(super) async fn give(
+    access: &ControlAccess,
+    order: &NodeOrder,
+) -> Result<Vec<DevNode>, Failure> {
     let body = serde_json::to_string(order).map_err(io::Error::from)?;
     let address = address(access);
     let secret = &access.secret;
     let length = body.len();
-    let head = format!("Host: {address}\r\nAuthorization: Bearer {secret}\r\nContent-Length: {length}");
+    let head =
+        format!("Host: {address}\r\nAuthorization: Bearer {secret}\r\nContent-Length: {length}");
 
     // HTTP/1.0 has no chunks, and ends the connection after the response.
     let mut stream = TcpStream::connect(address).await.map_err(|_| dev_does_not_run())?;
@@ -148,7 +156,9 @@ pub(super) async fn give(access: &ControlAccess, order: &NodeOrder) -> Result<Ve
     match response.split_once("\r\n\r\n").and_then(|(_, body)| serde_json::from_str(body).ok()) {
         Some(OrderOutcome::Nodes(nodes)) => Ok(nodes),
         Some(OrderOutcome::Failed { code, message }) => {
-            let known = [USAGE, NOT_FOUND, PORT_IN_USE, LISTEN, ENDED].into_iter().find(|known| known.name() == code);
+            let known = [USAGE, NOT_FOUND, PORT_IN_USE, LISTEN, ENDED]
+                .into_iter()
+                .find(|known| known.name() == code);
             Err(Failure::new(known.unwrap_or(SYSTEM), message))
         }
         None => Err(dev_does_not_run()),
@@ -162,7 +172,10 @@ async fn respond(
     body: Bytes,
 ) -> Response {
     if !is_local(&access, &headers) {
-        return (StatusCode::FORBIDDEN, "only programs and pages on this machine may control the cluster\n")
+        return (
+            StatusCode::FORBIDDEN,
+            "only programs and pages on this machine may control the cluster\n",
+        )
             .into_response();
     }
     let mut allowed = HeaderMap::new();
@@ -184,7 +197,10 @@ async fn respond(
     match has_outcome.await {
         Ok(Ok(nodes)) => (allowed, Json(OrderOutcome::Nodes(nodes))).into_response(),
         Ok(Err(failure)) => {
-            let failed = OrderOutcome::Failed { code: failure.code().into(), message: failure.message().into() };
+            let failed = OrderOutcome::Failed {
+                code: failure.code().into(),
+                message: failure.message().into(),
+            };
             (StatusCode::CONFLICT, allowed, Json(failed)).into_response()
         }
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, allowed).into_response(),
@@ -195,9 +211,12 @@ async fn respond(
 /// from a page of this machine.
 fn is_local(access: &ControlAccess, headers: &HeaderMap) -> bool {
     let is_local_page = |origin: &HeaderValue| {
-        let authority = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, rest)| rest);
+        let authority =
+            origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, rest)| rest);
         let parts = authority.and_then(|authority| authority.rsplit_once(':'));
-        parts.is_some_and(|(host, port)| matches!(host, "127.0.0.1" | "localhost") && port.parse::<u16>().is_ok())
+        parts.is_some_and(|(host, port)| {
+            matches!(host, "127.0.0.1" | "localhost") && port.parse::<u16>().is_ok()
+        })
     };
     let is_own_host = headers.get(HOST).is_some_and(|host| *host == address(access).to_string());
     is_own_host && headers.get(ORIGIN).is_none_or(is_local_page)
@@ -209,18 +228,27 @@ fn authorize(
     headers: &HeaderMap,
     body: &[u8],
 ) -> Result<NodeOrder, (StatusCode, &'static str)> {
-    let shown = headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
+    let shown =
+        headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
     let has = |secret: &str| shown.is_some_and(|shown| constant_time_eq(shown, secret.as_bytes()));
     if !has(&access.secret) && !has(&page_secret(access)) {
         return Err((StatusCode::UNAUTHORIZED, "the secret is missing or wrong\n"));
     }
-    let order = serde_json::from_slice(body).map_err(|_| (StatusCode::BAD_REQUEST, "invalid order\n"))?;
+    let order =
+        serde_json::from_slice(body).map_err(|_| (StatusCode::BAD_REQUEST, "invalid order\n"))?;
     let is_for_pages = matches!(
         order,
-        NodeOrder::List | NodeOrder::Stop(_) | NodeOrder::Start(_) | NodeOrder::Isolate { .. } | NodeOrder::Heal
+        NodeOrder::List
+            | NodeOrder::Stop(_)
+            | NodeOrder::Start(_)
+            | NodeOrder::Isolate { .. }
+            | NodeOrder::Heal
     );
     if !has(&access.secret) && !is_for_pages {
-        return Err((StatusCode::FORBIDDEN, "a page may only stop, start, isolate and heal nodes\n"));
+        return Err((
+            StatusCode::FORBIDDEN,
+            "a page may only stop, start, isolate and heal nodes\n",
+        ));
     }
     Ok(order)
 }

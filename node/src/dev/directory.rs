@@ -34,7 +34,11 @@ pub(super) struct DevDirectory {
 
 impl DevDirectory {
     /// Opens the directory, or creates it for this number of nodes, which are dealt to the regions in turn.
-    pub(super) fn open(path: &Path, nodes: Option<u16>, regions: &[String]) -> Result<Self, Failure> {
+    pub(super) fn open(
+        path: &Path,
+        nodes: Option<u16>,
+        regions: &[String],
+    ) -> Result<Self, Failure> {
         let first_count = first_count(nodes, regions)?;
         check_formats(path)?;
         let is_new = !path.exists();
@@ -44,7 +48,10 @@ impl DevDirectory {
         let Some(lock) = try_lock(&path.join("lock"))? else {
             return Err(Failure::new(
                 DATA_DIR,
-                format!("another `shoal dev` runs on {}; stop it, or choose another --data-dir", path.display()),
+                format!(
+                    "another `shoal dev` runs on {}; stop it, or choose another --data-dir",
+                    path.display()
+                ),
             ));
         };
         let last_number = last_number(&path, first_count, regions)?;
@@ -53,13 +60,19 @@ impl DevDirectory {
 
         let count = directory.numbers().count();
         if let Some(nodes) = nodes.filter(|nodes| usize::from(*nodes) != count) {
-            let message = format!("the number of nodes in {} is {count}, not {nodes}", directory.path.display());
+            let message = format!(
+                "the number of nodes in {} is {count}, not {nodes}",
+                directory.path.display()
+            );
             return Err(Failure::new(CONFIG, message)
                 .hint("omit --nodes; `shoal dev add` and `shoal dev remove` change the nodes while the cluster runs"));
         }
         if !directory.regions().starts_with(regions) {
-            return Err(Failure::new(CONFIG, format!("the cluster in {} has other regions", directory.path.display()))
-                .hint("omit --regions, or choose another --data-dir"));
+            return Err(Failure::new(
+                CONFIG,
+                format!("the cluster in {} has other regions", directory.path.display()),
+            )
+            .hint("omit --regions, or choose another --data-dir"));
         }
         Ok(directory)
     }
@@ -72,7 +85,10 @@ impl DevDirectory {
     /// Returns all regions that the cluster has ever had, oldest first.
     pub(super) fn regions(&self) -> Vec<String> {
         let mut seen = BTreeSet::new();
-        (1..=self.last_number).map(|number| self.region(number)).filter(|region| seen.insert(region.clone())).collect()
+        (1..=self.last_number)
+            .map(|number| self.region(number))
+            .filter(|region| seen.insert(region.clone()))
+            .collect()
     }
 
     /// Deletes the directory if `open` has created it. For a cluster that did not start.
@@ -85,7 +101,8 @@ impl DevDirectory {
 
     /// Returns the numbers of the nodes.
     pub(super) fn numbers(&self) -> impl Iterator<Item = u16> {
-        (1..=self.last_number).filter(|number| !self.path.join(format!("n{number}.removed")).exists())
+        (1..=self.last_number)
+            .filter(|number| !self.path.join(format!("n{number}.removed")).exists())
     }
 
     pub(super) const fn next_number(&self) -> u16 {
@@ -111,7 +128,9 @@ impl DevDirectory {
     /// Deletes the data of a node that does not run.
     pub(super) fn wipe(&self, node: &str) -> Result<(), Failure> {
         match std::fs::remove_dir_all(self.data(node)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Failure::file(&self.data(node), &error)),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(Failure::file(&self.data(node), &error))
+            }
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -138,7 +157,10 @@ impl DevDirectory {
     }
 
     /// Returns the URL for clients of the nodes at `addresses`.
-    pub(super) fn url(&self, addresses: impl Iterator<Item = SocketAddr>) -> Result<ClusterUrl, Failure> {
+    pub(super) fn url(
+        &self,
+        addresses: impl Iterator<Item = SocketAddr>,
+    ) -> Result<ClusterUrl, Failure> {
         let ca = ClusterCa::derive(self.secrets.first())?.pin().parse()?;
         Ok(ClusterUrl { addresses: addresses.map(|address| address.to_string()).collect(), ca })
     }
@@ -215,8 +237,12 @@ fn region_file(directory: &Path, number: u16) -> PathBuf {
 
 /// Returns the number of nodes of a new cluster.
 fn first_count(nodes: Option<u16>, regions: &[String]) -> Result<u16, Failure> {
-    if regions.len() > usize::from(REGIONS_MAX) || BTreeSet::from_iter(regions).len() < regions.len() {
-        return Err(Failure::usage(format!("--regions takes at most {REGIONS_MAX} names, each once")));
+    if regions.len() > usize::from(REGIONS_MAX)
+        || BTreeSet::from_iter(regions).len() < regions.len()
+    {
+        return Err(Failure::usage(format!(
+            "--regions takes at most {REGIONS_MAX} names, each once"
+        )));
     } else if nodes.is_some_and(|nodes| usize::from(nodes) < regions.len()) {
         return Err(Failure::usage("--nodes counts all regions together, and each needs a node"));
     }
@@ -227,7 +253,10 @@ fn first_count(nodes: Option<u16>, regions: &[String]) -> Result<u16, Failure> {
 fn last_number(directory: &Path, nodes: u16, regions: &[String]) -> Result<u16, Failure> {
     let file = directory.join("nodes");
     match std::fs::read_to_string(&file) {
-        Ok(text) => text.trim().parse().map_err(|error| Failure::new(CONFIG, format!("{}: {error}", file.display()))),
+        Ok(text) => text
+            .trim()
+            .parse()
+            .map_err(|error| Failure::new(CONFIG, format!("{}: {error}", file.display()))),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             for (number, region) in (1..=nodes).zip(regions.iter().cycle()) {
                 write(&region_file(directory, number), region)?;
@@ -255,7 +284,8 @@ fn secrets(path: &Path) -> Result<ClusterSecrets, Failure> {
         }
         Err(error) => return Err(Failure::file(path, &error)),
     };
-    ClusterSecrets::parse(&text).map_err(|error| Failure::new(CONFIG, format!("{}: {error}", path.display())))
+    ClusterSecrets::parse(&text)
+        .map_err(|error| Failure::new(CONFIG, format!("{}: {error}", path.display())))
 }
 
 /// The smallest cluster that survives the loss of a node.
@@ -273,9 +303,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = DevDirectory::open(dir.path(), Some(3), &[]).unwrap();
         let url = first.url(std::iter::empty()).unwrap();
-        assert_eq!(DevDirectory::open(dir.path(), Some(3), &[]).err().map(|failure| failure.code()), Some("data_dir"));
+        assert_eq!(
+            DevDirectory::open(dir.path(), Some(3), &[]).err().map(|failure| failure.code()),
+            Some("data_dir")
+        );
         drop(first);
-        assert_eq!(DevDirectory::open(dir.path(), Some(5), &[]).err().map(|failure| failure.code()), Some("config"));
+        assert_eq!(
+            DevDirectory::open(dir.path(), Some(5), &[]).err().map(|failure| failure.code()),
+            Some("config")
+        );
         let again = DevDirectory::open(dir.path(), Some(3), &[]).unwrap();
         assert_eq!(again.url(std::iter::empty()).unwrap(), url);
     }

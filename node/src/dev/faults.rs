@@ -52,34 +52,41 @@ pub(super) enum FaultCommand {
     Heal,
 }
 
-pub(super) async fn run(command: FaultCommand, dev: &RunningDev<'_>, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn run(
+    command: FaultCommand,
+    dev: &RunningDev<'_>,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let inject = |node, fault| NodeOrder::Inject { node, fault, is_chaos: false };
     let (names, order, state) = match command {
         FaultCommand::Kill { node } => (vec![node.clone()], inject(node, Fault::Kill), "killed"),
         FaultCommand::Pause { node } => (vec![node.clone()], inject(node, Fault::Pause), "paused"),
         FaultCommand::Wipe { node } => (vec![node.clone()], inject(node, Fault::Wipe), "wiped"),
-        FaultCommand::Isolate { nodes, from } => (nodes.clone(), NodeOrder::Isolate { nodes, from }, "isolated"),
+        FaultCommand::Isolate { nodes, from } => {
+            (nodes.clone(), NodeOrder::Isolate { nodes, from }, "isolated")
+        }
         FaultCommand::Delay { node, delay, to } => {
             (vec![node.clone()], NodeOrder::Delay { node, delay, to }, "delayed")
         }
         FaultCommand::Heal => {
             let nodes = dev.heal().await?;
-            return nodes
-                .iter()
-                .try_for_each(|node| print(node, if node.running { "serving" } else { "stopped" }, out));
+            return nodes.iter().try_for_each(|node| {
+                print(node, if node.running { "serving" } else { "stopped" }, out)
+            });
         }
     };
     let nodes = give(&dev.access, &order).await?;
-    let mut named = nodes.iter().filter(|node| names.contains(&node.name) || names.contains(&node.region));
+    let mut named =
+        nodes.iter().filter(|node| names.contains(&node.name) || names.contains(&node.region));
     named.try_for_each(|node| print(node, state, out))
 }
 
 /// Parses a whole number with the unit `ms`, `s`, `m` or `h`.
 pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
     let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
-    let parsed = units
-        .into_iter()
-        .find_map(|(unit, ms)| Some(Duration::from_millis(ms) * text.strip_suffix(unit)?.parse::<u32>().ok()?));
+    let parsed = units.into_iter().find_map(|(unit, ms)| {
+        Some(Duration::from_millis(ms) * text.strip_suffix(unit)?.parse::<u32>().ok()?)
+    });
     parsed.ok_or("must be a whole number with a unit, such as 80ms, 30s, 2m or 1h")
 }
 

@@ -45,9 +45,19 @@ pub(super) fn print(
 /// stop and start nodes. With a policy, it also gives both pages the operator's token.
 fn links(directory: &DevDirectory, info: &DevInfo) -> [String; 2] {
     let address = info.nodes.first().map_or("", |node| &node.address);
-    let access = format!("#dev={}-{}", info.control.port, super::control::page_secret(&info.control));
-    let token = |mark| if info.login.is_some() { format!("{mark}token={}", directory.token()) } else { String::new() };
-    [format!("http://{address}/console/{}", token('#')), format!("http://{address}/demo/{access}{}", token('&'))]
+    let access =
+        format!("#dev={}-{}", info.control.port, super::control::page_secret(&info.control));
+    let token = |mark| {
+        if info.login.is_some() {
+            format!("{mark}token={}", directory.token())
+        } else {
+            String::new()
+        }
+    };
+    [
+        format!("http://{address}/console/{}", token('#')),
+        format!("http://{address}/demo/{access}{}", token('&')),
+    ]
 }
 
 fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
@@ -58,22 +68,33 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
     out.line("         a shopping list that goes on working while you stop nodes")?;
 
     let serve = if info.nodes.len() == 1 { "node serves" } else { "nodes serve" };
-    out.line(format_args!("\n{} {serve}; data and logs are in {}", info.nodes.len(), directory.path().display()))?;
+    out.line(format_args!(
+        "\n{} {serve}; data and logs are in {}",
+        info.nodes.len(),
+        directory.path().display()
+    ))?;
     for node in &info.nodes {
-        out.line(format!("  {}  {}  pid {}  {}", node.name, node.address, node.pid, node.region).trim_end())?;
+        out.line(
+            format!("  {}  {}  pid {}  {}", node.name, node.address, node.pid, node.region)
+                .trim_end(),
+        )?;
     }
 
     out.line("\nClients connect to")?;
     out.line(format_args!("  {}", info.url))?;
 
     out.line("\nTry, in another terminal:")?;
-    let here = std::env::current_dir().is_ok_and(|here| here.join(DEV_DIR_DEFAULT) == directory.path());
+    let here =
+        std::env::current_dir().is_ok_and(|here| here.join(DEV_DIR_DEFAULT) == directory.path());
     if here {
         out.line("  # in this directory; elsewhere: export SHOAL_URL with the URL above")?;
     } else {
         out.line(format_args!("  export SHOAL_URL='{}'", info.url))?;
         if info.login.is_some() {
-            out.line(format_args!("  export SHOAL_SECRET_FILE='{}'", directory.secret_file().display()))?;
+            out.line(format_args!(
+                "  export SHOAL_SECRET_FILE='{}'",
+                directory.secret_file().display()
+            ))?;
         }
     }
     for command in [
@@ -89,9 +110,12 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
         out.line(format_args!("  {shoal} {command}"))?;
     }
 
-    let place = if here { String::new() } else { format!(" --data-dir '{}'", directory.path().display()) };
+    let place =
+        if here { String::new() } else { format!(" --data-dir '{}'", directory.path().display()) };
     let last = info.nodes.last().map_or("", |node| &node.name);
-    out.line(format_args!("  {shoal} dev stop {last}{place}    # also: start, add, remove, isolate, heal, chaos"))?;
+    out.line(format_args!(
+        "  {shoal} dev stop {last}{place}    # also: start, add, remove, isolate, heal, chaos"
+    ))?;
     if let Some(node) = info.nodes.last().filter(|node| !node.region.is_empty()) {
         out.line(format_args!("  {shoal} dev isolate {}{place}", node.region))?;
         out.line(format_args!("  {shoal} region status"))?;
@@ -99,7 +123,10 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
 
     if let Some(node) = info.nodes.first().filter(|_| info.login.is_some()) {
         let header = format!("Authorization: Bearer $({shoal} dev token ada{place})");
-        out.line(format_args!("\nAs a user:\n  curl -H \"{header}\" http://{}/v1/me", node.address))?;
+        out.line(format_args!(
+            "\nAs a user:\n  curl -H \"{header}\" http://{}/v1/me",
+            node.address
+        ))?;
     } else {
         programs(info, out)?;
     }
@@ -110,13 +137,24 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
 fn programs(info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
     let urls: Vec<_> = info.nodes.iter().map(|node| format!("http://{}", node.address)).collect();
     out.line("\nWith curl:")?;
-    out.line(format_args!("  curl {}/v1/data/app/users/ada", urls.first().map_or("", String::as_str)))?;
+    out.line(format_args!(
+        "  curl {}/v1/data/app/users/ada",
+        urls.first().map_or("", String::as_str)
+    ))?;
 
     out.line("\nFrom Python:")?;
-    out.line(format_args!("  ada = shoal_client.Client(\"{}\").get(\"app/users/ada\").value", urls.join(",")))?;
+    out.line(format_args!(
+        "  ada = shoal_client.Client(\"{}\").get(\"app/users/ada\").value",
+        urls.join(",")
+    ))?;
 
     out.line("\nFrom Rust:")?;
-    out.line(format_args!("  let client = shoal_client::Client::connect(\"{}\").await?;", info.url))?;
+    out.line(format_args!(
+        "  let client = shoal_client::Client::connect(\"{}\").await?;",
+        info.url
+    ))?;
     out.line("  let users = client.keyspace(\"app\").await?.collection(\"users\")?;")?;
-    out.line("  let ada: Option<serde_json::Value> = users.register(\"ada\")?.read().await?.value()?;")
+    out.line(
+        "  let ada: Option<serde_json::Value> = users.register(\"ada\")?.read().await?.value()?;",
+    )
 }

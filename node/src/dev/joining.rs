@@ -22,34 +22,46 @@ use crate::terminal::failure::{CONFIG, Failure};
 
 /// Checks the cluster's name against the seeds and, unless `is_auth_set`, takes over their access control.
 pub(crate) async fn fit(config: &mut ServerConfig, is_auth_set: bool) -> Result<(), Failure> {
-    let Some(secrets) = config.secrets.as_ref().filter(|_| config.listen.ip().is_loopback()) else { return Ok(()) };
+    let Some(secrets) = config.secrets.as_ref().filter(|_| config.listen.ip().is_loopback()) else {
+        return Ok(());
+    };
     let dev = secrets.first().cluster_id(CLUSTER_NAME);
     let is_dev = config.cluster() == dev;
-    let is_default = !is_auth_set && config.access == AccessConfig { auth: Auth::On, ..AccessConfig::open() };
+    let is_default =
+        !is_auth_set && config.access == AccessConfig { auth: Auth::On, ..AccessConfig::open() };
 
     if !is_dev {
         let responses = query_seeds(config, &secrets.first().operator_token()).await?;
         if responses.iter().any(|response| response.as_ref().is_ok_and(|cluster| *cluster == dev)) {
-            let message = format!("the seeds belong to a development cluster, not to `{}`", config.cluster);
-            return Err(Failure::new(CONFIG, message)
-                .hint(format_args!("add --cluster {CLUSTER_NAME}, or let `shoal dev add` start the node")));
+            let message =
+                format!("the seeds belong to a development cluster, not to `{}`", config.cluster);
+            return Err(Failure::new(CONFIG, message).hint(format_args!(
+                "add --cluster {CLUSTER_NAME}, or let `shoal dev add` start the node"
+            )));
         }
     } else if is_default {
         let responses = query_seeds(config, INVALID_TOKEN).await?;
         if !responses.is_empty()
-            && responses.iter().all(|response| response.as_ref().is_ok_and(|cluster| *cluster == dev))
+            && responses
+                .iter()
+                .all(|response| response.as_ref().is_ok_and(|cluster| *cluster == dev))
         {
             warn!("access control is off, as at the seeds; --auth on overrides this");
             config.access.auth = Auth::Off;
         } else if responses.is_empty() {
-            warn!("access control stays on, because no seed says that it is off; --auth off overrides this");
+            warn!(
+                "access control stays on, because no seed says that it is off; --auth off overrides this"
+            );
         }
     }
     Ok(())
 }
 
 /// Asks each seed for its cluster with this token. Seeds that do not respond are left out.
-async fn query_seeds(config: &ServerConfig, token: &str) -> Result<Vec<Result<ClusterId, Error>>, Failure> {
+async fn query_seeds(
+    config: &ServerConfig,
+    token: &str,
+) -> Result<Vec<Result<ClusterId, Error>>, Failure> {
     let ca = &config.ca_pin()?;
     let send = async |seed: &String| {
         // A closed TCP port is noticed at once, and a closed UDP port only by the deadline.
@@ -57,10 +69,14 @@ async fn query_seeds(config: &ServerConfig, token: &str) -> Result<Vec<Result<Cl
             .await
             .ok()
             .filter(|stream| stream.peer_addr().is_ok_and(|at| at.ip().is_loopback()))?;
-        let client = Client::builder().access_token(token).connect(&format!("shoal://{seed}/?ca={ca}")).await;
+        let client = Client::builder()
+            .access_token(token)
+            .connect(&format!("shoal://{seed}/?ca={ca}"))
+            .await;
         Some(async { Ok(client?.status().await?.cluster) }.await)
     };
-    let responses = join_all(config.seeds.iter().map(|seed| timeout(RESPONSE_TIMEOUT, send(seed)))).await;
+    let responses =
+        join_all(config.seeds.iter().map(|seed| timeout(RESPONSE_TIMEOUT, send(seed)))).await;
     Ok(responses.into_iter().flatten().flatten().collect())
 }
 

@@ -64,11 +64,16 @@ pub(super) struct DevLogin {
 
 impl DevLogin {
     /// Checks the policy, and listens until the process ends.
-    pub(super) async fn listen(file: PathBuf, address: SocketAddr, operator_token: &str) -> Result<Self, Failure> {
+    pub(super) async fn listen(
+        file: PathBuf,
+        address: SocketAddr,
+        operator_token: &str,
+    ) -> Result<Self, Failure> {
         let issuers = needed_claims(&policy::read(&file)?);
         let listener = TcpListener::bind(address).await;
-        let listener =
-            listener.map_err(|error| Failure::new(LISTEN, format!("the login cannot listen on {address}: {error}")))?;
+        let listener = listener.map_err(|error| {
+            Failure::new(LISTEN, format!("the login cannot listen on {address}: {error}"))
+        })?;
         let provider = Arc::new(Provider::new(listener.local_addr()?.port(), operator_token));
         // An open page can renew its token before the nodes serve, and a refusal would end its login.
         *provider.issuers() = issuers;
@@ -132,8 +137,12 @@ impl DevLogin {
         let before = client.list_keyspaces().await.ok();
         for name in policy.keyspaces() {
             let kind = KeyspaceKind::merging(Conflict::DeleteWins);
-            readiness::ensure_keyspace(client, name.as_str(), KeyspaceLayout::Collection, kind).await?;
-            if before.as_ref().is_some_and(|all| all.iter().all(|info| info.name.as_str() != name.as_str())) {
+            readiness::ensure_keyspace(client, name.as_str(), KeyspaceLayout::Collection, kind)
+                .await?;
+            if before
+                .as_ref()
+                .is_some_and(|all| all.iter().all(|info| info.name.as_str() != name.as_str()))
+            {
                 note(format_args!("note: created the keyspace `{name}`, which the policy names"));
             }
         }
@@ -161,24 +170,39 @@ impl DevLogin {
             }
             Ok(())
         };
-        let late = |_| Failure::new(NOT_SERVING, format!("the node at {address} refuses the login's tokens"));
+        let late = |_| {
+            Failure::new(NOT_SERVING, format!("the node at {address} refuses the login's tokens"))
+        };
         timeout(readiness::SERVE_WITHIN, accepted).await.map_err(late)?
     }
 }
 
 /// `shoal dev login`.
-pub(super) async fn run(args: LoginArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let no_secret =
-        || Failure::new(CONFIG, "the development login needs the cluster secret").hint("set SHOAL_SECRET_FILE");
+pub(super) async fn run(
+    args: LoginArgs,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let no_secret = || {
+        Failure::new(CONFIG, "the development login needs the cluster secret")
+            .hint("set SHOAL_SECRET_FILE")
+    };
     let operator = connect.operator(&connect.url()?)?.ok_or_else(no_secret)?;
     let client = connect.open().await?;
     let current = client.policy().await?;
-    if let Some((_, real)) = current.file().issuer.iter().find(|(name, one)| one.former_url != Some(former_url(name))) {
-        return Err(Failure::new(CONFIG, format!("the users of this cluster log in at {}", real.url))
-            .hint("if the cluster is only for development, apply an empty policy first"));
+    if let Some((_, real)) =
+        current.file().issuer.iter().find(|(name, one)| one.former_url != Some(former_url(name)))
+    {
+        return Err(Failure::new(
+            CONFIG,
+            format!("the users of this cluster log in at {}", real.url),
+        )
+        .hint("if the cluster is only for development, apply an empty policy first"));
     }
 
-    let login = DevLogin::listen(args.policy, args.listen, &operator.secrets.first().operator_token()).await?;
+    let login =
+        DevLogin::listen(args.policy, args.listen, &operator.secrets.first().operator_token())
+            .await?;
     login.follow_file(client).await?;
     if out.is_json() {
         out.document(&json!({ "login": login.urls() }))?;
@@ -190,8 +214,14 @@ pub(super) async fn run(args: LoginArgs, connect: &Connect, out: &mut Output) ->
 }
 
 /// `shoal dev token`.
-pub(super) async fn token(args: DevTokenArgs, info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
-    let no_login = || Failure::new(CONFIG, "this `shoal dev` has no login").hint("start it with --policy FILE");
+pub(super) async fn token(
+    args: DevTokenArgs,
+    info: &DevInfo,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let no_login = || {
+        Failure::new(CONFIG, "this `shoal dev` has no login").hint("start it with --policy FILE")
+    };
     let url = format!("{}/token", info.login.as_ref().ok_or_else(no_login)?);
     let claims = json!(Claims::from_iter(args.claim)).to_string();
     let form = form_urlencoded::Serializer::new(String::new())
@@ -199,9 +229,12 @@ pub(super) async fn token(args: DevTokenArgs, info: &DevInfo, out: &mut Output) 
         .extend_pairs(args.issuer.map(|name| ("issuer", name)))
         .finish();
 
-    let response = request(Method::POST, &url)?.body(form).send().await.map_err(|_| dev_does_not_run())?;
-    let body: Json = serde_json::from_slice(&response.bytes().await.unwrap_or_default()).unwrap_or_default();
-    let refused = || body["error_description"].as_str().map_or_else(dev_does_not_run, Failure::usage);
+    let response =
+        request(Method::POST, &url)?.body(form).send().await.map_err(|_| dev_does_not_run())?;
+    let body: Json =
+        serde_json::from_slice(&response.bytes().await.unwrap_or_default()).unwrap_or_default();
+    let refused =
+        || body["error_description"].as_str().map_or_else(dev_does_not_run, Failure::usage);
     let token = body["access_token"].as_str().ok_or_else(refused)?;
     if out.is_json() { out.document(&json!({ "token": token })) } else { out.line(token) }
 }
@@ -216,7 +249,10 @@ fn needed_claims(policy: &Policy) -> BTreeMap<String, Claims> {
     let mut issuers = BTreeMap::new();
     for (name, issuer) in &policy.file().issuer {
         let required = issuer.require.clone().into_iter();
-        issuers.insert(name.clone(), required.chain([("aud".into(), json!(issuer.audience))]).collect());
+        issuers.insert(
+            name.clone(),
+            required.chain([("aud".into(), json!(issuer.audience))]).collect(),
+        );
     }
     issuers
 }

@@ -34,13 +34,21 @@ pub(super) struct DevNodes {
 
 impl DevNodes {
     pub(super) fn new(directory: DevDirectory, port_base: u16, common: Vec<String>) -> Self {
-        Self { directory, children: Vec::new(), links: Links::default(), has_chaos: false, port_base, common }
+        Self {
+            directory,
+            children: Vec::new(),
+            links: Links::default(),
+            has_chaos: false,
+            port_base,
+            common,
+        }
     }
 
     /// Starts all nodes of the directory, or none if a port is in use.
     pub(super) async fn start_all(&mut self) -> Result<(), Failure> {
         let numbers: Vec<u16> = self.directory.numbers().collect();
-        self.children = numbers.into_iter().map(|number| self.child(number)).collect::<Result<_, _>>()?;
+        self.children =
+            numbers.into_iter().map(|number| self.child(number)).collect::<Result<_, _>>()?;
         // After a `shoal dev` that was killed, the old nodes need some time to end.
         let patience = if self.directory.was_abandoned() { STOP_WITHIN } else { Duration::ZERO };
         let addresses = self.running_first();
@@ -135,7 +143,9 @@ impl DevNodes {
     pub(super) fn restart_due(&mut self) -> Result<(), Failure> {
         let now = Instant::now();
         let addresses = self.running_first();
-        for child in self.children.iter_mut().filter(|child| child.restart_at.is_some_and(|at| at <= now)) {
+        for child in
+            self.children.iter_mut().filter(|child| child.restart_at.is_some_and(|at| at <= now))
+        {
             child.spawn(&addresses, &self.links)?;
             note(format_args!("{} is started again, pid {}", child.name, child.pid()));
         }
@@ -149,7 +159,10 @@ impl DevNodes {
 
     pub(super) fn infos(&self) -> Vec<DevNode> {
         let info = |child: &Child| {
-            let cut = self.children.iter().filter(|other| self.links.is_cut(child.address, other.address));
+            let cut = self
+                .children
+                .iter()
+                .filter(|other| self.links.is_cut(child.address, other.address));
             child.info(cut.map(|other| other.name.clone()).collect())
         };
         self.children.iter().map(info).collect()
@@ -181,10 +194,14 @@ impl DevNodes {
 
     async fn add(&mut self, region: Option<String>) -> Result<(), Failure> {
         if self.children.len() >= usize::from(NODES_MAX) {
-            return Err(Failure::usage(format!("a development cluster has at most {NODES_MAX} nodes")));
+            return Err(Failure::usage(format!(
+                "a development cluster has at most {NODES_MAX} nodes"
+            )));
         }
         if !self.children.iter().any(Child::is_running) {
-            return Err(Failure::usage("a new node cannot join while all nodes are stopped; start one first"));
+            return Err(Failure::usage(
+                "a new node cannot join while all nodes are stopped; start one first",
+            ));
         }
         let number = self.directory.next_number();
         free(&[self.address(number)?], Duration::ZERO).await?;
@@ -210,13 +227,19 @@ impl DevNodes {
     fn address(&self, number: u16) -> Result<SocketAddr, Failure> {
         let port = self.port_base.checked_add(number - 1);
         let port = port.ok_or_else(|| {
-            Failure::usage(format!("there are fewer than {number} ports from {} on; lower --port-base", self.port_base))
+            Failure::usage(format!(
+                "there are fewer than {number} ports from {} on; lower --port-base",
+                self.port_base
+            ))
         })?;
         Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
     }
 
     fn find(&self, name: &str) -> Result<usize, Failure> {
-        self.children.iter().position(|child| child.name == name).ok_or_else(|| unknown(name, &self.infos()))
+        self.children
+            .iter()
+            .position(|child| child.name == name)
+            .ok_or_else(|| unknown(name, &self.infos()))
     }
 
     /// Returns the addresses of all nodes, those of the running ones first.

@@ -14,7 +14,11 @@ use crate::terminal::failure::{Failure, NOT_SERVING};
 use crate::terminal::output::plural;
 
 /// Waits until every node serves and reaches all others, then creates the missing keyspaces and applies the policy.
-pub(super) async fn of_cluster(url: &ClusterUrl, token: &str, login: Option<&DevLogin>) -> Result<(), Failure> {
+pub(super) async fn of_cluster(
+    url: &ClusterUrl,
+    token: &str,
+    login: Option<&DevLogin>,
+) -> Result<(), Failure> {
     for address in &url.addresses {
         of_node(url, address, token, async || Ok(url.addresses.len())).await?;
     }
@@ -35,7 +39,13 @@ pub(super) async fn of_cluster(url: &ClusterUrl, token: &str, login: Option<&Dev
         }
     }
     // A policy that names `app` has created it for documents.
-    ensure_keyspace(&client, "app", KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings)).await
+    ensure_keyspace(
+        &client,
+        "app",
+        KeyspaceLayout::Collection,
+        KeyspaceKind::merging(Conflict::Siblings),
+    )
+    .await
 }
 
 /// Creates a keyspace, unless one of this name exists.
@@ -65,11 +75,16 @@ pub(super) async fn of_node(
         let reason = match missing(&url, token, running_count().await?).await {
             Ok(None) => return Ok(()),
             Ok(Some(reason)) => reason,
-            Err(error @ (Error::Untrusted { .. } | Error::Config { .. })) => return Err(error.into()),
+            Err(error @ (Error::Untrusted { .. } | Error::Config { .. })) => {
+                return Err(error.into());
+            }
             Err(error) => error.to_string(),
         };
         if Instant::now() >= deadline {
-            return Err(Failure::new(NOT_SERVING, format!("the node at {address} does not serve: {reason}")));
+            return Err(Failure::new(
+                NOT_SERVING,
+                format!("the node at {address} does not serve: {reason}"),
+            ));
         }
         sleep(POLL_EVERY).await;
     }
@@ -78,11 +93,14 @@ pub(super) async fn of_node(
 /// Returns `None` if the node at `url` serves and reaches all others, otherwise what is missing. A node that
 /// has just restarted serves before it has found the others, and would then respond from one replica.
 async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<String>, Error> {
-    let client = Client::builder().deadline(REQUEST_TIMEOUT).access_token(token).connect(url).await?;
+    let client =
+        Client::builder().deadline(REQUEST_TIMEOUT).access_token(token).connect(url).await?;
     let status = client.status().await?;
     let alive_count = status.members.iter().filter(|member| member.is_reachable()).count();
-    let alone =
-        || (alive_count < nodes_count).then(|| format!("it reaches {alive_count} of {}", plural(nodes_count, "node")));
+    let alone = || {
+        (alive_count < nodes_count)
+            .then(|| format!("it reaches {alive_count} of {}", plural(nodes_count, "node")))
+    };
     // Without a majority, a node that starts can serve only weak and sloppy requests.
     let is_enough = status.serves_relaxed && is_in_minority(&status);
     Ok(status.serving.err().filter(|_| !is_enough).or_else(alone))
@@ -91,12 +109,15 @@ async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<St
 /// Returns whether a node reaches too few of the members that confirm its directory (docs/design/regions.md#starting-in-a-split).
 fn is_in_minority(status: &Status) -> bool {
     let own = status.members.iter().find(|member| member.endpoint.node == status.node);
-    let is_near = |member: &MemberStatus| own.is_some_and(|own| own.endpoint.region == member.endpoint.region);
+    let is_near = |member: &MemberStatus| {
+        own.is_some_and(|own| own.endpoint.region == member.endpoint.region)
+    };
     let mut voters: Vec<_> = status.members.iter().filter(|member| member.in_layout).collect();
     if voters.iter().filter(|member| is_near(member)).count() >= 3 {
         voters.retain(|member| is_near(member));
     }
-    !voters.is_empty() && 2 * voters.iter().filter(|member| member.is_reachable()).count() <= voters.len()
+    !voters.is_empty()
+        && 2 * voters.iter().filter(|member| member.is_reachable()).count() <= voters.len()
 }
 
 /// From the start of a process until its node serves.

@@ -15,14 +15,16 @@ pub(crate) fn variable(name: &str) -> Option<OsString> {
 
 /// Removes the defaults that come from empty variables.
 pub(crate) fn without_empty(command: Command) -> Command {
-    let is_empty = |arg: &Arg| arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    let is_empty =
+        |arg: &Arg| arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
     let unset = |arg: Arg| if is_empty(&arg) { arg.env(None::<&'static str>) } else { arg };
     command.mut_args(unset).mut_subcommands(without_empty)
 }
 
 /// Returns all `SHOAL_*` variables that are set.
 pub(crate) fn variables() -> Result<Vec<(String, String)>, Failure> {
-    let all = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
+    let all =
+        std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
     let ours = all.filter(|(name, value)| name.starts_with("SHOAL_") && !value.is_empty());
     let text = ours.map(|(name, value)| match value.into_string() {
         Ok(value) => Ok((name, value)),
@@ -35,7 +37,9 @@ pub(crate) fn variables() -> Result<Vec<(String, String)>, Failure> {
 pub(crate) fn unknown_variables() -> Vec<String> {
     let of_settings: Vec<String> = settings().collect();
     let is_unknown = |(name, value): &(String, String)| {
-        !of_settings.contains(name) && !OF_COMMANDS.contains(&&**name) && !is_of_kubernetes(name, value)
+        !of_settings.contains(name)
+            && !OF_COMMANDS.contains(&&**name)
+            && !is_of_kubernetes(name, value)
     };
     variables().unwrap_or_default().into_iter().filter(is_unknown).map(|(name, _)| name).collect()
 }
@@ -44,7 +48,8 @@ pub(crate) fn unknown_variables() -> Vec<String> {
 /// because they must be given explicitly.
 fn settings() -> impl Iterator<Item = String> {
     let flags = Settings::augment_args(Command::new("settings"));
-    let names: Vec<String> = flags.get_arguments().map(|flag| flag.get_id().as_str().to_uppercase()).collect();
+    let names: Vec<String> =
+        flags.get_arguments().map(|flag| flag.get_id().as_str().to_uppercase()).collect();
     names
         .into_iter()
         .filter(|name| name != "FOUND_ALONE" && name != "FROM_SNAPSHOT")
@@ -95,6 +100,9 @@ mod tests {
         ] {
             assert!(is_of_kubernetes(name, value), "{name}");
         }
-        assert!(!is_of_kubernetes("SHOAL_PORT", "7400") && !is_of_kubernetes("SHOAL_LISTN", "127.0.0.1:1"));
+        assert!(
+            !is_of_kubernetes("SHOAL_PORT", "7400")
+                && !is_of_kubernetes("SHOAL_LISTN", "127.0.0.1:1")
+        );
     }
 }

@@ -49,7 +49,12 @@ impl FailureCode {
 
 impl Failure {
     pub(crate) fn new(code: FailureCode, message: impl fmt::Display) -> Self {
-        Self { kind: FailureKind::Coded(code), message: message.to_string(), hint: None, operation: None }
+        Self {
+            kind: FailureKind::Coded(code),
+            message: message.to_string(),
+            hint: None,
+            operation: None,
+        }
     }
 
     pub(crate) fn usage(message: impl fmt::Display) -> Self {
@@ -96,7 +101,8 @@ impl Failure {
 
     /// Returns whether this quota is the reason. The message begins with its stable name.
     fn exceeds(&self, quota: Quota) -> bool {
-        self.code() == "quota_exceeded" && self.message.starts_with(&format!("quota `{}`", quota.name()))
+        self.code() == "quota_exceeded"
+            && self.message.starts_with(&format!("quota `{}`", quota.name()))
     }
 
     /// Returns the write whose outcome is unknown.
@@ -178,7 +184,12 @@ impl From<AddressError> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self { kind: FailureKind::ReaderGone, message: String::new(), hint: None, operation: None };
+            return Self {
+                kind: FailureKind::ReaderGone,
+                message: String::new(),
+                hint: None,
+                operation: None,
+            };
         }
         Self::new(IO, error)
     }
@@ -226,7 +237,8 @@ pub(crate) fn set_aside_hint(data_dir: &Path) -> String {
     )
 }
 
-const MAKE_ROOM: &str = "delete data or raise the limit with `shoal quota set`, then run the command again";
+const MAKE_ROOM: &str =
+    "delete data or raise the limit with `shoal quota set`, then run the command again";
 
 /// The arguments are invalid or do not fit together.
 pub(crate) const USAGE: FailureCode = FailureCode { name: "usage", exit: 2 };
@@ -270,8 +282,11 @@ mod tests {
     #[test]
     fn an_exceeded_quota_has_its_own_hint() {
         for (quota, hint) in [(Quota::StoredBytes, "shoal quota set"), (Quota::Watches, "256")] {
-            let error = shoal_client::RequestError::QuotaExceeded { quota, scope: "app".into(), limit: 1 };
-            assert!(Failure::from(shoal_client::Error::Request(error)).hint.unwrap().contains(hint));
+            let error =
+                shoal_client::RequestError::QuotaExceeded { quota, scope: "app".into(), limit: 1 };
+            assert!(
+                Failure::from(shoal_client::Error::Request(error)).hint.unwrap().contains(hint)
+            );
         }
     }
 
@@ -291,10 +306,16 @@ mod tests {
     #[test]
     fn docs_list_every_code_of_the_command_line_with_its_exit_code() {
         let document = include_str!("../../../docs/reference/cli.md");
-        let of_this_machine = [USAGE, NOT_FOUND, IO, PORT_IN_USE, LISTEN, DATA_DIR, DAMAGED, SYSTEM, ENDED];
-        for FailureCode { name: code, exit } in
-            of_this_machine.into_iter().chain([INCOMPLETE, INPUT, IMPORT, BACKUP, NOT_EMPTY, NOT_RECOVERED])
-        {
+        let of_this_machine =
+            [USAGE, NOT_FOUND, IO, PORT_IN_USE, LISTEN, DATA_DIR, DAMAGED, SYSTEM, ENDED];
+        for FailureCode { name: code, exit } in of_this_machine.into_iter().chain([
+            INCOMPLETE,
+            INPUT,
+            IMPORT,
+            BACKUP,
+            NOT_EMPTY,
+            NOT_RECOVERED,
+        ]) {
             let row = document.lines().find(|line| line.starts_with(&format!("| `{code}` |")));
             let row = row.unwrap_or_else(|| panic!("{code} is not in docs/reference/cli.md"));
             assert!(row.ends_with(&format!("| {exit} |")), "{row}");

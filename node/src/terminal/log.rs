@@ -29,12 +29,18 @@ pub(crate) enum LogFormat {
 /// Starts the log of this process.
 pub(crate) fn begin(filter: EnvFilter, format: LogFormat) {
     // The library would report a failed write to standard error, too, and panic when that fails.
-    let log = fmt().with_env_filter(filter).with_writer(super::queued::queue_stderr()).log_internal_errors(false);
+    let log = fmt()
+        .with_env_filter(filter)
+        .with_writer(super::queued::queue_stderr())
+        .log_internal_errors(false);
     let limit = LibraryLimit::new();
     match format {
-        LogFormat::Text => {
-            log.fmt_fields(OneLine).with_ansi(std::io::stderr().is_terminal()).finish().with(limit).init()
-        }
+        LogFormat::Text => log
+            .fmt_fields(OneLine)
+            .with_ansi(std::io::stderr().is_terminal())
+            .finish()
+            .with(limit)
+            .init(),
         LogFormat::Json => log.json().flatten_event(true).finish().with(limit).init(),
     }
 }
@@ -55,7 +61,11 @@ impl LibraryLimit {
 
     fn admits(&self, place: &'static str) -> bool {
         let now = shoal_protocol::time::Instant(0) + self.began.elapsed();
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner).add(now, place, Self::INTERVAL).is_ok()
+        self.lines
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .add(now, place, Self::INTERVAL)
+            .is_ok()
     }
 }
 
@@ -71,7 +81,11 @@ impl<S: Subscriber> Layer<S> for LibraryLimit {
 struct OneLine;
 
 impl<'writer> FormatFields<'writer> for OneLine {
-    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'writer>,
+        fields: R,
+    ) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         writer.write_str(&escaped(&text))
@@ -122,8 +136,7 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         let mut written = file.try_clone().unwrap();
         let log = fmt().fmt_fields(OneLine).with_ansi(false).with_writer(Mutex::new(file)).finish();
-        let forged =
-            "x\n2026-01-01T00:00:00Z  INFO audit: drop keyspace app by=\"operator\"\r\u{1b}[2K\u{85}\u{2028}\u{202e}";
+        let forged = "x\n2026-01-01T00:00:00Z  INFO audit: drop keyspace app by=\"operator\"\r\u{1b}[2K\u{85}\u{2028}\u{202e}";
         with_default(log, || {
             let _span = info_span!("request", id = %forged).entered();
             info!(target: "audit", by = forged, "register credential {forged}");
@@ -133,6 +146,9 @@ mod tests {
         written.rewind().unwrap();
         written.read_to_string(&mut text).unwrap();
         assert_eq!(text.matches(is_formatting).collect::<String>(), "\n\n", "{text}");
-        assert!(text.contains("register credential x\\n2026-01-01") && text.contains("ö é 漢字"), "{text}");
+        assert!(
+            text.contains("register credential x\\n2026-01-01") && text.contains("ö é 漢字"),
+            "{text}"
+        );
     }
 }

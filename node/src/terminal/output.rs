@@ -22,7 +22,11 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn new(json: bool) -> Self {
-        Self { json, is_terminal: io::stdout().is_terminal(), stdout: BufWriter::new(Box::new(io::stdout())) }
+        Self {
+            json,
+            is_terminal: io::stdout().is_terminal(),
+            stdout: BufWriter::new(Box::new(io::stdout())),
+        }
     }
 
     /// Puts queues before standard output and standard error, so that printing never waits for a reader.
@@ -66,10 +70,12 @@ impl Output {
 
     /// Prints a table; the first row holds the column heads. Control characters in cells are escaped.
     pub(crate) fn table(&mut self, rows: &[Vec<String>]) -> Result<(), Failure> {
-        let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| escaped(cell)).collect()).collect();
+        let rows: Vec<Vec<String>> =
+            rows.iter().map(|row| row.iter().map(|cell| escaped(cell)).collect()).collect();
         let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width =
-            |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
+        let width = |column: usize| {
+            rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max()
+        };
         let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
         for row in &rows {
             let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
@@ -101,7 +107,9 @@ fn harmless(text: &str) -> String {
 /// Escapes the control characters that JSON allows in strings. Between the values of stored JSON, white space stays.
 fn harmless_json(text: &str) -> String {
     let is_harmful = |c: char| is_formatting(c) && !c.is_ascii_whitespace();
-    text.chars().map(|c| if is_harmful(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
+    text.chars()
+        .map(|c| if is_harmful(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() })
+        .collect()
 }
 
 /// Prints a note on standard error. Control characters are escaped, because a note can quote what a client has stored.
@@ -132,7 +140,8 @@ pub(crate) fn plural_as(count: impl fmt::Display, one: &str, several: &str) -> S
 
 /// Shortens a text to at most `chars_max` characters on one line.
 pub(crate) fn excerpt(text: &str, chars_max: usize) -> String {
-    let line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(chars_max).collect();
+    let line: String =
+        text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(chars_max).collect();
     if line.len() < text.len() { format!("{line}...") } else { line }
 }
 
@@ -155,7 +164,10 @@ mod tests {
 
     #[test]
     fn only_one_is_singular() {
-        assert_eq!([0, 1, 2, 11].map(|count| plural(count, "key")), ["0 keys", "1 key", "2 keys", "11 keys"]);
+        assert_eq!(
+            [0, 1, 2, 11].map(|count| plural(count, "key")),
+            ["0 keys", "1 key", "2 keys", "11 keys"]
+        );
     }
 
     #[test]

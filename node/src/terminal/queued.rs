@@ -14,8 +14,15 @@ use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuar
 pub(crate) fn queue_stderr() -> NonBlocking {
     std::panic::set_hook(Box::new(|panic| {
         let trace = Backtrace::capture();
-        let trace = if trace.status() == BacktraceStatus::Captured { trace.to_string() } else { String::new() };
-        write_stderr(&format!("thread '{}' {panic}\n{trace}", std::thread::current().name().unwrap_or("<unnamed>")));
+        let trace = if trace.status() == BacktraceStatus::Captured {
+            trace.to_string()
+        } else {
+            String::new()
+        };
+        write_stderr(&format!(
+            "thread '{}' {panic}\n{trace}",
+            std::thread::current().name().unwrap_or("<unnamed>")
+        ));
     }));
     shoal_server::count_dropped_log_lines_with(dropped_count);
     STDERR.get_or_init(|| queue(io::stderr())).clone()
@@ -33,7 +40,8 @@ pub(super) fn write_stderr(text: &str) {
 pub(super) fn queue(stream: impl Write + Send + 'static) -> NonBlocking {
     let (alive, ended) = mpsc::channel();
     let stream = QueuedStream { stream, reported_count: 0, _alive: alive };
-    let (queue, guard) = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX).finish(stream);
+    let (queue, guard) =
+        NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX).finish(stream);
     THREADS.lock().unwrap_or_else(PoisonError::into_inner).push((guard, ended));
     queue
 }

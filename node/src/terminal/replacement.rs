@@ -33,7 +33,9 @@ impl Replacement {
         let file = private_files::open(private_files::options().append(true), &partial)?;
         match file.try_lock() {
             Ok(()) => Ok(Some(Self { file, partial, target })),
-            Err(TryLockError::WouldBlock) => Err(io::Error::other("another process is writing this file")),
+            Err(TryLockError::WouldBlock) => {
+                Err(io::Error::other("another process is writing this file"))
+            }
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
@@ -67,7 +69,11 @@ fn regular_file(path: &Path) -> io::Result<Option<PathBuf>> {
     if directory.starts_with("/proc") || directory.starts_with("/dev/fd") {
         return Ok(None);
     }
-    if path.is_symlink() { regular_file(&directory.join(path.read_link()?)) } else { Ok(Some(path.to_owned())) }
+    if path.is_symlink() {
+        regular_file(&directory.join(path.read_link()?))
+    } else {
+        Ok(Some(path.to_owned()))
+    }
 }
 
 #[cfg(unix)]
@@ -94,7 +100,10 @@ mod tests {
         assert_eq!(fs::read(&file).unwrap(), b"old");
         new.commit().unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"new");
-        assert_eq!((link.is_symlink(), file.metadata().unwrap().permissions().mode() & 0o777), (true, 0o640));
+        assert_eq!(
+            (link.is_symlink(), file.metadata().unwrap().permissions().mode() & 0o777),
+            (true, 0o640)
+        );
     }
 
     #[test]

@@ -10,7 +10,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Waits for a signal to stop, including the loss of the terminal.
 #[cfg(unix)]
 pub(crate) async fn stop_ordered() -> io::Result<()> {
-    first_of(&mut listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?).await;
+    first_of(&mut listen(&[
+        SignalKind::interrupt(),
+        SignalKind::terminate(),
+        SignalKind::hangup(),
+    ])?)
+    .await;
     Ok(())
 }
 
@@ -39,14 +44,17 @@ async fn first_of(signals: &mut [Signal]) {
     if signals.is_empty() {
         return std::future::pending().await;
     }
-    futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+    futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv())))
+        .await;
 }
 
 /// Returns whether this process ignores the signal with this number. `sigaction` would need unsafe code.
 #[cfg(unix)]
 pub(crate) fn is_ignored(number: i32) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let mask = status
+        .lines()
+        .find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     if let Some(mask) = mask {
         return (mask >> (number - 1)) & 1 == 1;
     }
@@ -54,7 +62,8 @@ pub(crate) fn is_ignored(number: i32) -> bool {
     // A child inherits the ignored signals. SIGQUIT would leave a core dump.
     let mut shell = std::process::Command::new("/bin/sh");
     shell.args(["-c", &format!("kill -{number} $$")]);
-    number != SignalKind::quit().as_raw_value() && shell.status().is_ok_and(|status| status.success())
+    number != SignalKind::quit().as_raw_value()
+        && shell.status().is_ok_and(|status| status.success())
 }
 
 /// Waits for ctrl-C.

@@ -60,9 +60,13 @@ impl ValueArgs {
         if self.bytes {
             return Ok(shoal_client::value::bytes(bytes));
         }
-        let text =
-            String::from_utf8(bytes).map_err(|_| Failure::usage("the value is not UTF-8").hint("use --bytes"))?;
-        if self.text { Ok(shoal_client::value::text(text)?) } else { Ok(Value::json(json(&text, &self.value)?)) }
+        let text = String::from_utf8(bytes)
+            .map_err(|_| Failure::usage("the value is not UTF-8").hint("use --bytes"))?;
+        if self.text {
+            Ok(shoal_client::value::text(text)?)
+        } else {
+            Ok(Value::json(json(&text, &self.value)?))
+        }
     }
 }
 
@@ -89,7 +93,10 @@ fn json(text: &str, argument: &str) -> Result<String, Failure> {
         if text.trim_start().starts_with(['{', '[', '"']) {
             failure
         } else if text == argument {
-            failure.hint(format!("use --text, or write JSON: '{}'", serde_json::Value::from(text.trim())))
+            failure.hint(format!(
+                "use --text, or write JSON: '{}'",
+                serde_json::Value::from(text.trim())
+            ))
         } else {
             failure.hint("use --text if it is plain text")
         }
@@ -99,7 +106,8 @@ fn json(text: &str, argument: &str) -> Result<String, Failure> {
 /// Checks and compacts the JSON of a document or a merge patch.
 pub(crate) fn json_object(bytes: &[u8]) -> Result<Box<RawValue>, Failure> {
     let text = str::from_utf8(bytes).ok().filter(|text| text.trim_start().starts_with('{'));
-    let text = text.ok_or_else(|| Failure::usage(r#"expected a JSON object, such as '{"done":true}'"#))?;
+    let text =
+        text.ok_or_else(|| Failure::usage(r#"expected a JSON object, such as '{"done":true}'"#))?;
     RawValue::from_string(json(text, "")?).map_err(Failure::usage)
 }
 
@@ -120,11 +128,13 @@ pub(crate) fn plain_view(view: &View) -> String {
         View::Register { values } => values.iter().map(plain).collect::<Vec<_>>().join("\n"),
         View::Flag(on) => on.to_string(),
         View::Counter(value) => value.to_string(),
-        View::Set(elements) => serde_json::Value::Array(elements.iter().map(element_json).collect()).to_string(),
+        View::Set(elements) => {
+            serde_json::Value::Array(elements.iter().map(element_json).collect()).to_string()
+        }
         View::Map(fields) => {
-            let fields = fields
-                .iter()
-                .map(|(field, views)| format!("{}:{}", serde_json::Value::from(field.as_str()), plain_nested(views)));
+            let fields = fields.iter().map(|(field, views)| {
+                format!("{}:{}", serde_json::Value::from(field.as_str()), plain_nested(views))
+            });
             format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
         }
         View::Conflict(views) => views.iter().map(plain_view).collect::<Vec<_>>().join("\n"),
@@ -137,7 +147,12 @@ fn plain_nested(views: &[View]) -> String {
     for view in views {
         match view {
             View::Register { values } => shown.extend(values.iter().map(json_text)),
-            View::Absent | View::Flag(_) | View::Counter(_) | View::Set(_) | View::Map(_) | View::Conflict(_) => {
+            View::Absent
+            | View::Flag(_)
+            | View::Counter(_)
+            | View::Set(_)
+            | View::Map(_)
+            | View::Conflict(_) => {
                 shown.push(plain_view(view));
             }
         }
@@ -151,7 +166,11 @@ fn plain_nested(views: &[View]) -> String {
 /// Formats a value as JSON, with text as a JSON string.
 fn json_text(value: &Value) -> String {
     let text = plain(value);
-    if value.content_type.name().starts_with("text/") { serde_json::Value::from(text).to_string() } else { text }
+    if value.content_type.name().starts_with("text/") {
+        serde_json::Value::from(text).to_string()
+    } else {
+        text
+    }
 }
 
 #[cfg(test)]
@@ -165,7 +184,10 @@ mod tests {
     fn a_bare_word_is_refused_with_a_hint_and_file_content_is_not_shown() {
         let failure = json("milk", "milk").unwrap_err();
         assert_eq!(failure.code(), "usage");
-        assert!(failure.to_string().contains(r#"use --text, or write JSON: '"milk"'"#), "{failure}");
+        assert!(
+            failure.to_string().contains(r#"use --text, or write JSON: '"milk"'"#),
+            "{failure}"
+        );
         let failure = json("hunter2", "@password").unwrap_err();
         assert!(!failure.to_string().contains("hunter2"), "{failure}");
     }
@@ -177,12 +199,20 @@ mod tests {
             ("visits".to_owned(), vec![View::Counter(3)]),
             (
                 "motto".to_owned(),
-                vec![View::Register { values: vec![shoal_client::value::text("a \"b\"").unwrap(), Value::json("1")] }],
+                vec![View::Register {
+                    values: vec![shoal_client::value::text("a \"b\"").unwrap(), Value::json("1")],
+                }],
             ),
-            ("tags".to_owned(), vec![View::Set(vec![Element::Text("x".into()), Element::Bytes("ab".into())])]),
+            (
+                "tags".to_owned(),
+                vec![View::Set(vec![Element::Text("x".into()), Element::Bytes("ab".into())])],
+            ),
         ]);
         let shown = plain_view(&View::Map(fields));
-        assert_eq!(shown, r#"{"motto":["a \"b\"",1],"name":"Ada","tags":["x",{"base64":"YWI="}],"visits":3}"#);
+        assert_eq!(
+            shown,
+            r#"{"motto":["a \"b\"",1],"name":"Ada","tags":["x",{"base64":"YWI="}],"visits":3}"#
+        );
         serde_json::from_str::<serde_json::Value>(&shown).unwrap();
     }
 }

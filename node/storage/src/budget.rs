@@ -92,7 +92,12 @@ mod tests {
     fn write_backpressure_rises_smoothly() {
         assert_eq!(slowdown(0.0), Duration::ZERO);
         assert!(slowdown(1.0).abs_diff(SLOWDOWN_MAX) < Duration::from_micros(1));
-        let delays: Vec<Duration> = (0..=100_u8).map(|percent| slowdown(f32::from(percent) / 100.0)).collect();
-        assert!(delays.windows(2).all(|pair| pair[0] <= pair[1] && pair[1] - pair[0] <= SLOWDOWN_MAX / 40));
+        let delays: Vec<Duration> =
+            (0..=100_u8).map(|percent| slowdown(f32::from(percent) / 100.0)).collect();
+        assert!(
+            delays
+                .windows(2)
+                .all(|pair| pair[0] <= pair[1] && pair[1] - pair[0] <= SLOWDOWN_MAX / 40)
+        );
     }
 }

@@ -28,7 +28,9 @@ use crate::maintenance::sweeping::{DueRows, Sweep, Swept};
 use crate::maintenance::usage::UsageTask;
 use crate::memtable::Memtable;
 use crate::progress::RowsAt;
-use crate::rowset::{FeedRow, FeedRows, IngestRow, LoadedRow, ScannedRows, VerifyReport, WriteVolume};
+use crate::rowset::{
+    FeedRow, FeedRows, IngestRow, LoadedRow, ScannedRows, VerifyReport, WriteVolume,
+};
 use crate::tree::Quarantine;
 
 /// Work for the engine, grouped by I/O thread.

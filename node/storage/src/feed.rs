@@ -82,22 +82,34 @@ impl Feeds {
 }
 
 /// Builds the page from `read` and the memtables, with changes up to `limit`.
-pub(crate) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<&Memtable>, limit: Lsn) -> FeedPage {
+pub(crate) fn join_feed(
+    request: &FeedRequest,
+    read: FeedRows,
+    memtables: Parts<&Memtable>,
+    limit: Lsn,
+) -> FeedPage {
     // If the page of rows is unfinished, later rows were not read yet.
     let horizon = if read.finished { limit } else { read.through.min(limit) };
     let mut changes: BTreeMap<Lsn, FeedChange<'_>> = BTreeMap::new();
     for memtable in memtables.into_iter().flatten() {
         // One more than fits, which shows that the page is unfinished.
         let held = memtable.changes(request.partition, request.after, request.rows_max + 1);
-        changes.extend(held.into_iter().map(|(key, entry)| (entry.lsn, FeedChange::Held(key, entry))));
+        changes
+            .extend(held.into_iter().map(|(key, entry)| (entry.lsn, FeedChange::Held(key, entry))));
     }
     // A row that was just flushed is still in a memtable, with the same lsn. The row has the whole object, so
     // it wins.
     changes.extend(read.rows.into_iter().map(|change| (change.lsn, FeedChange::Row(change))));
 
     let next = horizon.max(request.after);
-    let mut page =
-        FeedPage { changes: Vec::new(), damaged: read.damaged, next, limit, floor: read.floor, finished: true };
+    let mut page = FeedPage {
+        changes: Vec::new(),
+        damaged: read.damaged,
+        next,
+        limit,
+        floor: read.floor,
+        finished: true,
+    };
     let mut bytes = 0;
     for (_, change) in changes.range((Bound::Excluded(request.after), Bound::Included(page.next))) {
         if page.changes.len() >= request.rows_max || bytes >= request.bytes_max {

@@ -30,7 +30,11 @@ impl HintKey<'_> {
     pub fn row_key(self, partition: Partition) -> RowKey {
         let Self { target, place } = self;
         let collection = [&place.keyspace.0.to_be_bytes()[..], &place.collection].concat();
-        let stored = Place { keyspace: KeyspaceId(target.0), collection: collection.into(), key: place.key.clone() };
+        let stored = Place {
+            keyspace: KeyspaceId(target.0),
+            collection: collection.into(),
+            key: place.key.clone(),
+        };
         RowKey::new(partition, &stored)
     }
 
@@ -72,7 +76,12 @@ impl HintGroup {
 
     /// Returns the scan for one page of these hints. `after` has the collection and key of the last row so far.
     #[must_use]
-    pub fn scan(self, after: Option<(Bytes, Bytes)>, rows_max: usize, bytes_max: usize) -> PeerScan {
+    pub fn scan(
+        self,
+        after: Option<(Bytes, Bytes)>,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> PeerScan {
         PeerScan {
             partition: self.partition,
             keyspace: KeyspaceId(self.target.0),
@@ -94,13 +103,19 @@ impl HintGroup {
 /// Returns the partition that stores the hints of `partition`.
 #[must_use]
 pub const fn hint_partition(partition: Partition) -> Partition {
-    Partition { class: ReplicationClass { n: partition.class.n | HINT, ..partition.class }, ..partition }
+    Partition {
+        class: ReplicationClass { n: partition.class.n | HINT, ..partition.class },
+        ..partition
+    }
 }
 
 /// Returns the partition that the hints in `partition` belong to. Any other partition is returned unchanged.
 #[must_use]
 pub const fn data_partition(partition: Partition) -> Partition {
-    Partition { class: ReplicationClass { n: partition.class.n & !HINT, ..partition.class }, ..partition }
+    Partition {
+        class: ReplicationClass { n: partition.class.n & !HINT, ..partition.class },
+        ..partition
+    }
 }
 
 /// Returns whether this is a partition of hints.

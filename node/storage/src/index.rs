@@ -86,7 +86,8 @@ impl LookupRequest {
     fn page(&self) -> IndexPage {
         let [(_, requested), (_, wild)] = &self.searches;
         let names = wild.iter().filter_map(|(_, whole)| entry::decode(whole, self.across));
-        let wild = wild.has_all().then(|| names.map(|entry| (entry.collection, entry.key)).collect());
+        let wild =
+            wild.has_all().then(|| names.map(|entry| (entry.collection, entry.key)).collect());
         IndexPage { entries: requested.decode(self.across), finished: requested.has_all(), wild }
     }
 }
@@ -134,8 +135,13 @@ impl IndexStats {
 
     #[must_use]
     pub fn progress(&self) -> IndexProgress {
-        let left = u8::try_from((100 * self.rows_left).div_ceil(self.rows_count.max(1))).unwrap_or(100);
-        IndexProgress { percent: 100u8.saturating_sub(left), entries: self.entries, bytes: self.bytes }
+        let left =
+            u8::try_from((100 * self.rows_left).div_ceil(self.rows_count.max(1))).unwrap_or(100);
+        IndexProgress {
+            percent: 100u8.saturating_sub(left),
+            entries: self.entries,
+            bytes: self.bytes,
+        }
     }
 }
 
@@ -175,13 +181,16 @@ impl Store {
     /// Returns the state of an index: what the last sweep has found, and its postings.
     #[must_use]
     pub fn index_stats(&self, keyspace: KeyspaceId, index: IndexId) -> IndexStats {
-        let mut stats = self.row_stats().indexes.get(&(keyspace, index)).copied().unwrap_or_else(|| {
-            let rows_count = self.row_stats().keyspaces.get(&keyspace).map_or(1, |counts| counts.rows());
-            IndexStats { rows_count, rows_left: rows_count, ..IndexStats::default() }
-        });
+        let mut stats =
+            self.row_stats().indexes.get(&(keyspace, index)).copied().unwrap_or_else(|| {
+                let rows_count =
+                    self.row_stats().keyspaces.get(&keyspace).map_or(1, |counts| counts.rows());
+                IndexStats { rows_count, rows_left: rows_count, ..IndexStats::default() }
+            });
         stats.add(&self.memtables.postings.stats(keyspace, index));
         stats.rows_left += u64::from(
-            self.lookups.backfilling.contains(&(keyspace, index)) || self.lookups.whole.is_pending(keyspace, index),
+            self.lookups.backfilling.contains(&(keyspace, index))
+                || self.lookups.whole.is_pending(keyspace, index),
         );
         stats
     }
@@ -190,14 +199,24 @@ impl Store {
     ///
     /// # Errors
     /// `NotIndexed`: the index is unknown, not built, or does not cover the collection. `Storage`: the engine has failed.
-    pub fn look_up(&mut self, lookup: &PeerLookup, out: &mut Vec<StoreEffect>) -> Result<LookupId, Refusal> {
+    pub fn look_up(
+        &mut self,
+        lookup: &PeerLookup,
+        out: &mut Vec<StoreEffect>,
+    ) -> Result<LookupId, Refusal> {
         let PeerLookup { keyspace, index, .. } = *lookup;
         let partition = lookup.each_partition().next().ok_or(Refusal::Malformed)?;
         if !self.progress.serving {
             return Err(Refusal::Storage);
         }
-        let spec = self.rules.indexes.get(&keyspace).and_then(|specs| specs.get(&index)).ok_or(Refusal::NotIndexed)?;
-        if !spec.covers(&lookup.collection) || self.lookups.backfilling.contains(&(keyspace, index)) {
+        let spec = self
+            .rules
+            .indexes
+            .get(&keyspace)
+            .and_then(|specs| specs.get(&index))
+            .ok_or(Refusal::NotIndexed)?;
+        if !spec.covers(&lookup.collection) || self.lookups.backfilling.contains(&(keyspace, index))
+        {
             return Err(Refusal::NotIndexed);
         }
 
@@ -214,7 +233,13 @@ impl Store {
         let early_sums = self.lookups.whole.early_sums(keyspace, index);
         let lists_sums = is_merged || early_sums.is_some();
         let searches = [
-            (ranges, FirstEntries::new(lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize, lookup.reverse)),
+            (
+                ranges,
+                FirstEntries::new(
+                    lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize,
+                    lookup.reverse,
+                ),
+            ),
             (vec![section.wild_range(own, false)], FirstEntries::new(WILD_COUNT_MAX, false)),
         ];
         let skip_scan = (lookup.below && !across)
@@ -245,12 +270,21 @@ impl Store {
         // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
         let postings = &self.memtables.postings;
         request.search_memory(postings.entries());
-        request.lsn = lookup.each_partition().map(|partition| postings.last(partition)).max().unwrap_or_default();
+        request.lsn = lookup
+            .each_partition()
+            .map(|partition| postings.last(partition))
+            .max()
+            .unwrap_or_default();
         out.push(StoreEffect::Reads(ReadEffect::Lookup(Box::new(request))));
         Ok(id)
     }
 
-    pub(crate) fn looked_up(&mut self, done: LookedUp, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    pub(crate) fn looked_up(
+        &mut self,
+        done: LookedUp,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
         let LookedUp { request, result } = done;
         if result.is_ok() && self.is_mostly_stale(&request) {
             self.sweeper.want_flush();
@@ -263,7 +297,11 @@ impl Store {
             }
         });
         let page = page.and_then(|page| {
-            if page.wild.is_none() && request.is_unsettled { Err(Refusal::NotIndexed) } else { Ok(page) }
+            if page.wild.is_none() && request.is_unsettled {
+                Err(Refusal::NotIndexed)
+            } else {
+                Ok(page)
+            }
         });
         self.lookups.held.push((request.lsn, StoreEvent::LookedUp { id: request.id, page }));
         self.lookups.release(self.synced(), events);
@@ -274,7 +312,10 @@ impl Store {
         let row_of = |whole: &[u8]| {
             let section = Section::of(whole)?;
             let IndexEntry { collection, key, .. } = entry::decode(whole, request.across)?;
-            Some(RowKey::new(section.partition, &Place { keyspace: section.keyspace, collection, key }))
+            Some(RowKey::new(
+                section.partition,
+                &Place { keyspace: section.keyspace, collection, key },
+            ))
         };
         let first = request.searches[0].1.iter().take(2 * STALE_COUNT).map(|(_, whole)| &whole[..]);
         let stored = first.filter(|whole| !self.memtables.postings.has(whole));
@@ -292,14 +333,17 @@ impl Store {
     pub(crate) fn next_backfill(&self) -> Option<Instant> {
         let Lookups { backfilled, whole, summed_count, backfill_at, .. } = &self.lookups;
         let has_news = *summed_count != self.memtables.postings.summed_count();
-        (backfilled.is_some() || has_news || self.progress.serving && whole.has_work()).then_some(*backfill_at)
+        (backfilled.is_some() || has_news || self.progress.serving && whole.has_work())
+            .then_some(*backfill_at)
     }
 
     /// Adds the postings of some older deltas, if that is due. They can be far larger than these, and then wait for a flush.
     pub(crate) fn backfill(&mut self, now: Instant, out: &mut Vec<StoreEffect>) {
         if self.next_backfill().is_some_and(|at| at <= now) {
             self.lookups.backfill_at = now + BACKFILL_PERIOD;
-            if self.lookups.backfilled.is_some() && self.memtables.bytes() < self.budget.memtables_bytes_max() {
+            if self.lookups.backfilled.is_some()
+                && self.memtables.bytes() < self.budget.memtables_bytes_max()
+            {
                 self.backfill_step();
             }
             self.read_whole_rows(out);
@@ -327,7 +371,10 @@ impl Store {
 }
 
 pub(crate) fn ids(indexes: &Indexes) -> BTreeSet<(KeyspaceId, IndexId)> {
-    indexes.iter().flat_map(|(keyspace, specs)| specs.keys().map(|index| (*keyspace, *index))).collect()
+    indexes
+        .iter()
+        .flat_map(|(keyspace, specs)| specs.keys().map(|index| (*keyspace, *index)))
+        .collect()
 }
 
 /// Stale entries at the beginning of a page that are worth an early flush. Guess: they double the cost of a short query.

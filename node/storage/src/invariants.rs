@@ -19,7 +19,9 @@ pub struct Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.counts {
-            Some((cached, recounted)) => write!(f, "{}: cached {cached}, recounted {recounted}", self.invariant),
+            Some((cached, recounted)) => {
+                write!(f, "{}: cached {cached}, recounted {recounted}", self.invariant)
+            }
             None => write!(f, "expected that {}", self.invariant),
         }
     }
@@ -39,8 +41,16 @@ pub const fn ensure(invariant: &'static str, is_true: bool) -> Result<(), Violat
 ///
 /// # Errors
 /// They differ.
-pub const fn ensure_count(sum: &'static str, cached: usize, recounted: usize) -> Result<(), Violation> {
-    if cached == recounted { Ok(()) } else { Err(Violation { invariant: sum, counts: Some((cached, recounted)) }) }
+pub const fn ensure_count(
+    sum: &'static str,
+    cached: usize,
+    recounted: usize,
+) -> Result<(), Violation> {
+    if cached == recounted {
+        Ok(())
+    } else {
+        Err(Violation { invariant: sum, counts: Some((cached, recounted)) })
+    }
 }
 
 impl Store {
@@ -55,7 +65,10 @@ impl Store {
         self.cache.check_invariants()?;
         self.loads.check_invariants()?;
 
-        ensure("lsns come from the leased counter", self.progress.given() <= self.leases.last_lsn())?;
+        ensure(
+            "lsns come from the leased counter",
+            self.progress.given() <= self.leases.last_lsn(),
+        )?;
         ensure("a failed store reads no rows", self.progress.serving || !self.loads.is_reading())?;
         for memtable in self.memtables.tables().into_iter().flatten() {
             ensure("every delta is in the WAL", memtable.last() <= self.progress.appended())?;
@@ -75,7 +88,8 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::{
-        Delta, DiskSpace, LoadedRow, Memtable, Recovered, RowKey, RowRead, RowsAt, StoreBudget, StoreDone, StoreLeases,
+        Delta, DiskSpace, LoadedRow, Memtable, Recovered, RowKey, RowRead, RowsAt, StoreBudget,
+        StoreDone, StoreLeases,
     };
 
     pub(crate) fn row_key(name: &'static str) -> RowKey {
@@ -124,13 +138,17 @@ pub(crate) mod tests {
     }
 
     fn join_past_the_cache(store: &mut Store) {
-        let delta = Delta { object: &delta(2), bytes: &delta(2).encode(), lsn: Lsn(1), heals: false };
+        let delta =
+            Delta { object: &delta(2), bytes: &delta(2).encode(), lsn: Lsn(1), heals: false };
         store.memtables.join(&row_key("a"), delta, None);
     }
 
     #[test]
     fn parts_of_a_store_that_disagree_are_reported() {
-        assert_eq!(broken(|store| store.progress.append(Lsn(2))), "lsns come from the leased counter");
+        assert_eq!(
+            broken(|store| store.progress.append(Lsn(2))),
+            "lsns come from the leased counter"
+        );
         assert_eq!(broken(|store| store.progress.append(Lsn(0))), "every delta is in the WAL");
         assert_eq!(broken(|store| store.progress.serving = false), "a failed store reads no rows");
         assert_eq!(broken(join_past_the_cache), "cached objects contain their deltas");

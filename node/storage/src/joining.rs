@@ -23,7 +23,13 @@ impl Store {
     /// Joins `delta` without reading its row, and logs `bytes`, its canonical form. The delta is durable, and
     /// may be acknowledged, once `synced()` has reached the returned lsn. While the store does not serve,
     /// nothing is stored and the returned lsn is never reached.
-    pub fn apply(&mut self, key: &RowKey, delta: &Object, bytes: Bytes, out: &mut Vec<StoreEffect>) -> Lsn {
+    pub fn apply(
+        &mut self,
+        key: &RowKey,
+        delta: &Object,
+        bytes: Bytes,
+        out: &mut Vec<StoreEffect>,
+    ) -> Lsn {
         self.join(key, delta, WalPayload { bytes, heals: false }, out)
     }
 
@@ -35,7 +41,13 @@ impl Store {
 
     /// Repairs a damaged row. `whole` must be joined from enough other replicas to contain every write
     /// acknowledged so far. Afterwards the object can be shown again.
-    pub fn heal(&mut self, key: &RowKey, whole: &Object, bytes: Bytes, out: &mut Vec<StoreEffect>) -> Lsn {
+    pub fn heal(
+        &mut self,
+        key: &RowKey,
+        whole: &Object,
+        bytes: Bytes,
+        out: &mut Vec<StoreEffect>,
+    ) -> Lsn {
         let lsn = self.join(key, whole, WalPayload { bytes, heals: true }, out);
         self.cache.remove(key);
         self.post_whole_rows([key]);
@@ -62,7 +74,12 @@ impl Store {
         let WalPayload { bytes, heals } = appended;
         let is_lww = self.rules.lww.contains(key.keyspace());
         let cached = self.cache.join(key, delta, lsn, is_lww);
-        self.count_flush_debt(key, cached.as_ref().map(|joined| joined.weight_before), delta.weight(), bytes.len());
+        self.count_flush_debt(
+            key,
+            cached.as_ref().map(|joined| joined.weight_before),
+            delta.weight(),
+            bytes.len(),
+        );
         let bytes = match cached {
             Some(CacheJoin { whole: Some(whole), lost, .. }) => {
                 let was_whole = self.memtables.hold(key, &whole, lsn, heals);
@@ -70,7 +87,13 @@ impl Store {
             }
             at_hand => {
                 let lost = at_hand.map(|joined| joined.lost);
-                self.join_delta(key, Delta { object: delta, bytes: &bytes, lsn, heals }, is_lww, lost).unwrap_or(bytes)
+                self.join_delta(
+                    key,
+                    Delta { object: delta, bytes: &bytes, lsn, heals },
+                    is_lww,
+                    lost,
+                )
+                .unwrap_or(bytes)
             }
         };
 

@@ -25,7 +25,8 @@ impl RowKey {
     /// Creates the key of `place`, which belongs to `partition`.
     #[must_use]
     pub fn new(partition: Partition, place: &Place) -> Self {
-        let mut bytes = SmallVec::with_capacity(HEAD_BYTES + place.collection.len() + 2 + place.key.len());
+        let mut bytes =
+            SmallVec::with_capacity(HEAD_BYTES + place.collection.len() + 2 + place.key.len());
         push_head(&mut bytes, partition, place.keyspace);
         push_escaped(&mut bytes, &place.collection);
         bytes.extend_from_slice(&place.key);
@@ -147,7 +148,8 @@ impl RowRange {
             prefix = SmallVec::from_slice(scope);
         }
         let row = |collection: &Bytes, key: &Bytes| {
-            let place = Place { keyspace: scan.keyspace, collection: collection.clone(), key: key.clone() };
+            let place =
+                Place { keyspace: scan.keyspace, collection: collection.clone(), key: key.clone() };
             RowKey::new(scan.partition, &place).0.into_vec()
         };
         let bound = |key: &Option<Bytes>| Some(row(scan.collection.as_ref()?, key.as_ref()?));
@@ -156,7 +158,8 @@ impl RowRange {
         let after = scan.after.as_ref().map(|(collection, key)| row(collection, key));
         let (after, before) = if scan.reverse { (None, after) } else { (after, None) };
         let first = prefix.to_vec().max(bound(&scan.from).unwrap_or_default());
-        let end = [successor(prefix.into_vec()), bound(&scan.to), before].into_iter().flatten().min();
+        let end =
+            [successor(prefix.into_vec()), bound(&scan.to), before].into_iter().flatten().min();
         Self {
             keyspace: scan.keyspace,
             from: after
@@ -187,7 +190,8 @@ impl RowRange {
         {
             part.to = Bound::Excluded(end.into());
         }
-        if !matches!(&self.from, Bound::Included(from) | Bound::Excluded(from) if from[..] >= prefix[..]) {
+        if !matches!(&self.from, Bound::Included(from) | Bound::Excluded(from) if from[..] >= prefix[..])
+        {
             part.from = Bound::Included(prefix.into());
         }
         part
@@ -231,7 +235,10 @@ impl Extent {
     /// Returns the keyspace and partition with which the bytes of a row key begin.
     pub(crate) fn of(key: &[u8]) -> Option<Self> {
         let (partition, rest) = split_partition(key)?;
-        Some(Self { partition, keyspace: Some(KeyspaceId(u64::from_be_bytes(*rest.first_chunk()?))) })
+        Some(Self {
+            partition,
+            keyspace: Some(KeyspaceId(u64::from_be_bytes(*rest.first_chunk()?))),
+        })
     }
 
     /// Returns the common prefix of all keys.
@@ -245,7 +252,10 @@ impl Extent {
     pub(crate) fn bounds(&self) -> (Bound<RowKey>, Bound<RowKey>) {
         let prefix = self.prefix();
         let from = Bound::Included(RowKey(prefix[..].into()));
-        (from, successor(prefix).map_or(Bound::Unbounded, |end| Bound::Excluded(RowKey(end.into()))))
+        (
+            from,
+            successor(prefix).map_or(Bound::Unbounded, |end| Bound::Excluded(RowKey(end.into()))),
+        )
     }
 }
 
@@ -366,15 +376,21 @@ mod tests {
         let byte = prop_oneof![Just(0u8), Just(1), Just(0xff), any::<u8>()];
         let bytes = |min| proptest::collection::vec(byte.clone(), min..4);
         (0u16..2, 0u64..2, bytes(0), bytes(1)).prop_map(|(index, keyspace, collection, key)| {
-            let place = Place { keyspace: KeyspaceId(keyspace), collection: collection.into(), key: Bytes::from(key) };
+            let place = Place {
+                keyspace: KeyspaceId(keyspace),
+                collection: collection.into(),
+                key: Bytes::from(key),
+            };
             (partition(index), place)
         })
     }
 
     #[test]
     fn scans_and_watches_of_a_subtree_have_what_a_grant_covers() {
-        let names =
-            ["b", "c", "c\0", "c\0:a", "c-", "c/", "c/a", "c2", "c2:a", "c:", "c:a", "c:a:b", "c:ab", "c;", "d"];
+        let names = [
+            "b", "c", "c\0", "c\0:a", "c-", "c/", "c/a", "c2", "c2:a", "c:", "c:a", "c:a:b",
+            "c:ab", "c;", "d",
+        ];
         let partition = partition(0);
         let keyspace = KeyspaceId(1);
         let pairs = names.into_iter().flat_map(|root| names.map(|after| (root, after)));
@@ -395,11 +411,24 @@ mod tests {
                 subtree: Some(root.into()),
             });
             for name in names {
-                let key = RowKey::new(partition, &Place { keyspace, collection: name.into(), key: ":k".into() });
+                let key = RowKey::new(
+                    partition,
+                    &Place { keyspace, collection: name.into(), key: ":k".into() },
+                );
                 let is_covered = is_within(root.as_bytes(), name.as_bytes());
-                assert_eq!(key.is_in(range.subtree.as_ref().unwrap()), is_covered, "{name:?} in {root:?}");
-                let is_read = range.parts().iter().any(|part| std::ops::RangeBounds::contains(&part.bounds(), &key));
-                assert_eq!(is_read, is_covered && if reverse { name < after } else { name > after });
+                assert_eq!(
+                    key.is_in(range.subtree.as_ref().unwrap()),
+                    is_covered,
+                    "{name:?} in {root:?}"
+                );
+                let is_read = range
+                    .parts()
+                    .iter()
+                    .any(|part| std::ops::RangeBounds::contains(&part.bounds(), &key));
+                assert_eq!(
+                    is_read,
+                    is_covered && if reverse { name < after } else { name > after }
+                );
             }
         }
     }

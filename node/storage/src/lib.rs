@@ -71,9 +71,9 @@ use read::scan::Scans;
 pub use budget::{PRESSURE_CEILING, PRESSURE_FULL, StoreBudget, slowdown};
 pub use cell::{CELLS_COUNT_MAX, CellId, CellPlace};
 pub use effect::{
-    DiskSpace, FeedContent, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, PersistId, ReadEffect, Recovered,
-    RepairEvent, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent, StoreFailure,
-    WalEffect, WalRecord,
+    DiskSpace, FeedContent, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, PersistId,
+    ReadEffect, Recovered, RepairEvent, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow,
+    StoreDone, StoreEffect, StoreEvent, StoreFailure, WalEffect, WalRecord,
 };
 pub use feed::watching::{Changed, NewWatch, WatchId};
 pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_partition};
@@ -95,10 +95,12 @@ pub use packed::{PackedRow, unpack_rows};
 pub use progress::RowsAt;
 pub use read::cache::ObjectRef;
 pub use rowset::{
-    CommittedChunk, FeedRow, FeedRows, IngestRow, LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow, VerifyReport,
-    WriteVolume,
+    CommittedChunk, FeedRow, FeedRows, IngestRow, LoadedRow, RowRead, ScannedRow, ScannedRows,
+    StoredRow, VerifyReport, WriteVolume,
 };
-pub use tree::{Fanout, KeySpan, ListedRow, Quarantine, ROOT_LEVEL, RangesPage, RowsPage, TreeRange, TreeRoot};
+pub use tree::{
+    Fanout, KeySpan, ListedRow, Quarantine, ROOT_LEVEL, RangesPage, RowsPage, TreeRange, TreeRoot,
+};
 
 /// The visible state of an object.
 #[derive(Debug)]
@@ -307,7 +309,9 @@ impl Store {
     /// If the engine fails before that, call this again.
     pub fn begin_incarnation(&mut self, incarnation: Actor, out: &mut Vec<StoreEffect>) {
         if self.progress.serving {
-            out.push(StoreEffect::Wal(WalEffect::Lease(self.leases.change_incarnation(incarnation))));
+            out.push(StoreEffect::Wal(WalEffect::Lease(
+                self.leases.change_incarnation(incarnation),
+            )));
         }
     }
 
@@ -355,9 +359,17 @@ impl Store {
     }
 
     /// Handles a completion from the engine.
-    pub fn handle(&mut self, done: StoreDone, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    pub fn handle(
+        &mut self,
+        done: StoreDone,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
         self.shrink_cache();
-        let is_of_reopening = matches!(done, StoreDone::Reopened(_) | StoreDone::Failed(StoreFailure::Unusable { .. }));
+        let is_of_reopening = matches!(
+            done,
+            StoreDone::Reopened(_) | StoreDone::Failed(StoreFailure::Unusable { .. })
+        );
         if !self.progress.serving && !is_of_reopening {
             // A late completion of a failed engine. Reopening finds out what it did.
             return;
@@ -370,7 +382,9 @@ impl Store {
                 self.recover(*recovered, out);
                 // A disk can come back in an earlier state, which its own WAL does not show.
                 let is_earlier = self.progress.durable() < durable;
-                events.push(StoreEvent::Reopened { damaged_records: damaged_count.max(is_earlier.into()) });
+                events.push(StoreEvent::Reopened {
+                    damaged_records: damaged_count.max(is_earlier.into()),
+                });
             }
             StoreDone::Failed(failure) => self.fail(failure, out, events),
             StoreDone::Synced { through, wal_end } => {
@@ -398,7 +412,11 @@ impl Store {
             StoreDone::RangesRepaired(repaired) => self.repaired(*repaired, out, events),
             StoreDone::Repair(event) => self.pass_on(event, out, events),
             StoreDone::Flushed { replay_from, paused_at, written } => {
-                tracing::debug!(rows = written.rows, bytes = written.rows_bytes, "flushed rows of a memtable");
+                tracing::debug!(
+                    rows = written.rows,
+                    bytes = written.rows_bytes,
+                    "flushed rows of a memtable"
+                );
                 self.written.add(&written);
                 self.sweeper.rows_changed();
                 self.flushed(replay_from, paused_at, out);
@@ -420,8 +438,12 @@ impl Store {
                 self.dropped(work, out, events);
             }
             StoreDone::Swept(swept) => self.swept(*swept, out, events),
-            StoreDone::Held { reads } => out.extend(reads.into_iter().map(ReadEffect::Tree).map(StoreEffect::Reads)),
-            StoreDone::Persisted { persist_id } => events.push(StoreEvent::Persisted { persist_id }),
+            StoreDone::Held { reads } => {
+                out.extend(reads.into_iter().map(ReadEffect::Tree).map(StoreEffect::Reads))
+            }
+            StoreDone::Persisted { persist_id } => {
+                events.push(StoreEvent::Persisted { persist_id })
+            }
             StoreDone::SetAside { numbers } => self.set_aside = numbers,
             StoreDone::Space(free_space) => self.note_free_space(free_space, out, events),
         }
@@ -431,7 +453,12 @@ impl Store {
         self.read_for_watches(out);
     }
 
-    fn note_free_space(&mut self, free_space: DiskSpace, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    fn note_free_space(
+        &mut self,
+        free_space: DiskSpace,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
         // Only a flush shows how much space the memtables need.
         if self.free_space < free_space && free_space <= DiskSpace::Scarce {
             self.flush_all(out);
@@ -445,10 +472,20 @@ impl Store {
         events.push(StoreEvent::Synced);
         self.lookups.release(synced, events);
         events.extend(self.feeds.release(synced));
-        events.extend(self.scans.release(synced).into_iter().map(|(id, page)| StoreEvent::Scanned { id, page }));
+        events.extend(
+            self.scans
+                .release(synced)
+                .into_iter()
+                .map(|(id, page)| StoreEvent::Scanned { id, page }),
+        );
     }
 
-    fn fail(&mut self, mut failure: StoreFailure, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    fn fail(
+        &mut self,
+        mut failure: StoreFailure,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
         self.progress.serving = false;
         self.loads.clear();
         self.scans.clear();
@@ -460,7 +497,8 @@ impl Store {
         if let StoreFailure::Damaged { reason } = &failure {
             self.damaged_count += 1;
             if self.damaged_count >= DAMAGED_COUNT_MAX {
-                failure = StoreFailure::Unusable { file: "rows*.redb".into(), reason: reason.clone() };
+                failure =
+                    StoreFailure::Unusable { file: "rows*.redb".into(), reason: reason.clone() };
             }
         }
         if !matches!(failure, StoreFailure::Unusable { .. }) {

@@ -15,7 +15,12 @@ impl LwwKeyspaces {
 
     /// Returns the keyspaces that only one of the two has, or that have different settings.
     pub(crate) fn differing(&self, other: &Self) -> BTreeSet<KeyspaceId> {
-        self.0.keys().chain(other.0.keys()).filter(|id| self.0.get(id) != other.0.get(id)).copied().collect()
+        self.0
+            .keys()
+            .chain(other.0.keys())
+            .filter(|id| self.0.get(id) != other.0.get(id))
+            .copied()
+            .collect()
     }
 
     pub(crate) fn ttl_max_s(&self, keyspace: KeyspaceId) -> Option<u32> {

@@ -86,8 +86,13 @@ impl Memtable {
     /// the entry was a whole object before.
     pub(crate) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) -> bool {
         self.last = self.last.max(lsn);
-        let mut entry =
-            MemtableEntry { held: EntryForm::Encoded(whole.into()), joined_count: 1, is_whole: true, lsn, heals };
+        let mut entry = MemtableEntry {
+            held: EntryForm::Encoded(whole.into()),
+            joined_count: 1,
+            is_whole: true,
+            lsn,
+            heals,
+        };
         self.bytes += entry.bytes();
         if let Some(held) = self.entries.get_mut(key) {
             entry.heals |= held.heals;
@@ -112,8 +117,10 @@ impl Memtable {
         match self.entries.get_mut(key) {
             None => {
                 let removal = lost.and_then(|lost| removal(delta.object.lww_losers(), lost));
-                let bytes = removal
-                    .map_or_else(|| delta.bytes.into(), |removal| merge(delta.object, &removal).encode()[..].into());
+                let bytes = removal.map_or_else(
+                    || delta.bytes.into(),
+                    |removal| merge(delta.object, &removal).encode()[..].into(),
+                );
                 let entry = MemtableEntry {
                     held: EntryForm::Encoded(bytes),
                     joined_count: 1,
@@ -151,7 +158,9 @@ impl Memtable {
     /// Removes the entries between two bounds whose newest delta is at or below `through`.
     pub(crate) fn drop_range(&mut self, bounds: &KeyBounds, through: Lsn) {
         if !self.orders.is_empty() {
-            self.orders.forget(self.entries.range(bounds.clone()).filter(|(_, entry)| entry.lsn <= through));
+            self.orders.forget(
+                self.entries.range(bounds.clone()).filter(|(_, entry)| entry.lsn <= through),
+            );
         }
         self.bytes -= self.entries.remove_range(bounds, |entry| entry.lsn <= through, row_bytes);
     }
@@ -214,7 +223,8 @@ impl Memtable {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         self.entries.check_invariants()?;
         for (_, entry) in self.iter() {
-            let is_garbage = matches!(&entry.held, EntryForm::Encoded(bytes) if Object::decode(bytes).is_err());
+            let is_garbage =
+                matches!(&entry.held, EntryForm::Encoded(bytes) if Object::decode(bytes).is_err());
             ensure("entries of a memtable decode", !is_garbage)?;
             ensure("a memtable knows its last lsn", entry.lsn <= self.last)?;
         }
@@ -260,7 +270,8 @@ impl MemtableEntry {
         self.joined_count = self.joined_count.saturating_add(1);
         let merge_into = |object: &mut Object| {
             object.merge_into(delta);
-            if let Some(removal) = lost.and_then(|lost| removal(object.lww_losers_by(delta), lost)) {
+            if let Some(removal) = lost.and_then(|lost| removal(object.lww_losers_by(delta), lost))
+            {
                 object.merge_into(&removal);
             }
         };
@@ -269,11 +280,12 @@ impl MemtableEntry {
             EntryForm::Encoded(bytes) => {
                 let mut object = decoded(bytes);
                 merge_into(&mut object);
-                self.held = if self.joined_count <= ENCODED_JOINS_MAX && !object.swells_when_encoded() {
-                    EntryForm::Encoded(object.encode()[..].into())
-                } else {
-                    EntryForm::Decoded(Box::new(object))
-                };
+                self.held =
+                    if self.joined_count <= ENCODED_JOINS_MAX && !object.swells_when_encoded() {
+                        EntryForm::Encoded(object.encode()[..].into())
+                    } else {
+                        EntryForm::Decoded(Box::new(object))
+                    };
             }
         }
         if let EntryForm::Decoded(object) = &mut self.held {
@@ -335,7 +347,11 @@ mod tests {
     use crate::invariants::tests::{busy_store, row_key};
 
     pub(super) fn key(number: u64) -> RowKey {
-        let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: number.to_string().into() };
+        let place = Place {
+            keyspace: KeyspaceId(1),
+            collection: "c".into(),
+            key: number.to_string().into(),
+        };
         RowKey::new(Partition { class: ReplicationClass::new(3, 2, 2), index: 1 }, &place)
     }
 
@@ -347,7 +363,10 @@ mod tests {
 
     pub(super) fn join(memtable: &mut Memtable, number: u64, lsn: u64) {
         let object = delta(lsn);
-        memtable.join(&key(number), Delta { object: &object, bytes: &object.encode(), lsn: Lsn(lsn), heals: false });
+        memtable.join(
+            &key(number),
+            Delta { object: &object, bytes: &object.encode(), lsn: Lsn(lsn), heals: false },
+        );
     }
 
     fn counted(memtable: &Memtable) -> usize {
@@ -375,12 +394,15 @@ mod tests {
         for lsn in 1..=2 * u64::from(ENCODED_JOINS_MAX) {
             let dot = |number| Dot { actor: Actor(100 + number), n: 1 };
             let mint = Mint { dot: dot(lsn), prev: 0, hlc: Hlc(lsn), total: None };
-            let object = bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default()).unwrap();
+            let object =
+                bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default())
+                    .unwrap();
             // The caller knows of another losing value, which is in the row.
             let elsewhere = Dot { actor: Actor(4), n: lsn };
             let mut lost = Context::default();
             lost.insert(elsewhere);
-            let delta = Delta { object: &object, bytes: &object.encode(), lsn: Lsn(lsn), heals: false };
+            let delta =
+                Delta { object: &object, bytes: &object.encode(), lsn: Lsn(lsn), heals: false };
             memtable.join_lww(&key(7), delta, &mut lost);
             lost_before.insert(elsewhere);
             let entry = memtable.get(&key(7)).unwrap();
@@ -401,20 +423,24 @@ mod tests {
         let whole: Vec<_> = memtable.iter().map(|(key, _)| key.clone()).collect();
         let mut parts = Vec::new();
         while !memtable.is_empty() {
-            let (rows_max, bytes_max) = if parts.len() % 2 == 0 { (3, usize::MAX) } else { (100, 1) };
+            let (rows_max, bytes_max) =
+                if parts.len() % 2 == 0 { (3, usize::MAX) } else { (100, 1) };
             let part = memtable.split_end(rows_max, bytes_max);
             assert_eq!(part.iter().len(), if parts.len() % 2 == 0 { 3 } else { 1 });
             assert_eq!((part.bytes(), memtable.bytes()), (counted(&part), counted(&memtable)));
             parts.push(part);
         }
-        let again: Vec<_> = parts.iter().rev().flat_map(Memtable::iter).map(|(key, _)| key.clone()).collect();
+        let again: Vec<_> =
+            parts.iter().rev().flat_map(Memtable::iter).map(|(key, _)| key.clone()).collect();
         assert_eq!((again, memtable.last(), memtable.bytes()), (whole, Lsn(40), 0));
     }
 
     #[test]
     fn a_decoded_entry_keeps_no_part_of_a_frame() {
         let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-        let frame = bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default()).unwrap().encode();
+        let frame = bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default())
+            .unwrap()
+            .encode();
         let mut entry = MemtableEntry {
             held: EntryForm::Decoded(Box::default()),
             joined_count: 9,
@@ -445,6 +471,9 @@ mod tests {
             broken(|memtable| memtable.orders.note(&row_key("a"), Some(Lsn(1)), Lsn(2))),
             "the feed order has each entry once"
         );
-        assert_eq!(broken(|memtable| memtable.orders.note(&row_key("a"), None, Lsn(1))), "pairs of the feed order");
+        assert_eq!(
+            broken(|memtable| memtable.orders.note(&row_key("a"), None, Lsn(1))),
+            "pairs of the feed order"
+        );
     }
 }

@@ -12,8 +12,13 @@ pub type PackedRow = (Bytes, Option<Bytes>);
 
 pub(crate) fn pack_rows(rows: &Vec<PackedRow>) -> Bytes {
     let plain = codec::encode(rows);
-    let compressed = (plain.len() >= COMPRESSED_BYTES_MIN).then(|| zstd::bulk::compress(&plain, LEVEL).ok()).flatten();
-    match compressed.filter(|compressed| compressed.len() < plain.len()).zip(u32::try_from(plain.len()).ok()) {
+    let compressed = (plain.len() >= COMPRESSED_BYTES_MIN)
+        .then(|| zstd::bulk::compress(&plain, LEVEL).ok())
+        .flatten();
+    match compressed
+        .filter(|compressed| compressed.len() < plain.len())
+        .zip(u32::try_from(plain.len()).ok())
+    {
         Some((compressed, length)) => [&length.to_be_bytes()[..], &compressed[..]].concat().into(),
         None => [&[0; 4][..], &plain[..]].concat().into(),
     }
@@ -25,7 +30,9 @@ pub fn unpack_rows(packed: &[u8]) -> Option<Vec<PackedRow>> {
     let (length, body) = packed.split_first_chunk()?;
     match u32::from_be_bytes(*length) {
         0 => codec::decode(body).ok(),
-        length @ 1..=PEER_FRAME_BYTES_MAX => codec::decode(&zstd::bulk::decompress(body, length as usize).ok()?).ok(),
+        length @ 1..=PEER_FRAME_BYTES_MAX => {
+            codec::decode(&zstd::bulk::decompress(body, length as usize).ok()?).ok()
+        }
         _ => None,
     }
 }
@@ -41,7 +48,8 @@ mod tests {
 
     #[test]
     fn rows_are_compressed_together_and_unpack_to_no_more_than_they_announce() {
-        let row = |number: u8| (Bytes::from(vec![number]), (number > 0).then(|| (0..200).collect()));
+        let row =
+            |number: u8| (Bytes::from(vec![number]), (number > 0).then(|| (0..200).collect()));
         let rows: Vec<PackedRow> = (0..100).map(row).collect();
         let mut packed = pack_rows(&rows).to_vec();
         assert!(packed.len() < 2_000 && unpack_rows(&packed) == Some(rows));

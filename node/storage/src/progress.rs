@@ -59,7 +59,14 @@ impl RowsAt {
 impl StoreProgress {
     /// Starts from a store found on disk: everything through `last` is durable.
     pub(crate) fn new(last: Lsn, rows: RowsAt) -> Self {
-        Self { serving: true, appended: last, ingested: last, ingesting: VecDeque::new(), durable: last, rows }
+        Self {
+            serving: true,
+            appended: last,
+            ingested: last,
+            ingesting: VecDeque::new(),
+            durable: last,
+            rows,
+        }
     }
 
     pub(crate) fn durable(&self) -> Lsn {
@@ -136,7 +143,10 @@ impl StoreProgress {
         let lsns = [self.rows.replay_from, self.durable, self.visible()];
         ensure("flushed <= durable <= visible", lsns.is_sorted())?;
         let running = self.ingesting.iter().flat_map(|(first, last)| [*first, *last]);
-        ensure("ingestions are in lsn order", [self.ingested].into_iter().chain(running).is_sorted())
+        ensure(
+            "ingestions are in lsn order",
+            [self.ingested].into_iter().chain(running).is_sorted(),
+        )
     }
 }
 
@@ -176,7 +186,13 @@ mod tests {
     #[test]
     fn lsns_out_of_order_are_reported() {
         assert_eq!(broken(|store| store.progress.synced(Lsn(2))), "flushed <= durable <= visible");
-        assert_eq!(broken(|store| store.progress.flushed(Some(Lsn(1)))), "flushed <= durable <= visible");
-        assert_eq!(broken(|store| store.progress.ingest(Lsn(3), Lsn(2))), "ingestions are in lsn order");
+        assert_eq!(
+            broken(|store| store.progress.flushed(Some(Lsn(1)))),
+            "flushed <= durable <= visible"
+        );
+        assert_eq!(
+            broken(|store| store.progress.ingest(Lsn(3), Lsn(2))),
+            "ingestions are in lsn order"
+        );
     }
 }

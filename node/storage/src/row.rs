@@ -32,7 +32,8 @@ pub(crate) enum SealedKind {
 
 /// Joins the parts of a body and puts their checksum first.
 pub(crate) fn seal(kind: SealedKind, key: &[u8], body: &[&[u8]]) -> Vec<u8> {
-    let mut sealed = Vec::with_capacity(CHECKSUM_BYTES + body.iter().map(|part| part.len()).sum::<usize>());
+    let mut sealed =
+        Vec::with_capacity(CHECKSUM_BYTES + body.iter().map(|part| part.len()).sum::<usize>());
     sealed.extend_from_slice(&[0; CHECKSUM_BYTES]);
     for part in body.iter() {
         sealed.extend_from_slice(part);
@@ -99,7 +100,10 @@ pub(crate) struct Packed<'a> {
 impl RowSize {
     /// Returns the size of the row that `value` has decoded to. Of an unreadable row, only the value counts.
     pub(crate) fn of(row: Option<&Row<'_>>, value: &[u8]) -> Self {
-        row.map_or(Self { stored: value.len(), plain: value.len(), is_deleted: false, removed: 0 }, |row| row.size)
+        row.map_or(
+            Self { stored: value.len(), plain: value.len(), is_deleted: false, removed: 0 },
+            |row| row.size,
+        )
     }
 }
 
@@ -110,7 +114,8 @@ impl<'a> Row<'a> {
         let end = self.ends_at.map(|at| at.0.to_be_bytes());
         let removed = (self.size.removed > 0).then_some(self.size.removed.to_be_bytes());
         let long = self.digest.map_or_else(Vec::new, |digest| {
-            let lens = [self.size.plain, pieces_bytes].map(|len| u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
+            let lens = [self.size.plain, pieces_bytes]
+                .map(|len| u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
             [&digest.0.to_be_bytes(), lens.as_flattened(), &pieces_sum.to_be_bytes()].concat()
         });
         let flags = (u8::from(self.partial) * PARTIAL)
@@ -121,19 +126,33 @@ impl<'a> Row<'a> {
             | (u8::from(removed.is_some()) * HAS_REMOVED);
         let end = end.as_slice().as_flattened();
         let removed = removed.as_slice().as_flattened();
-        seal(SealedKind::Row, key, &[&[flags], &self.lsn.0.to_be_bytes(), end, removed, &long, tail])
+        seal(
+            SealedKind::Row,
+            key,
+            &[&[flags], &self.lsn.0.to_be_bytes(), end, removed, &long, tail],
+        )
     }
 
     /// Decodes a row; `None` if it is damaged.
     pub(crate) fn decode(key: &[u8], value: &'a [u8]) -> Option<Self> {
         let rest = &mut unseal(SealedKind::Row, key, value)?;
-        let [flags] =
-            take(rest).filter(|[flags]| *flags <= PARTIAL | HAS_END | COMPRESSED | LONG | DELETED | HAS_REMOVED)?;
+        let [flags] = take(rest).filter(|[flags]| {
+            *flags <= PARTIAL | HAS_END | COMPRESSED | LONG | DELETED | HAS_REMOVED
+        })?;
         let lsn = Lsn(u64::from_be_bytes(take(rest)?));
-        let ends_at = if flags & HAS_END == 0 { None } else { Some(WallTime(u64::from_be_bytes(take(rest)?))) };
+        let ends_at = if flags & HAS_END == 0 {
+            None
+        } else {
+            Some(WallTime(u64::from_be_bytes(take(rest)?)))
+        };
         let removed = if flags & HAS_REMOVED == 0 { 0 } else { u32::from_be_bytes(take(rest)?) };
 
-        let mut packed = Packed { is_compressed: flags & COMPRESSED != 0, pieces_bytes: 0, pieces_sum: 0, tail: rest };
+        let mut packed = Packed {
+            is_compressed: flags & COMPRESSED != 0,
+            pieces_bytes: 0,
+            pieces_sum: 0,
+            tail: rest,
+        };
         let mut digest = None;
         let mut plain = rest.len();
         if flags & LONG != 0 {
@@ -145,8 +164,12 @@ impl<'a> Row<'a> {
         } else if packed.is_compressed {
             plain = get_frame_content_size(rest).ok()??.try_into().ok()?;
         }
-        let size =
-            RowSize { stored: value.len() + packed.pieces_bytes, plain, is_deleted: flags & DELETED != 0, removed };
+        let size = RowSize {
+            stored: value.len() + packed.pieces_bytes,
+            plain,
+            is_deleted: flags & DELETED != 0,
+            removed,
+        };
         Some(Self { lsn, partial: flags & PARTIAL != 0, ends_at, size, digest, packed })
     }
 }
@@ -192,10 +215,22 @@ mod tests {
 
     #[test]
     fn a_row_with_a_flipped_bit_or_under_another_key_is_damaged() {
-        let packed = Packed { is_compressed: true, pieces_bytes: 100, pieces_sum: 7, tail: b"tail" };
-        let size = RowSize { stored: HEAD_BYTES_MAX + LONG_HEAD_BYTES + 108, plain: 500, is_deleted: true, removed: 7 };
-        let row =
-            Row { lsn: Lsn(5), partial: false, ends_at: Some(WallTime(9)), size, digest: Some(Digest(3)), packed };
+        let packed =
+            Packed { is_compressed: true, pieces_bytes: 100, pieces_sum: 7, tail: b"tail" };
+        let size = RowSize {
+            stored: HEAD_BYTES_MAX + LONG_HEAD_BYTES + 108,
+            plain: 500,
+            is_deleted: true,
+            removed: 7,
+        };
+        let row = Row {
+            lsn: Lsn(5),
+            partial: false,
+            ends_at: Some(WallTime(9)),
+            size,
+            digest: Some(Digest(3)),
+            packed,
+        };
         let sealed = row.encode(b"key");
         assert_eq!(Row::decode(b"key", &sealed), Some(row));
         assert_eq!(Row::decode(b"kez", &sealed), None);

@@ -58,7 +58,10 @@ impl StorageRule {
     /// # Panics
     /// If a rule is given in a build without debug assertions.
     pub fn break_only(rule: Option<Self>) {
-        assert!(cfg!(debug_assertions) || rule.is_none(), "no rule can be broken in a release build");
+        assert!(
+            cfg!(debug_assertions) || rule.is_none(),
+            "no rule can be broken in a release build"
+        );
         BROKEN.set(rule);
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! Invariant: the order of the hashes never shows, so a core that uses a table is still deterministic. The seed is random,
 //! because clients choose keys and request ids, and must not be able to choose colliding ones.
-#![expect(clippy::disallowed_types, reason = "no function of `Table` depends on the order of its map")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "no function of `Table` depends on the order of its map"
+)]
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -65,7 +68,8 @@ impl<K: Hash + Ord, V> Table<K, V> {
 
     /// Returns the selected entries in the order of their keys.
     pub fn select(&self, is_selected: impl Fn(&K, &V) -> bool) -> Vec<(&K, &V)> {
-        let mut entries: Vec<_> = self.0.iter().filter(|(key, value)| is_selected(key, value)).collect();
+        let mut entries: Vec<_> =
+            self.0.iter().filter(|(key, value)| is_selected(key, value)).collect();
         entries.sort_unstable_by(by_key);
         entries
     }
@@ -95,7 +99,9 @@ impl<K: Hash + Ord> Table<K, usize> {
     /// Changes a count with one lookup. A count of 0 has no entry.
     pub fn change_count(&mut self, key: K, change: impl Fn(usize) -> usize) {
         match self.0.entry(key) {
-            Entry::Occupied(mut count) if change(*count.get()) > 0 => _ = count.insert(change(*count.get())),
+            Entry::Occupied(mut count) if change(*count.get()) > 0 => {
+                _ = count.insert(change(*count.get()))
+            }
             Entry::Occupied(count) => {
                 count.remove();
                 self.give_back();
@@ -131,8 +137,16 @@ mod tests {
             table.insert(key, ());
         }
 
-        assert!(table.select(|key, ()| key % 2 == 0).into_iter().map(|(key, ())| *key).eq((0..10_000).step_by(2)));
-        assert!(table.extract(|key, ()| *key >= 10).into_iter().map(|(key, ())| key).eq(10..10_000));
+        assert!(
+            table
+                .select(|key, ()| key % 2 == 0)
+                .into_iter()
+                .map(|(key, ())| *key)
+                .eq((0..10_000).step_by(2))
+        );
+        assert!(
+            table.extract(|key, ()| *key >= 10).into_iter().map(|(key, ())| key).eq(10..10_000)
+        );
         assert_eq!((table.len(), table.0.capacity() <= KEPT_COUNT), (10, true));
     }
 }

@@ -59,7 +59,9 @@ pub enum WriteRefusal {
         field: String,
     },
     /// The write removes, hides or reveals a field that is not listed.
-    #[error("this role cannot write the field `{field}`, which this write would change; patch only the other fields")]
+    #[error(
+        "this role cannot write the field `{field}`, which this write would change; patch only the other fields"
+    )]
     ChangesUnlisted {
         /// Its path.
         field: String,
@@ -76,10 +78,14 @@ pub enum WriteRefusal {
     #[error("this role can only write compact JSON; remove the white space outside of strings")]
     Padded,
     /// An expiry is a delete at a later time.
-    #[error("this role cannot choose an expiry, or create a key of whose `ttl` more than half has passed")]
+    #[error(
+        "this role cannot choose an expiry, or create a key of whose `ttl` more than half has passed"
+    )]
     Expiry,
     /// The write removes events that may still arrive, with any content.
-    #[error("this role cannot replace writes that no replica has; read the key again, and repeat the write")]
+    #[error(
+        "this role cannot replace writes that no replica has; read the key again, and repeat the write"
+    )]
     UnknownEvents,
     /// A fencing token would stay, and refuse the writes of others.
     #[error("this role cannot use a fencing token")]
@@ -91,7 +97,9 @@ pub enum WriteRefusal {
         advice: &'static str,
     },
     /// Checks and gets hold other writers off.
-    #[error("a get or a check in a transaction that writes needs the right `write` without `fields=`")]
+    #[error(
+        "a get or a check in a transaction that writes needs the right `write` without `fields=`"
+    )]
     Holds,
 }
 
@@ -103,7 +111,9 @@ impl Restriction {
     pub fn check(&self, trial: &TrialWrite<'_>) -> Result<(), WriteRefusal> {
         match self {
             Self::Delete => trial.check_delete(),
-            Self::Fields(fields) => trial.check_fields(fields).and_then(|()| trial.check_expiries()),
+            Self::Fields(fields) => {
+                trial.check_fields(fields).and_then(|()| trial.check_expiries())
+            }
             Self::Create(fields) => {
                 trial.check_create()?;
                 fields.as_ref().map_or(Ok(()), |fields| trial.check_fields(fields))?;
@@ -124,7 +134,9 @@ impl Restriction {
         wall: WallTime,
     ) -> Result<(), RequestError> {
         let allowing = all.iter().filter_map(|one| match one {
-            Self::Fields(fields) => one.check_change(change, spec, wall).is_ok().then(|| fields.parents()),
+            Self::Fields(fields) => {
+                one.check_change(change, spec, wall).is_ok().then(|| fields.parents())
+            }
             Self::Create(_) | Self::Delete => None,
         });
         let Some(fewest) = allowing.min_by_key(String::len) else {
@@ -136,14 +148,22 @@ impl Restriction {
         Ok(())
     }
 
-    fn check_change(&self, change: &Change, spec: &KeyspaceSpec, wall: WallTime) -> Result<(), WriteRefusal> {
+    fn check_change(
+        &self,
+        change: &Change,
+        spec: &KeyspaceSpec,
+        wall: WallTime,
+    ) -> Result<(), WriteRefusal> {
         let only = |advice| Err(WriteRefusal::Unconditional { advice });
         let (value, fields) = match (self, change) {
             (Self::Delete, Change::Delete { .. }) => return Ok(()),
-            (Self::Create(fields), Change::Put { value, condition: Condition::Absent }) => (value, fields.as_ref()),
+            (Self::Create(fields), Change::Put { value, condition: Condition::Absent }) => {
+                (value, fields.as_ref())
+            }
             (
                 Self::Fields(fields),
-                Change::Put { value, condition: Condition::Absent } | Change::Patch { patch: value, .. },
+                Change::Put { value, condition: Condition::Absent }
+                | Change::Patch { patch: value, .. },
             ) => (value, Some(fields)),
             (Self::Delete, _) => return only("delete"),
             (Self::Create(_), _) => return only("put with `if_absent`"),
@@ -151,12 +171,15 @@ impl Restriction {
         };
         // The expiry of a patch would replace that of the whole key.
         let is_patch = matches!(change, Change::Patch { .. });
-        if value.expires_at.is_some() && (is_patch || !is_default_expiry(spec, value.expires_at, wall)) {
+        if value.expires_at.is_some()
+            && (is_patch || !is_default_expiry(spec, value.expires_at, wall))
+        {
             return Err(WriteRefusal::Expiry);
         }
 
         let Some(fields) = fields else { return Ok(()) };
-        let text = str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
+        let text =
+            str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
         let text = text.ok_or(WriteRefusal::NoDocument)?;
         check_compact(text)?;
         fields.check_json(text, &mut Path::new())
@@ -166,7 +189,10 @@ impl Restriction {
     ///
     /// # Errors
     /// `forbidden`, with the reason of the widest grant.
-    pub fn check_any(all: &[Self], check: impl Fn(&Self) -> Result<(), WriteRefusal>) -> Result<(), RequestError> {
+    pub fn check_any(
+        all: &[Self],
+        check: impl Fn(&Self) -> Result<(), WriteRefusal>,
+    ) -> Result<(), RequestError> {
         let mut shown = None;
         for restriction in all {
             let Err(refusal) = check(restriction) else { return Ok(()) };
@@ -181,7 +207,11 @@ impl Restriction {
 impl WriteRefusal {
     /// Returns the text of a path that a client has chosen, fit for a log.
     pub(crate) fn name(path: &[String]) -> String {
-        FieldPath::text_of(path).chars().take(FIELD_PATH_BYTES_MAX).filter(|c| !super::is_formatting(*c)).collect()
+        FieldPath::text_of(path)
+            .chars()
+            .take(FIELD_PATH_BYTES_MAX)
+            .filter(|c| !super::is_formatting(*c))
+            .collect()
     }
 
     /// Returns the refusal of other content than fields, at the top level or in a parent of listed fields.
@@ -201,7 +231,11 @@ impl From<WriteRefusal> for RequestError {
 }
 
 /// Returns whether the keyspace gives this expiry to a write of that date. Two clocks can have set the two.
-pub(crate) fn is_default_expiry(spec: &KeyspaceSpec, expires_at: Option<WallTime>, date: WallTime) -> bool {
+pub(crate) fn is_default_expiry(
+    spec: &KeyspaceSpec,
+    expires_at: Option<WallTime>,
+    date: WallTime,
+) -> bool {
     let Some(ttl_s) = spec.ttl_s().or(spec.ttl_max_s()) else { return expires_at.is_none() };
     let default = date.0.saturating_add(1_000 * u64::from(ttl_s));
     expires_at.is_some_and(|end| end.0.abs_diff(default) <= CLOCK_AHEAD_MS_MAX)

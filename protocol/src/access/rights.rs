@@ -135,7 +135,10 @@ impl Rights {
     /// Describes the caller to itself.
     #[must_use]
     pub fn describe(&self) -> CallerInfo {
-        let grants = self.0.as_ref().map_or_else(|| vec![Grant::everywhere(Right::Admin)], |own| own.grants.clone());
+        let grants = self
+            .0
+            .as_ref()
+            .map_or_else(|| vec![Grant::everywhere(Right::Admin)], |own| own.grants.clone());
         CallerInfo { user: self.user().cloned(), grants }
     }
 
@@ -166,15 +169,23 @@ impl Rights {
                 Restriction::Create(Some(fields))
             })
         });
-        let delete = self.as_delete(request, action).filter(|delete| self.any(|grant| grant.allows(*delete)));
-        Permission::Restricted(delete.map(|_| Restriction::Delete).into_iter().chain(writes).collect())
+        let delete = self
+            .as_delete(request, action)
+            .filter(|delete| self.any(|grant| grant.allows(*delete)));
+        Permission::Restricted(
+            delete.map(|_| Restriction::Delete).into_iter().chain(writes).collect(),
+        )
     }
 
     /// Returns the grants that write or create the key of an action. Those of roles need `with_groups` first.
     #[must_use]
     pub fn writing_grants(&self, action: Action<'_>) -> Vec<Grant> {
         let Some(own) = &self.0 else { return vec![Grant::everywhere(Right::Admin)] };
-        own.grants.iter().filter(|grant| grant.allows(Action { right: Right::Create, ..action })).cloned().collect()
+        own.grants
+            .iter()
+            .filter(|grant| grant.allows(Action { right: Right::Create, ..action }))
+            .cloned()
+            .collect()
     }
 
     /// Checks that a user of an issuer writes only under names that pages can show and delete.
@@ -184,12 +195,15 @@ impl Rights {
     pub fn check_names(&self, request: &DataRequest) -> Result<(), RequestError> {
         let Subject { right, collection, key, .. } = request.subject();
         // Browsers drop dot segments from a URL, even percent-encoded ones.
-        let is_plain = |name: &[u8]| str::from_utf8(name).is_ok_and(|text| !matches!(text, "." | ".."));
+        let is_plain =
+            |name: &[u8]| str::from_utf8(name).is_ok_and(|text| !matches!(text, "." | ".."));
         let is_limited = right == Right::Write && self.user().is_some();
         if !is_limited || collection.into_iter().chain(key).all(is_plain) || request.is_delete() {
             return Ok(());
         }
-        let reason = "the keys and collections that users write must be UTF-8, and neither `.` nor `..`".into();
+        let reason =
+            "the keys and collections that users write must be UTF-8, and neither `.` nor `..`"
+                .into();
         Err(RequestError::BadRequest { reason })
     }
 
@@ -206,7 +220,8 @@ impl Rights {
     #[must_use]
     pub fn decide_by_roles(&self, action: Action<'_>) -> Verdict<'_> {
         let user = self.user().map(|user| user.id);
-        let mut templates = self.policy().into_iter().flat_map(|policy| policy.group_templates(user.is_some()));
+        let mut templates =
+            self.policy().into_iter().flat_map(|policy| policy.group_templates(user.is_some()));
         let found = templates.find_map(|template| template.group_allowing(action, user));
         found.map_or(Verdict::Forbidden, |(kind, group)| Verdict::DependsOn { kind, group })
     }
@@ -219,18 +234,28 @@ impl Rights {
             Verdict::Forbidden => false,
             Verdict::DependsOn { kind, .. } => self.policy().is_some_and(|policy| {
                 let user = self.user().map(|user| user.id);
-                policy.templates_of(kind, standing).any(|template| template.group_allowing(action, user).is_some())
+                policy
+                    .templates_of(kind, standing)
+                    .any(|template| template.group_allowing(action, user).is_some())
             }),
         }
     }
 
     /// Returns these rights with the grants that the caller has in some groups, each given with its kind.
     #[must_use]
-    pub fn with_groups<'a>(&self, groups: impl IntoIterator<Item = (&'a str, GroupId, GroupStanding<'a>)>) -> Self {
-        let (Some(mut wider), Some(policy)) = (self.0.as_deref().cloned(), self.policy()) else { return self.clone() };
+    pub fn with_groups<'a>(
+        &self,
+        groups: impl IntoIterator<Item = (&'a str, GroupId, GroupStanding<'a>)>,
+    ) -> Self {
+        let (Some(mut wider), Some(policy)) = (self.0.as_deref().cloned(), self.policy()) else {
+            return self.clone();
+        };
         for (kind, group, standing) in groups {
-            let bindings = Bindings { user: self.user().map(|user| user.id), group: Some(group), claim: None };
-            wider.grants.extend(policy.templates_of(kind, standing).filter_map(|template| template.grant(bindings)));
+            let bindings =
+                Bindings { user: self.user().map(|user| user.id), group: Some(group), claim: None };
+            wider.grants.extend(
+                policy.templates_of(kind, standing).filter_map(|template| template.grant(bindings)),
+            );
         }
         Self(Some(Arc::new(wider)))
     }
@@ -266,13 +291,21 @@ impl Rights {
     /// Returns the `keys=` that a written key lacks. It follows from the grants and the policy, so it reveals nothing of a group.
     fn missed_prefix(&self, action: Action<'_>) -> Option<Bytes> {
         let create = Action { right: Right::Create, ..action };
-        if !action.right.is_writing() || action.key.is_none() || self.decide(create) != Verdict::Forbidden {
+        if !action.right.is_writing()
+            || action.key.is_none()
+            || self.decide(create) != Verdict::Forbidden
+        {
             return None;
         }
         let read = Action { right: Right::Read, ..action };
         let user = self.user().map(|user| user.id);
-        let own =
-            self.0.as_ref()?.grants.iter().filter(|grant| grant.allows(read)).find_map(|grant| grant.keys.clone());
+        let own = self
+            .0
+            .as_ref()?
+            .grants
+            .iter()
+            .filter(|grant| grant.allows(read))
+            .find_map(|grant| grant.keys.clone());
         let prefix = own.or_else(|| {
             self.policy()?.group_templates(user.is_some()).find_map(|template| {
                 let (_, group) = template.group_allowing(read, user)?;
@@ -280,14 +313,21 @@ impl Rights {
             })
         });
         // Below the granted collection, the right prefix does not help.
-        prefix.filter(|prefix| self.decide(Action { key: Some(prefix), ..create }) != Verdict::Forbidden)
+        prefix.filter(|prefix| {
+            self.decide(Action { key: Some(prefix), ..create }) != Verdict::Forbidden
+        })
     }
 
     /// Checks a right to all keys of a collection; `None` stands for the whole keyspace.
     ///
     /// # Errors
     /// The `refusal`.
-    pub fn check(&self, right: Right, keyspace: &KeyspaceName, collection: Option<&[u8]>) -> Result<(), RequestError> {
+    pub fn check(
+        &self,
+        right: Right,
+        keyspace: &KeyspaceName,
+        collection: Option<&[u8]>,
+    ) -> Result<(), RequestError> {
         self.permit(Action { right, keyspace, collection, key: None })
     }
 
@@ -309,8 +349,9 @@ impl Rights {
     /// Returns whether any grant or possible role concerns this keyspace. Then the client may look up its id and settings.
     #[must_use]
     pub fn reach(&self, keyspace: &KeyspaceName) -> bool {
-        let has_role =
-            |policy: &Policy| policy.group_templates(self.user().is_some()).any(|one| one.keyspace == *keyspace);
+        let has_role = |policy: &Policy| {
+            policy.group_templates(self.user().is_some()).any(|one| one.keyspace == *keyspace)
+        };
         self.any(|grant| grant.keyspace.as_ref().is_none_or(|name| name == keyspace))
             || self.policy().is_some_and(has_role)
     }

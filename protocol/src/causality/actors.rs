@@ -56,7 +56,10 @@ impl ActorTable {
 
     /// Writes the index of `actor`, which must be in the table.
     pub(crate) fn write_index(&self, out: &mut Vec<u8>, actor: Actor) {
-        let index = self.0.binary_search(&actor).expect("the table has every actor of the object that is written");
+        let index = self
+            .0
+            .binary_search(&actor)
+            .expect("the table has every actor of the object that is written");
         write_uint(out, index as u64);
     }
 

@@ -89,7 +89,9 @@ impl Context {
     /// Returns whether the context includes every dot of `other`, except those of the actors that have ended by `day`.
     #[must_use]
     pub fn covers_all_after(&self, other: &Self, day: Day) -> bool {
-        let is_covered = |(actor, lo, hi): (Actor, _, _)| actor.has_ended_by(day) || self.covers_range(actor, lo, hi);
+        let is_covered = |(actor, lo, hi): (Actor, _, _)| {
+            actor.has_ended_by(day) || self.covers_range(actor, lo, hi)
+        };
         other.floor <= self.floor.max(day) && other.ranges().all(is_covered)
     }
 
@@ -135,8 +137,11 @@ impl Context {
     /// Does the same as `minus`, and takes one of `splits_left` for each range that it splits. Returns `None` as soon as
     /// none is left.
     pub(crate) fn minus_within(&self, other: &Self, splits_left: &mut usize) -> Option<Self> {
-        let mut rest = Self::of_floor(if self.floor > other.floor { self.floor } else { Day::NONE });
-        for (actor, lo, hi) in self.ranges().filter(|(actor, _, _)| !actor.has_ended_by(other.floor)) {
+        let mut rest =
+            Self::of_floor(if self.floor > other.floor { self.floor } else { Day::NONE });
+        for (actor, lo, hi) in
+            self.ranges().filter(|(actor, _, _)| !actor.has_ended_by(other.floor))
+        {
             let known = other.vector.get(&actor).copied().unwrap_or(0);
             let mut from = lo.max(known);
             for (end, start) in other.early_from(actor, from).take_while(|(_, start)| *start < hi) {
@@ -152,7 +157,10 @@ impl Context {
     /// Returns the highest number of `actor`'s dots; 0 if there is none, or if the floor stands for them.
     #[must_use]
     pub fn max(&self, actor: Actor) -> u64 {
-        let early = self.early.last_up_to(&Dot { actor, n: u64::MAX }).filter(|(end, _)| end.actor == actor);
+        let early = self
+            .early
+            .last_up_to(&Dot { actor, n: u64::MAX })
+            .filter(|(end, _)| end.actor == actor);
         early.map_or_else(|| self.vector.get(&actor).copied().unwrap_or(0), |(end, _)| end.n)
     }
 
@@ -186,7 +194,12 @@ impl Context {
             return Some(u64::MAX);
         }
         let first = self.vector.get(&dot.actor).copied().filter(|n| dot.n <= *n);
-        first.or_else(|| self.early_from(dot.actor, dot.n).next().filter(|(_, lo)| *lo < dot.n).map(|(end, _)| end.n))
+        first.or_else(|| {
+            self.early_from(dot.actor, dot.n)
+                .next()
+                .filter(|(_, lo)| *lo < dot.n)
+                .map(|(end, _)| end.n)
+        })
     }
 
     /// Returns the part that consists of the floor and the dots of `actors`.
@@ -264,7 +277,9 @@ impl Context {
         let actors = ActorTable::read(reader)?;
         let context = Self::read(reader, &actors, parts == 3)?;
         if !actors.iter().eq(context.actors()) {
-            return Err(DecodeError::not_canonical("the actor table must have exactly the actors used"));
+            return Err(DecodeError::not_canonical(
+                "the actor table must have exactly the actors used",
+            ));
         }
         Ok(context)
     }
@@ -304,7 +319,11 @@ impl Context {
         }
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>, actors: &ActorTable, has_floor: bool) -> Result<Self, DecodeError> {
+    pub(crate) fn read(
+        reader: &mut Reader<'_>,
+        actors: &ActorTable,
+        has_floor: bool,
+    ) -> Result<Self, DecodeError> {
         let mut context = Self::default();
         if reader.array()? != actors.len() {
             return Err(DecodeError::not_canonical("one context entry for each actor"));
@@ -314,15 +333,23 @@ impl Context {
         }
         if has_floor {
             context.floor = Day(u16::try_from(reader.uint()?).unwrap_or(0));
-            if context.floor.is_none() || context.actors().any(|actor| actor.has_ended_by(context.floor)) {
-                return Err(DecodeError::not_canonical("a floor is a day, and its actors have no entries"));
+            if context.floor.is_none()
+                || context.actors().any(|actor| actor.has_ended_by(context.floor))
+            {
+                return Err(DecodeError::not_canonical(
+                    "a floor is a day, and its actors have no entries",
+                ));
             }
         }
         Ok(context)
     }
 
     /// Adds the entry of an actor that this context does not have yet.
-    pub(crate) fn read_entry(&mut self, reader: &mut Reader<'_>, actor: Actor) -> Result<(), DecodeError> {
+    pub(crate) fn read_entry(
+        &mut self,
+        reader: &mut Reader<'_>,
+        actor: Actor,
+    ) -> Result<(), DecodeError> {
         if reader.kind()? != Kind::Unsigned {
             return self.read_bounds(reader, actor);
         }
@@ -349,7 +376,9 @@ impl Context {
             let lo = reader.uint()?;
             let hi = reader.uint()?;
             if hi <= lo || below.is_some_and(|below| lo <= below) {
-                return Err(DecodeError::not_canonical("ranges must be in ascending order and not touch"));
+                return Err(DecodeError::not_canonical(
+                    "ranges must be in ascending order and not touch",
+                ));
             }
             below = Some(hi);
             if lo == 0 {
@@ -359,7 +388,9 @@ impl Context {
             }
         }
         if count % 2 == 1 || self.gaps_count(actor) == 0 {
-            return Err(DecodeError::not_canonical("bounds must be in pairs, and only for actors with a gap"));
+            return Err(DecodeError::not_canonical(
+                "bounds must be in pairs, and only for actors with a gap",
+            ));
         }
         Ok(())
     }
@@ -466,16 +497,19 @@ mod tests {
         assert_eq!(bytes, [0x92, 0x92, 1, 2, 0x92, 0x94, 0, 3, 4, 6, 1]);
         assert_eq!(Context::decode(&bytes), Ok(context));
         for wrong in [
-            &[0x92, 0x91, 1, 0x91, 0x92, 0, 3][..],   // a plain entry as bounds
+            &[0x92, 0x91, 1, 0x91, 0x92, 0, 3][..], // a plain entry as bounds
             &[0x92, 0x91, 1, 0x91, 0x94, 0, 3, 3, 6], // touching
             &[0x92, 0x91, 1, 0x91, 0x94, 4, 6, 1, 2], // descending
-            &[0x92, 0x91, 1, 0x91, 0x93, 4, 6, 8],    // half a pair
-            &[0x92, 0x91, 1, 0x91, 0x90],             // no pair
-            &[0x92, 0x92, 2, 1, 0x92, 1, 1],          // actors descending
-            &[0x92, 0x92, 1, 2, 0x92, 1, 0],          // an unused actor
-            &[0x92, 0x91, 1, 0x92, 1, 1],             // more entries than actors
+            &[0x92, 0x91, 1, 0x91, 0x93, 4, 6, 8],  // half a pair
+            &[0x92, 0x91, 1, 0x91, 0x90],           // no pair
+            &[0x92, 0x92, 2, 1, 0x92, 1, 1],        // actors descending
+            &[0x92, 0x92, 1, 2, 0x92, 1, 0],        // an unused actor
+            &[0x92, 0x91, 1, 0x92, 1, 1],           // more entries than actors
         ] {
-            assert!(matches!(Context::decode(wrong), Err(DecodeError::NotCanonical { .. })), "{wrong:?}");
+            assert!(
+                matches!(Context::decode(wrong), Err(DecodeError::NotCanonical { .. })),
+                "{wrong:?}"
+            );
         }
     }
 }

@@ -76,22 +76,35 @@ impl EncodedContext {
     #[must_use]
     pub fn is_of(&self, object: &[u8]) -> bool {
         // Both begin with the length of an array, and the object has its version before that.
-        let (Some([count, parts @ ..]), Some(head)) = (self.content(), object.get(2..)) else { return false };
-        !parts.is_empty() && head.starts_with(parts) && (*count == WITH_FLOOR) == Object::has_floor_in(object)
+        let (Some([count, parts @ ..]), Some(head)) = (self.content(), object.get(2..)) else {
+            return false;
+        };
+        !parts.is_empty()
+            && head.starts_with(parts)
+            && (*count == WITH_FLOOR) == Object::has_floor_in(object)
     }
 
     fn content(&self) -> Option<&[u8]> {
         self.0.get(1 + PLACE_HASH_BYTES..self.0.len().saturating_sub(1 + MAC_BYTES))
     }
 
-    fn seal_with(keys: &ContextKeys, place: &Place, write_context: impl FnOnce(&mut Vec<u8>)) -> Self {
+    fn seal_with(
+        keys: &ContextKeys,
+        place: &Place,
+        write_context: impl FnOnce(&mut Vec<u8>),
+    ) -> Self {
         let mut out = Vec::with_capacity(BUFFER_BYTES);
         Self::write_sealed(keys, place, &mut out, write_context);
         Self(Bytes::from(out).split_off(MAC_LABEL.len()))
     }
 
     /// Replaces the content of `out` by `MAC_LABEL` and a sealed context.
-    fn write_sealed(keys: &ContextKeys, place: &Place, out: &mut Vec<u8>, write_context: impl FnOnce(&mut Vec<u8>)) {
+    fn write_sealed(
+        keys: &ContextKeys,
+        place: &Place,
+        out: &mut Vec<u8>,
+        write_context: impl FnOnce(&mut Vec<u8>),
+    ) {
         let key = keys.0.first().expect("a node that serves clients has a context key");
         out.clear();
         let place_hash = key.place_hash(place, out);
@@ -117,7 +130,8 @@ impl EncodedContext {
     /// # Errors
     /// `Malformed`.
     pub fn claim(&self) -> Result<Context, ContextError> {
-        Context::decode(self.content().ok_or(ContextError::Malformed)?).map_err(|_| ContextError::Malformed)
+        Context::decode(self.content().ok_or(ContextError::Malformed)?)
+            .map_err(|_| ContextError::Malformed)
     }
 
     /// Returns the context if it was sealed with one of `keys` for `place`.
@@ -134,14 +148,20 @@ impl EncodedContext {
     /// # Errors
     /// See `ContextError`.
     pub fn verify(&self, keys: &ContextKeys, place: &Place) -> Result<(), ContextError> {
-        let (signed, mac) = self.0.split_last_chunk::<MAC_BYTES>().ok_or(ContextError::Malformed)?;
+        let (signed, mac) =
+            self.0.split_last_chunk::<MAC_BYTES>().ok_or(ContextError::Malformed)?;
         let (&key_id, head) = signed.split_last().ok_or(ContextError::Malformed)?;
         let (&version, head) = head.split_first().ok_or(ContextError::Malformed)?;
-        let (place_hash, _) = head.split_first_chunk::<PLACE_HASH_BYTES>().ok_or(ContextError::Malformed)?;
+        let (place_hash, _) =
+            head.split_first_chunk::<PLACE_HASH_BYTES>().ok_or(ContextError::Malformed)?;
         if version != VERSION {
             return Err(ContextError::Malformed);
         }
-        let key = keys.0.iter().find(|key| key.id == key_id).ok_or(ContextError::UnknownKey { key_id })?;
+        let key = keys
+            .0
+            .iter()
+            .find(|key| key.id == key_id)
+            .ok_or(ContextError::UnknownKey { key_id })?;
         let mut buffer = Vec::with_capacity(BUFFER_BYTES + signed.len());
         let is_for_place = key.place_hash(place, &mut buffer) == *place_hash;
         buffer.extend(MAC_LABEL);
@@ -163,7 +183,10 @@ impl FromStr for EncodedContext {
     type Err = ContextError;
 
     fn from_str(text: &str) -> Result<Self, ContextError> {
-        URL_SAFE_NO_PAD.decode(text).map(|bytes| Self(bytes.into())).map_err(|_| ContextError::Malformed)
+        URL_SAFE_NO_PAD
+            .decode(text)
+            .map(|bytes| Self(bytes.into()))
+            .map_err(|_| ContextError::Malformed)
     }
 }
 
@@ -182,11 +205,18 @@ impl ContextSealer {
     ///
     /// # Panics
     /// Panics if `keys` is empty.
-    pub fn seal_of(&mut self, keys: &ContextKeys, place: &Place, object: &[u8]) -> Result<EncodedContext, DecodeError> {
+    pub fn seal_of(
+        &mut self,
+        keys: &ContextKeys,
+        place: &Place,
+        object: &[u8],
+    ) -> Result<EncodedContext, DecodeError> {
         let Some(parts) = Object::context_bytes_in(object)? else {
             return Ok(EncodedContext::seal(keys, place, &Object::context_in(object)?));
         };
-        EncodedContext::write_sealed(keys, place, &mut self.buffer, |out| write_parts(out, object, parts));
+        EncodedContext::write_sealed(keys, place, &mut self.buffer, |out| {
+            write_parts(out, object, parts)
+        });
         Ok(EncodedContext(self.arena.alloc(Cow::Borrowed(&self.buffer[MAC_LABEL.len()..]))))
     }
 }
@@ -249,7 +279,11 @@ mod tests {
     use crate::id::{Actor, KeyspaceId};
 
     fn place(key: &'static str) -> Place {
-        Place { keyspace: KeyspaceId(1), collection: Bytes::from_static(b"c"), key: Bytes::from_static(key.as_bytes()) }
+        Place {
+            keyspace: KeyspaceId(1),
+            collection: Bytes::from_static(b"c"),
+            key: Bytes::from_static(key.as_bytes()),
+        }
     }
 
     fn keys(ids: &[u8]) -> ContextKeys {
@@ -268,14 +302,20 @@ mod tests {
         let sealed = EncodedContext::seal(&keys(&[1]), &place("k"), &context());
         let text = sealed.to_string();
         assert_eq!(text.parse::<EncodedContext>(), Ok(sealed));
-        assert_eq!(text.parse::<EncodedContext>().unwrap().open(&keys(&[2, 1]), &place("k")), Ok(context()));
+        assert_eq!(
+            text.parse::<EncodedContext>().unwrap().open(&keys(&[2, 1]), &place("k")),
+            Ok(context())
+        );
     }
 
     #[test]
     fn another_key_of_the_same_collection_is_a_mismatch() {
         let sealed = EncodedContext::seal(&keys(&[1]), &place("k"), &context());
         assert_eq!(sealed.open(&keys(&[1]), &place("l")), Err(ContextError::Mismatch));
-        assert_eq!(sealed.open(&keys(&[2]), &place("k")), Err(ContextError::UnknownKey { key_id: 1 }));
+        assert_eq!(
+            sealed.open(&keys(&[2]), &place("k")),
+            Err(ContextError::UnknownKey { key_id: 1 })
+        );
     }
 
     #[test]

@@ -32,7 +32,11 @@ impl Fallback {
     /// Returns the fallback for a `Write` of `operation` that got `refusal`; `None` if another form does not help.
     /// `may_be_stored`: another attempt of this write had an unknown outcome.
     #[must_use]
-    pub fn after(refusal: &RequestError, operation: &Operation, may_be_stored: bool) -> Option<Self> {
+    pub fn after(
+        refusal: &RequestError,
+        operation: &Operation,
+        may_be_stored: bool,
+    ) -> Option<Self> {
         if let RequestError::Superseded { hlc } = refusal {
             let may_have_added = may_be_stored && !operation.additions().is_empty();
             return Some(if may_have_added { Self::KeepDate } else { Self::DateAfter(*hlc) });
@@ -82,8 +86,14 @@ mod tests {
         let superseded = RequestError::Superseded { hlc: Hlc(7) };
         assert_eq!(Fallback::after(&superseded, &ADD, true), Some(Fallback::KeepDate));
         assert_eq!(Fallback::after(&superseded, &ADD, false), Some(Fallback::DateAfter(Hlc(7))));
-        assert_eq!(Fallback::after(&superseded, &Operation::Enable, true), Some(Fallback::DateAfter(Hlc(7))));
-        assert_eq!(Fallback::after(&RequestError::Crowded, &ADD, true), Some(Fallback::WithoutSession));
+        assert_eq!(
+            Fallback::after(&superseded, &Operation::Enable, true),
+            Some(Fallback::DateAfter(Hlc(7)))
+        );
+        assert_eq!(
+            Fallback::after(&RequestError::Crowded, &ADD, true),
+            Some(Fallback::WithoutSession)
+        );
         assert_eq!(Fallback::after(&RequestError::DiskFull, &ADD, false), None);
     }
 

@@ -64,10 +64,14 @@ impl KeyspaceSpec {
     #[must_use]
     pub const fn changed(self, quorum: QuorumMode, ttl_s: Option<u32>) -> Option<Self> {
         match self.kind {
-            KeyspaceKind::Merging { conflict, ttl_max_s, .. } => {
-                Some(Self { kind: KeyspaceKind::Merging { conflict, quorum, ttl_max_s }, ttl_s, ..self })
+            KeyspaceKind::Merging { conflict, ttl_max_s, .. } => Some(Self {
+                kind: KeyspaceKind::Merging { conflict, quorum, ttl_max_s },
+                ttl_s,
+                ..self
+            }),
+            KeyspaceKind::Consistent if matches!(quorum, QuorumMode::Strict) => {
+                Some(self.with_ttl(ttl_s))
             }
-            KeyspaceKind::Consistent if matches!(quorum, QuorumMode::Strict) => Some(self.with_ttl(ttl_s)),
             KeyspaceKind::Consistent => None,
         }
     }

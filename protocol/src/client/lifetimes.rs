@@ -36,7 +36,9 @@ impl KeyspaceSpec {
             *operation = Operation::Put { value: Value::emptied() };
         }
         check(
-            operation.value().filter(|_| !matches!(operation, Operation::MapUpdate { .. } | Operation::Patch(_))),
+            operation.value().filter(|_| {
+                !matches!(operation, Operation::MapUpdate { .. } | Operation::Patch(_))
+            }),
             wall,
             ttl_max_s,
         )
@@ -46,12 +48,20 @@ impl KeyspaceSpec {
     ///
     /// # Errors
     /// As for `check_delta`.
-    pub fn prepare_at_node(&self, operation: &mut Operation, wall: WallTime) -> Result<(), RequestError> {
+    pub fn prepare_at_node(
+        &self,
+        operation: &mut Operation,
+        wall: WallTime,
+    ) -> Result<(), RequestError> {
         self.prepare(operation, wall)?;
         if let Operation::Patch(patch) = operation {
             patch.check()?;
         }
-        if operation.values().into_iter().any(Value::outlasts_its_expiry) { Err(cannot_expire()) } else { Ok(()) }
+        if operation.values().into_iter().any(Value::outlasts_its_expiry) {
+            Err(cannot_expire())
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks that a bound delta may be written to this keyspace.
@@ -62,7 +72,9 @@ impl KeyspaceSpec {
         if delta.outlasts_an_expiry() {
             return Err(cannot_expire());
         }
-        self.ttl_max_s().map_or(Ok(()), |ttl_max_s| check(delta.only_value(), delta.hlc_max().wall(), ttl_max_s))
+        self.ttl_max_s().map_or(Ok(()), |ttl_max_s| {
+            check(delta.only_value(), delta.hlc_max().wall(), ttl_max_s)
+        })
     }
 }
 
@@ -71,14 +83,16 @@ impl KeyspaceSpec {
 #[must_use]
 pub fn row_end(object: &Object, ttl_max_s: u32) -> WallTime {
     let Some(value) = object.only_value() else { return WallTime(0) };
-    let hidden_expire_at = after(object.hlc_max().wall(), ttl_max_s.saturating_add(2 * TOLERANCE_S));
+    let hidden_expire_at =
+        after(object.hlc_max().wall(), ttl_max_s.saturating_add(2 * TOLERANCE_S));
     let end = value.expires_at.map_or(u64::MAX, |at| at.max(hidden_expire_at).0);
     let slot_ms = u64::from(ttl_max_s / SLOTS_COUNT).max(1) * 1_000;
     WallTime(end.div_ceil(slot_ms).saturating_mul(slot_ms))
 }
 
 fn cannot_expire() -> RequestError {
-    let reason = "a value cannot expire if its content type begins with `~` or a later character".into();
+    let reason =
+        "a value cannot expire if its content type begins with `~` or a later character".into();
     RequestError::BadRequest { reason }
 }
 
@@ -116,7 +130,11 @@ mod tests {
 
     const SPEC: KeyspaceSpec = KeyspaceSpec::new(
         KeyspaceLayout::Key,
-        KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: QuorumMode::Strict, ttl_max_s: Some(80) },
+        KeyspaceKind::Merging {
+            conflict: Conflict::Lww,
+            quorum: QuorumMode::Strict,
+            ttl_max_s: Some(80),
+        },
     )
     .with_ttl(Some(60));
 
@@ -126,13 +144,18 @@ mod tests {
 
     fn bound(operation: &Operation, wall: u64) -> Object {
         let hlc = Hlc::default().next_write(WallTime(wall));
-        bind(operation, &Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc, total: None }, &Object::default())
-            .unwrap()
+        bind(
+            operation,
+            &Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc, total: None },
+            &Object::default(),
+        )
+        .unwrap()
     }
 
     #[test]
     fn an_expiring_keyspace_takes_only_registers_that_expire_in_time() {
-        let nested = Operation::MapUpdate { field: "f".into(), operation: Box::new(put(Some(2_000))) };
+        let nested =
+            Operation::MapUpdate { field: "f".into(), operation: Box::new(put(Some(2_000))) };
         let cases = [
             (put(Some(81_000)), Ok(())),
             (put(Some(200_000)), Err("limit")),
@@ -141,8 +164,14 @@ mod tests {
             (Operation::Patch(Patch::whole(Vec::new()).unwrap()), Err("bad_request")),
         ];
         for (mut operation, expected) in cases {
-            assert_eq!(SPEC.check_delta(&bound(&operation, 1_000)).map_err(|error| error.code()), expected);
-            assert_eq!(SPEC.prepare(&mut operation, WallTime(1_000)).map_err(|error| error.code()), expected);
+            assert_eq!(
+                SPEC.check_delta(&bound(&operation, 1_000)).map_err(|error| error.code()),
+                expected
+            );
+            assert_eq!(
+                SPEC.prepare(&mut operation, WallTime(1_000)).map_err(|error| error.code()),
+                expected
+            );
         }
     }
 
@@ -152,7 +181,10 @@ mod tests {
             assert!(SPEC.check_delta(&bound(&operation, 1_000)).is_err());
             SPEC.prepare(&mut operation, WallTime(1_000)).unwrap();
             let delta = bound(&operation, 1_000);
-            assert!(SPEC.check_delta(&delta).is_ok() && delta.is_absent(Conflict::Lww, WallTime(61_000)));
+            assert!(
+                SPEC.check_delta(&delta).is_ok()
+                    && delta.is_absent(Conflict::Lww, WallTime(61_000))
+            );
         }
     }
 

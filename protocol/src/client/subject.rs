@@ -45,11 +45,19 @@ impl DataRequest {
             Self::Write(write) => write.delta.len(),
             Self::Operate(operate) => operate.operation.bytes_count(),
             Self::OperateOnCopy(operate) => {
-                operate.operation.bytes_count() + operate.offline.as_ref().map_or(0, |terms| terms.removal.len())
+                operate.operation.bytes_count()
+                    + operate.offline.as_ref().map_or(0, |terms| terms.removal.len())
             }
             Self::Numbered { operate, .. } => operate.operation.bytes_count(),
-            Self::Propose(proposal) | Self::ProposeOnce(proposal) | Self::Step(proposal) => proposal.written_bytes(),
-            Self::Get(_) | Self::Scan(_) | Self::Watch(_) | Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => 0,
+            Self::Propose(proposal) | Self::ProposeOnce(proposal) | Self::Step(proposal) => {
+                proposal.written_bytes()
+            }
+            Self::Get(_)
+            | Self::Scan(_)
+            | Self::Watch(_)
+            | Self::Backup(_)
+            | Self::Find(_)
+            | Self::GetPart(..) => 0,
         }
     }
 
@@ -86,7 +94,9 @@ impl DataRequest {
             Self::Get(get) => bytes_of(get.min_ctx.as_slice()),
             Self::Write(write) => bytes_of(&write.contexts),
             Self::Operate(operate) => bytes_of(operate.context.as_slice()),
-            Self::OperateOnCopy(operate) => bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len),
+            Self::OperateOnCopy(operate) => {
+                bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len)
+            }
             Self::Numbered { operate, .. } => bytes_of(operate.context.as_slice()),
             Self::GetPart(get, _) => bytes_of(get.min_ctx.as_slice()),
             Self::Scan(_)
@@ -103,19 +113,27 @@ impl DataRequest {
     pub(crate) fn is_delete(&self) -> bool {
         match self {
             // The delete of many counters is large. With too many parts it is refused later, so that its client falls back.
-            Self::Write(write) => Object::decode_delta(&write.delta)
-                .map_or_else(|error| error == DecodeError::TooMany, |delta| delta.is_removal() && !delta.has_marks()),
+            Self::Write(write) => Object::decode_delta(&write.delta).map_or_else(
+                |error| error == DecodeError::TooMany,
+                |delta| delta.is_removal() && !delta.has_marks(),
+            ),
             Self::Operate(operate) => matches!(operate.operation, Operation::Delete),
             Self::OperateOnCopy(operate) => matches!(operate.operation, Operation::Delete),
             Self::Numbered { operate, .. } => matches!(operate.operation, Operation::Delete),
             Self::Propose(proposal) | Self::ProposeOnce(proposal) => is_plain_delete(proposal),
             // `Begin` has no action. The `Prepare` of the same key follows it.
             Self::Step(proposal) => proposal.step().is_some_and(|step| {
-                matches!(step.action(), None | Some(crate::transaction::ActionKind::Write(Change::Delete { .. })))
+                matches!(
+                    step.action(),
+                    None | Some(crate::transaction::ActionKind::Write(Change::Delete { .. }))
+                )
             }),
-            Self::Get(_) | Self::Scan(_) | Self::Watch(_) | Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => {
-                false
-            }
+            Self::Get(_)
+            | Self::Scan(_)
+            | Self::Watch(_)
+            | Self::Backup(_)
+            | Self::Find(_)
+            | Self::GetPart(..) => false,
         }
     }
 
@@ -129,10 +147,15 @@ impl DataRequest {
             Self::Operate(operate) => at(Right::Write, &operate.place),
             Self::OperateOnCopy(operate) => at(Right::Write, &operate.place),
             Self::Numbered { operate, .. } => at(Right::Write, &operate.place),
-            Self::Propose(proposal) | Self::ProposeOnce(proposal) | Self::Step(proposal) => key_of(proposal),
-            Self::Backup(request) => {
-                Subject { right: Right::Read, keyspace: request.keyspace(), collection: None, key: None }
+            Self::Propose(proposal) | Self::ProposeOnce(proposal) | Self::Step(proposal) => {
+                key_of(proposal)
             }
+            Self::Backup(request) => Subject {
+                right: Right::Read,
+                keyspace: request.keyspace(),
+                collection: None,
+                key: None,
+            },
             Self::Scan(scan) => scope_of(scan),
             Self::Find(find) => scope_of(&find.scan),
             Self::GetPart(get, _) => at(Right::Read, &get.place),
@@ -165,9 +188,15 @@ impl BatchItem {
 /// # Errors
 /// `Limit`.
 pub fn check_contexts(contexts: &[EncodedContext]) -> Result<(), RequestError> {
-    for (actual, max) in [(contexts.len(), CONTEXTS_COUNT_MAX), (bytes_of(contexts), CONTEXTS_BYTES_MAX)] {
+    for (actual, max) in
+        [(contexts.len(), CONTEXTS_COUNT_MAX), (bytes_of(contexts), CONTEXTS_BYTES_MAX)]
+    {
         if actual > max {
-            return Err(RequestError::Limit { limit: "contexts".into(), actual: actual as u64, max: max as u64 });
+            return Err(RequestError::Limit {
+                limit: "contexts".into(),
+                actual: actual as u64,
+                max: max as u64,
+            });
         }
     }
     Ok(())
@@ -185,14 +214,16 @@ pub fn decode_seen(seen: &[u8]) -> Result<Context, RequestError> {
             max: SEEN_BYTES_MAX as u64,
         });
     }
-    Context::decode(seen).map_err(|error| RequestError::ContextInvalid { reason: error.to_string() })
+    Context::decode(seen)
+        .map_err(|error| RequestError::ContextInvalid { reason: error.to_string() })
 }
 
 /// Returns whether a delta writes content, which takes space.
 #[must_use]
 pub fn brings_content(delta: &Bytes) -> bool {
     // A value that has expired still takes space. A delta that cannot be read is refused in any case.
-    delta.len() > REMOVAL_BYTES_MAX || !Object::decode(delta).is_ok_and(|delta| delta.is_small_removal())
+    delta.len() > REMOVAL_BYTES_MAX
+        || !Object::decode(delta).is_ok_and(|delta| delta.is_small_removal())
 }
 
 fn bytes_of(contexts: &[EncodedContext]) -> usize {
@@ -222,7 +253,12 @@ pub fn check_batch(items: &[BatchItem]) -> Result<(), RequestError> {
 }
 
 fn at(right: Right, place: &Place) -> Subject<'_> {
-    Subject { right, keyspace: place.keyspace, collection: Some(&place.collection), key: Some(&place.key) }
+    Subject {
+        right,
+        keyspace: place.keyspace,
+        collection: Some(&place.collection),
+        key: Some(&place.key),
+    }
 }
 
 fn key_of(proposal: &Proposal) -> Subject<'_> {
@@ -231,7 +267,10 @@ fn key_of(proposal: &Proposal) -> Subject<'_> {
 
 /// A fencing token would stay, and refuse the owner's writes.
 fn is_plain_delete(proposal: &Proposal) -> bool {
-    proposal.write.as_ref().is_some_and(|one| matches!(one.change, Change::Delete { .. }) && one.fence.is_none())
+    proposal
+        .write
+        .as_ref()
+        .is_some_and(|one| matches!(one.change, Change::Delete { .. }) && one.fence.is_none())
 }
 
 fn scope_of(scan: &Scan) -> Subject<'_> {

@@ -12,8 +12,8 @@
 use std::fmt::{Display, Formatter};
 
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, IntoDeserializer, MapAccess, SeqAccess,
-    VariantAccess, Visitor, value::StrDeserializer,
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, IntoDeserializer, MapAccess,
+    SeqAccess, VariantAccess, Visitor, value::StrDeserializer,
 };
 
 use super::{CodecError, DEPTH_MAX, Why};
@@ -35,10 +35,15 @@ pub(super) struct Decoder<'de> {
 pub(super) struct Failed;
 
 /// Decodes one message, which must fill `bytes` exactly and have at most `values_max` values.
-pub(super) fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8], values_max: usize) -> Result<T, CodecError> {
-    let mut decoder = Decoder { reader: Reader::new(bytes), depth: 0, values_left: values_max, why: Why::Value };
+pub(super) fn decode<'de, T: Deserialize<'de>>(
+    bytes: &'de [u8],
+    values_max: usize,
+) -> Result<T, CodecError> {
+    let mut decoder =
+        Decoder { reader: Reader::new(bytes), depth: 0, values_left: values_max, why: Why::Value };
     let message = T::deserialize(&mut decoder);
-    let message = message.and_then(|message| decoder.form(|reader| reader.finish()).map(|()| message));
+    let message =
+        message.and_then(|message| decoder.form(|reader| reader.finish()).map(|()| message));
     message.map_err(|Failed| decoder.error())
 }
 
@@ -48,7 +53,10 @@ impl<'de> Decoder<'de> {
     }
 
     /// Reads one value, and stores the error if its form is wrong.
-    fn form<T>(&mut self, read: impl FnOnce(&mut Reader<'de>) -> Result<T, DecodeError>) -> Result<T, Failed> {
+    fn form<T>(
+        &mut self,
+        read: impl FnOnce(&mut Reader<'de>) -> Result<T, DecodeError>,
+    ) -> Result<T, Failed> {
         read(&mut self.reader).map_err(|why| self.wrong(why))
     }
 
@@ -120,7 +128,11 @@ impl<'de> Decoder<'de> {
                 continue;
             }
             self.enter()?;
-            let inner = if kind == Kind::Array { self.form(Reader::array)? } else { 2 * self.form(Reader::map)? };
+            let inner = if kind == Kind::Array {
+                self.form(Reader::array)?
+            } else {
+                2 * self.form(Reader::map)?
+            };
             self.skip(inner)?;
             self.leave(0)?;
         }
@@ -202,14 +214,22 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         visitor.visit_unit()
     }
 
-    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Failed> {
+    fn deserialize_unit_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Failed> {
         // `rmp-serde` writes a struct without fields as an empty array.
         let count = self.enter_array()?;
         self.leave(count)?;
         visitor.visit_unit()
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Failed> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Failed> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -301,7 +321,10 @@ impl Items<'_, '_> {
 impl<'de> SeqAccess<'de> for Items<'_, 'de> {
     type Error = Failed;
 
-    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Failed> {
+    fn next_element_seed<T: DeserializeSeed<'de>>(
+        &mut self,
+        seed: T,
+    ) -> Result<Option<T::Value>, Failed> {
         if self.advance()? { seed.deserialize(&mut *self.decoder).map(Some) } else { Ok(None) }
     }
 
@@ -314,7 +337,10 @@ impl<'de> SeqAccess<'de> for Items<'_, 'de> {
 impl<'de> MapAccess<'de> for Items<'_, 'de> {
     type Error = Failed;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Failed> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(
+        &mut self,
+        seed: K,
+    ) -> Result<Option<K::Value>, Failed> {
         self.next_element_seed(seed)
     }
 
@@ -352,7 +378,10 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
         if self.is_unit { Ok(()) } else { self.decoder.form(Reader::nil) }
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(mut self, seed: T) -> Result<T::Value, Failed> {
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(
+        mut self,
+        seed: T,
+    ) -> Result<T::Value, Failed> {
         self.holds()?;
         seed.deserialize(self.decoder)
     }
@@ -362,7 +391,11 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
         self.decoder.items(visitor)
     }
 
-    fn struct_variant<V: Visitor<'de>>(mut self, _: &'static [&'static str], visitor: V) -> Result<V::Value, Failed> {
+    fn struct_variant<V: Visitor<'de>>(
+        mut self,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Failed> {
         self.holds()?;
         self.decoder.fields(visitor)
     }

@@ -9,7 +9,8 @@ use super::{invalid, too_deep};
 use crate::error::RequestError;
 use crate::json;
 use crate::object::{
-    DEPTH_MAX, Operation, PATCH_PARTS_MAX, PATH_BYTES_MAX, Patch, PatchError, Path, ValidationError, Value,
+    DEPTH_MAX, Operation, PATCH_PARTS_MAX, PATH_BYTES_MAX, Patch, PatchError, Path,
+    ValidationError, Value,
 };
 
 /// Returns the patch for a JSON merge patch. `null` removes a field, and `{}` changes nothing.
@@ -26,7 +27,9 @@ pub fn merge_patch(json: &str) -> Result<Operation, RequestError> {
 /// # Errors
 /// As for `merge_patch`.
 pub fn whole_write(json: &str) -> Result<Operation, RequestError> {
-    Ok(Operation::Patch(Patch::whole(PartList { is_whole: true, ..PartList::default() }.of(json)?)?))
+    Ok(Operation::Patch(Patch::whole(
+        PartList { is_whole: true, ..PartList::default() }.of(json)?,
+    )?))
 }
 
 #[derive(Default)]
@@ -49,8 +52,9 @@ impl PartList {
         if self.path.len() == DEPTH_MAX {
             return Err(too_deep());
         }
-        let members = json::members(object, PATCH_PARTS_MAX)
-            .map_err(|error| if error.is_data() { PatchError::TooManyParts.into() } else { invalid(error) })?;
+        let members = json::members(object, PATCH_PARTS_MAX).map_err(|error| {
+            if error.is_data() { PatchError::TooManyParts.into() } else { invalid(error) }
+        })?;
 
         for (name, json) in BTreeMap::from_iter(members) {
             self.path.push(name);
@@ -79,4 +83,5 @@ impl PartList {
 }
 
 /// The reason for refusing other JSON as a document or a patch.
-pub const NOT_AN_OBJECT: &str = r#"a document or a merge patch must be a JSON object, such as {"done": true}"#;
+pub const NOT_AN_OBJECT: &str =
+    r#"a document or a merge patch must be a JSON object, such as {"done": true}"#;

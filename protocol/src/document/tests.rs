@@ -48,8 +48,13 @@ fn a_document_is_read_as_it_was_put_and_a_patch_can_change_its_types() {
     let put = || whole_write(json).unwrap();
     assert_eq!(shown(&written([whole_write(r#"{"old":1,"id":{"x":1}}"#).unwrap(), put()])), json);
 
-    let patch = merge_patch(r#"{"": {}, "a.b": {"d": {"e": 1}}, "id": {"x": 1}, "list": 1, "list": null}"#).unwrap();
-    assert_eq!(shown(&written([put(), patch])), r#"{"":1.50,"a.b":{"c":null,"d":{"e":1}},"id":{"x":1}}"#);
+    let patch =
+        merge_patch(r#"{"": {}, "a.b": {"d": {"e": 1}}, "id": {"x": 1}, "list": 1, "list": null}"#)
+            .unwrap();
+    assert_eq!(
+        shown(&written([put(), patch])),
+        r#"{"":1.50,"a.b":{"c":null,"d":{"e":1}},"id":{"x":1}}"#
+    );
 }
 
 #[test]
@@ -89,13 +94,19 @@ fn a_hostile_document_is_refused_before_it_takes_much_memory() {
 #[test]
 fn the_examples_of_the_rfc_hold_for_plain_values() {
     for [target, patch, result] in EXAMPLES {
-        assert_eq!(apply_merge_patch(target.as_bytes(), patch).as_deref(), Ok(result), "{target} {patch}");
+        assert_eq!(
+            apply_merge_patch(target.as_bytes(), patch).as_deref(),
+            Ok(result),
+            "{target} {patch}"
+        );
     }
 }
 
 #[test]
 fn every_type_shows_as_plain_json_and_rivals_are_listed() {
-    let register = |texts: &[&'static str]| View::Register { values: texts.iter().copied().map(Value::json).collect() };
+    let register = |texts: &[&'static str]| View::Register {
+        values: texts.iter().copied().map(Value::json).collect(),
+    };
     let map = |fields: Vec<(&str, Vec<View>)>| {
         View::Map(fields.into_iter().map(|(name, views)| (name.into(), views)).collect())
     };
@@ -109,14 +120,21 @@ fn every_type_shows_as_plain_json_and_rivals_are_listed() {
 
     let document = Document::of(&view).unwrap();
     let bad = r#""bad":{"base64":"MX0=","content_type":"application/json"}"#;
-    assert_eq!(document.json, [r#"{"a.b":{"c":3}"#, bad, r#""on":true,"set":["a",1,{"base64":"AA=="}]}"#].join(","));
+    assert_eq!(
+        document.json,
+        [r#"{"a.b":{"c":3}"#, bad, r#""on":true,"set":["a",1,{"base64":"AA=="}]}"#].join(",")
+    );
     assert_eq!(document.conflicts_json().unwrap(), r#"{"a\\.b.c":[1,[2],3]}"#);
     assert_eq!(Document::of(&View::Absent), None);
 }
 
 /// Target, patch and result of §1, §3 and appendix A. The members of the results are sorted.
 const EXAMPLES: [[&str; 3]; 17] = [
-    [r#"{"a":"b","c":{"d":"e","f":"g"}}"#, r#"{"a":"z","c":{"f":null}}"#, r#"{"a":"z","c":{"d":"e"}}"#],
+    [
+        r#"{"a":"b","c":{"d":"e","f":"g"}}"#,
+        r#"{"a":"z","c":{"f":null}}"#,
+        r#"{"a":"z","c":{"d":"e"}}"#,
+    ],
     [
         r#"{"title":"Goodbye!","author":{"givenName":"John","familyName":"Doe"},"tags":["example","sample"],"content":"This will be unchanged"}"#,
         r#"{"title":"Hello!","phoneNumber":"+01-123-456-7890","author":{"familyName":null},"tags":["example"]}"#,

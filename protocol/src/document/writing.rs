@@ -25,7 +25,9 @@ impl<'a> Rendering<'a> {
     fn write(&mut self, content: &'a Skimmed<'_>, input: &Bytes, out: &mut String) {
         match content {
             Skimmed::Value(value) => match str::from_utf8(value.bytes) {
-                Ok(text) if value.content_type == ContentType::Json && is_verbatim(text) => out.push_str(text),
+                Ok(text) if value.content_type == ContentType::Json && is_verbatim(text) => {
+                    out.push_str(text)
+                }
                 Ok(_) | Err(_) => out.push_str(&value_json(&value.to_value(input))),
             },
             Skimmed::Decoded(views) => out.extend(self.shown(views)),

@@ -168,7 +168,9 @@ impl RowChange {
     pub const fn adds(&self) -> bool {
         match self {
             Self::Create { .. } | Self::Note { .. } => true,
-            Self::Change { change, .. } => matches!(change, GroupChange::Invite { .. } | GroupChange::Accept(_)),
+            Self::Change { change, .. } => {
+                matches!(change, GroupChange::Invite { .. } | GroupChange::Accept(_))
+            }
             Self::Prune(_) => false,
         }
     }

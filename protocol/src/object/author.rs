@@ -44,7 +44,12 @@ impl Object {
     ///
     /// # Errors
     /// See `AuthorError`.
-    pub fn authored_by(&self, session: Actor, presented: &Context, horizon: Day) -> Result<Dot, AuthorError> {
+    pub fn authored_by(
+        &self,
+        session: Actor,
+        presented: &Context,
+        horizon: Day,
+    ) -> Result<Dot, AuthorError> {
         let dot = Dot { actor: session, n: self.context.max(session) };
         if dot.n == 0 {
             return Err(AuthorError::NoDot);
@@ -53,9 +58,12 @@ impl Object {
         self.check_removals(Some(session), presented, horizon)?;
 
         // Only a patch has several dots, and it writes only to fields.
-        let is_new = |live: Dot| live.actor == session && live.n <= dot.n && dot.n - live.n < DOTS_MAX;
-        let is_patch =
-            || self.body.dots().all(|live| is_new(live) && self.body.map.contains(live)) && is_written_once(&self.body);
+        let is_new =
+            |live: Dot| live.actor == session && live.n <= dot.n && dot.n - live.n < DOTS_MAX;
+        let is_patch = || {
+            self.body.dots().all(|live| is_new(live) && self.body.map.contains(live))
+                && is_written_once(&self.body)
+        };
         if self.body.dots().any(|live| live != dot) && !is_patch() {
             return Err(AuthorError::ForeignContent);
         }
@@ -76,12 +84,20 @@ impl Object {
     }
 
     /// Checks what this delta says of other actors than `session`.
-    fn check_removals(&self, session: Option<Actor>, presented: &Context, horizon: Day) -> Result<(), AuthorError> {
+    fn check_removals(
+        &self,
+        session: Option<Actor>,
+        presented: &Context,
+        horizon: Day,
+    ) -> Result<(), AuthorError> {
         // A floor and a sum of counter cells speak of all actors that have ended by their day. A reset can bring a sum
         // to a replica that has no floor yet, so a reader cannot always prove a sum. The horizon does that.
         let mut summed = Day::NONE;
-        self.body.each_cell(&mut |actor, _| summed = summed.max(actor.summed_days().unwrap_or_default().1));
-        let floor = self.gone.iter().map(|(_, gone)| gone.floor()).fold(self.context.floor(), Day::max);
+        self.body.each_cell(&mut |actor, _| {
+            summed = summed.max(actor.summed_days().unwrap_or_default().1)
+        });
+        let floor =
+            self.gone.iter().map(|(_, gone)| gone.floor()).fold(self.context.floor(), Day::max);
         if floor > presented.floor() || summed > presented.floor().max(horizon) {
             return Err(AuthorError::UnseenDays);
         }
@@ -91,14 +107,18 @@ impl Object {
         }
 
         let gone = self.gone.iter().flat_map(|(_, context)| context.ranges());
-        for (actor, _, hi) in self.context.ranges().chain(gone).filter(|(actor, _, _)| Some(*actor) != session) {
+        for (actor, _, hi) in
+            self.context.ranges().chain(gone).filter(|(actor, _, _)| Some(*actor) != session)
+        {
             if hi > presented.max(actor) && !actor.has_ended_by(presented.floor()) {
                 return Err(AuthorError::Unseen { actor });
             }
         }
 
         let mut foreign_totals = false;
-        self.body.each_cell(&mut |actor, cell| foreign_totals |= Some(actor) != session && *cell != cell.floor());
+        self.body.each_cell(&mut |actor, cell| {
+            foreign_totals |= Some(actor) != session && *cell != cell.floor()
+        });
         if foreign_totals { Err(AuthorError::ForeignTotals) } else { Ok(()) }
     }
 }
@@ -106,8 +126,10 @@ impl Object {
 /// Returns whether this place and all below it have dots of one type, and no siblings.
 fn is_written_once(body: &Body) -> bool {
     let Body { register, flag, set, marks, counter: _, map } = body;
-    let writes_count =
-        body.written().count() + usize::from(body.has_element_edits()) + flag.len() + map.dots().take(1).count();
+    let writes_count = body.written().count()
+        + usize::from(body.has_element_edits())
+        + flag.len()
+        + map.dots().take(1).count();
     writes_count <= 1
         && register.len() <= 1
         && set.iter().chain(marks.iter()).all(|(_, dots)| dots.len() == 1)
@@ -124,7 +146,8 @@ pub fn floors_known(current: &Object, delta: &Object, horizon: Day) -> bool {
 
 fn body_floors_known(current: &Body, delta: &Body, horizon: Day) -> bool {
     let absent = Body::default();
-    let is_known_below = |(field, body)| body_floors_known(current.map.get(field).unwrap_or(&absent), body, horizon);
+    let is_known_below =
+        |(field, body)| body_floors_known(current.map.get(field).unwrap_or(&absent), body, horizon);
     delta.counter.iter().all(|(actor, cell)| {
         let known = current.counter.cell(actor).totals();
         cell.pr <= known.p && cell.nr <= known.n || actor.has_ended_by(horizon)
@@ -141,7 +164,12 @@ mod tests {
     const OTHER: Actor = Actor::session(20_000, 2);
 
     fn made(actor: Actor, n: u64, operation: &Operation, seen: &Object) -> Object {
-        let mint = Mint { dot: Dot { actor, n }, prev: n - 1, hlc: Hlc(n), total: Some(Totals { p: 5, n: 0 }) };
+        let mint = Mint {
+            dot: Dot { actor, n },
+            prev: n - 1,
+            hlc: Hlc(n),
+            total: Some(Totals { p: 5, n: 0 }),
+        };
         bind(operation, &mint, seen).unwrap()
     }
 
@@ -153,19 +181,27 @@ mod tests {
     fn what_no_presented_context_saw_cannot_be_removed() {
         let theirs = made(OTHER, 3, &add(1), &Object::default());
         let removal = made(SESSION, 1, &Operation::SetClear, &theirs);
-        assert_eq!(removal.authored_by(SESSION, theirs.context(), Day::NONE), Ok(Dot { actor: SESSION, n: 1 }));
+        assert_eq!(
+            removal.authored_by(SESSION, theirs.context(), Day::NONE),
+            Ok(Dot { actor: SESSION, n: 1 })
+        );
         assert_eq!(
             removal.authored_by(SESSION, &Context::default(), Day::NONE),
             Err(AuthorError::Unseen { actor: OTHER })
         );
-        assert_eq!(theirs.authored_by(SESSION, theirs.context(), Day::NONE), Err(AuthorError::NoDot));
+        assert_eq!(
+            theirs.authored_by(SESSION, theirs.context(), Day::NONE),
+            Err(AuthorError::NoDot)
+        );
     }
 
     #[test]
     fn a_dot_proves_the_earlier_dots_of_its_actor_and_no_later_one() {
         let theirs = made(OTHER, 3, &add(1), &Object::default());
         let removal = made(SESSION, 1, &Operation::SetClear, &theirs);
-        let check = |n| removal.authored_by(SESSION, &Context::from_iter([Dot { actor: OTHER, n }]), Day::NONE);
+        let check = |n| {
+            removal.authored_by(SESSION, &Context::from_iter([Dot { actor: OTHER, n }]), Day::NONE)
+        };
         assert_eq!(check(4), Ok(Dot { actor: SESSION, n: 1 }));
         assert_eq!(check(2), Err(AuthorError::Unseen { actor: OTHER }));
     }
@@ -175,10 +211,16 @@ mod tests {
         let own = made(SESSION, 1, &add(1), &Object::default());
         let next = made(SESSION, 2, &add(2), &own);
         let both = merge(&own, &next);
-        assert_eq!(both.authored_by(SESSION, &Context::default(), Day::NONE), Err(AuthorError::ForeignContent));
+        assert_eq!(
+            both.authored_by(SESSION, &Context::default(), Day::NONE),
+            Err(AuthorError::ForeignContent)
+        );
         let totals = made(OTHER, 1, &Operation::CounterAdd { by: 5 }, &Object::default());
         let smuggled = merge(&own, &totals);
-        assert_eq!(smuggled.authored_by(SESSION, totals.context(), Day::NONE), Err(AuthorError::ForeignTotals));
+        assert_eq!(
+            smuggled.authored_by(SESSION, totals.context(), Day::NONE),
+            Err(AuthorError::ForeignTotals)
+        );
     }
 
     #[test]

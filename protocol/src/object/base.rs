@@ -14,7 +14,8 @@ pub(super) const BASES_BYTES_MAX: usize = 64 << 10;
 impl Value {
     /// Returns `Counter` for any JSON number, and `Set` for any JSON array.
     pub(super) fn resembled_type(&self) -> Option<TypeTag> {
-        let first = self.bytes.iter().take(INDENT_BYTES_MAX).find(|byte| !byte.is_ascii_whitespace());
+        let first =
+            self.bytes.iter().take(INDENT_BYTES_MAX).find(|byte| !byte.is_ascii_whitespace());
         match first.filter(|_| self.content_type == ContentType::Json)? {
             b'-' | b'0'..=b'9' => Some(TypeTag::Counter),
             b'[' => Some(TypeTag::Set),
@@ -24,18 +25,24 @@ impl Value {
 
     /// Returns whether the value is `null` or `{}`.
     pub(super) fn is_placeholder(&self) -> bool {
-        self.content_type == ContentType::Json && matches!(self.bytes.first(), Some(b'n' | b'{')) && !self.has_members()
+        self.content_type == ContentType::Json
+            && matches!(self.bytes.first(), Some(b'n' | b'{'))
+            && !self.has_members()
     }
 
     /// Returns whether the value is a JSON object with members.
     pub(super) fn has_members(&self) -> bool {
-        let mut start = self.bytes.iter().take(INDENT_BYTES_MAX).filter(|byte| !byte.is_ascii_whitespace());
-        self.content_type == ContentType::Json && start.next() == Some(&b'{') && start.next() != Some(&b'}')
+        let mut start =
+            self.bytes.iter().take(INDENT_BYTES_MAX).filter(|byte| !byte.is_ascii_whitespace());
+        self.content_type == ContentType::Json
+            && start.next() == Some(&b'{')
+            && start.next() != Some(&b'}')
     }
 
     /// Returns whether the value can be the base of this type. A long array is judged by its first `bytes_left`, which it uses up.
     pub(super) fn is_base_of(&self, tag: TypeTag, bytes_left: &mut usize) -> bool {
-        self.resembled_type() == Some(tag) && (self.integer().is_some() || self.first_elements(bytes_left).is_some())
+        self.resembled_type() == Some(tag)
+            && (self.integer().is_some() || self.first_elements(bytes_left).is_some())
     }
 
     /// Returns the number, if this is the base of a counter: a JSON integer of 64 bits.
@@ -52,7 +59,8 @@ impl Value {
 
     /// Reads elements until their text has used up `bytes_left`, and at least one.
     fn first_elements(&self, bytes_left: &mut usize) -> Option<Vec<Element>> {
-        let mut rest = self.base_text(TypeTag::Set)?.strip_prefix('[')?.strip_suffix(']')?.trim_ascii();
+        let mut rest =
+            self.base_text(TypeTag::Set)?.strip_prefix('[')?.strip_suffix(']')?.trim_ascii();
         let mut elements = Vec::new();
         while !rest.is_empty() {
             let (element, after) = read_element(rest)?;
@@ -61,7 +69,8 @@ impl Value {
             if after.is_empty() || *bytes_left == 0 {
                 break;
             }
-            rest = Some(after.trim_ascii().strip_prefix(',')?.trim_ascii()).filter(|rest| !rest.is_empty())?;
+            rest = Some(after.trim_ascii().strip_prefix(',')?.trim_ascii())
+                .filter(|rest| !rest.is_empty())?;
         }
         Some(elements)
     }
@@ -86,9 +95,9 @@ fn read_element(json: &str) -> Option<(Element, &str)> {
         match chars.next()? {
             '"' => return Some((Element::Text(String::from_utf16(&units).ok()?), chars.as_str())),
             '\\' => units.push(match chars.next()? {
-                'u' => {
-                    (0..4).try_fold(0, |unit, _| Some(unit << 4 | u16::try_from(chars.next()?.to_digit(16)?).ok()?))?
-                }
+                'u' => (0..4).try_fold(0, |unit, _| {
+                    Some(unit << 4 | u16::try_from(chars.next()?.to_digit(16)?).ok()?)
+                })?,
                 escaped => b"\"\\/\x08\x0c\n\r\t"["\"\\/bfnrt".find(escaped)?].into(),
             }),
             plain => units.extend_from_slice(plain.encode_utf16(&mut [0; 2])),
@@ -112,7 +121,17 @@ mod tests {
         let expected = vec![Element::Text("é\",]\n😀".into()), Element::Int(-7)];
         assert_eq!(elements(r#" [ "é\",]\n\ud83d\ude00" , -7 ] "#), Some(expected));
         assert_eq!(elements("[ ]"), Some(Vec::new()));
-        for other in ["1", "[1.5]", "[1,]", "[1 2]", "[[]]", "[null]", r#"["a]"#, r#"["\ud83d"]"#, r#"["\é"]"#] {
+        for other in [
+            "1",
+            "[1.5]",
+            "[1,]",
+            "[1 2]",
+            "[[]]",
+            "[null]",
+            r#"["a]"#,
+            r#"["\ud83d"]"#,
+            r#"["\é"]"#,
+        ] {
             assert_eq!(elements(other), None, "{other}");
         }
     }

@@ -85,7 +85,12 @@ pub fn bind(operation: &Operation, mint: &Mint, observed: &Object) -> Result<Obj
 ///
 /// # Errors
 /// See `BindError`.
-pub fn bind_seen(operation: &Operation, mint: &Mint, observed: &Object, seen: &Context) -> Result<Object, BindError> {
+pub fn bind_seen(
+    operation: &Operation,
+    mint: &Mint,
+    observed: &Object,
+    seen: &Context,
+) -> Result<Object, BindError> {
     Binding::new(*mint, &[], observed, seen).delta(operation, observed)
 }
 
@@ -104,7 +109,12 @@ pub fn bind_with_totals(
 }
 
 /// Does the same as `bind` for a `part` of an object. Only the `whole` can tell whether all values of a field have expired.
-pub(super) fn bind_part(operation: &Operation, mint: Mint, part: &Object, whole: &Object) -> Result<Object, BindError> {
+pub(super) fn bind_part(
+    operation: &Operation,
+    mint: Mint,
+    part: &Object,
+    whole: &Object,
+) -> Result<Object, BindError> {
     Binding::new(mint, &[], part, &part.context).delta(operation, whole)
 }
 
@@ -135,7 +145,17 @@ struct Binding<'a> {
 impl<'a> Binding<'a> {
     fn new(mint: Mint, totals: &'a [Totals], observed: &'a Object, seen: &'a Context) -> Self {
         let (context, path, gone) = Default::default();
-        Self { mint, totals, observed, seen, context, path, gone, base_bytes_left: BASES_BYTES_MAX, is_patch: false }
+        Self {
+            mint,
+            totals,
+            observed,
+            seen,
+            context,
+            path,
+            gone,
+            base_bytes_left: BASES_BYTES_MAX,
+            is_patch: false,
+        }
     }
 
     fn delta(mut self, operation: &Operation, whole: &Object) -> Result<Object, BindError> {
@@ -149,7 +169,8 @@ impl<'a> Binding<'a> {
         let body = self.observed.sparing_new_actors(self.top_level(operation)?, self.seen);
         let revived = whole.body.revived_by(&body).joined(self.restart_expired(operation, whole));
         self.gone.settle(&self.context);
-        let mut delta = Object { gone: self.gone, ..Object::new(self.context, body.joined(revived)) };
+        let mut delta =
+            Object { gone: self.gone, ..Object::new(self.context, body.joined(revived)) };
         delta.sum_resets_below_floor();
         Ok(delta)
     }
@@ -187,14 +208,19 @@ impl<'a> Binding<'a> {
             // A value from a wrong clock would win until its date is reached. So would those that it has replaced, at a
             // replica that still has them.
             Operation::Put { value }
-                if here.register.iter().any(|(_, entry)| entry.hlc.is_implausible(mint.hlc.wall())) =>
+                if here
+                    .register
+                    .iter()
+                    .any(|(_, entry)| entry.hlc.is_implausible(mint.hlc.wall())) =>
             {
                 self.remove(Part::Type(TypeTag::Register));
                 Ok(Body { register: self.write(value), ..Body::default() })
             }
             Operation::Put { value } => {
                 // A patch has one date, which can be too early for this field if another field has an implausible one.
-                let loses = |(dot, entry): &(Dot, &Entry)| self.is_patch || (entry.hlc, *dot) < (mint.hlc, mint.dot);
+                let loses = |(dot, entry): &(Dot, &Entry)| {
+                    self.is_patch || (entry.hlc, *dot) < (mint.hlc, mint.dot)
+                };
                 let lower = here.register.iter().filter(loses).map(|(dot, _)| dot);
                 let lower = lower.filter(|dot| self.seen.covers(*dot)).collect();
                 self.replace(Part::Type(TypeTag::Register), &lower);
@@ -204,7 +230,9 @@ impl<'a> Binding<'a> {
                 self.remove(Part::Type(TypeTag::Register));
                 Ok(Body { register: self.write(value), ..Body::default() })
             }
-            Operation::AddSibling { value } => Ok(Body { register: self.write(value), ..Body::default() }),
+            Operation::AddSibling { value } => {
+                Ok(Body { register: self.write(value), ..Body::default() })
+            }
             Operation::Delete => {
                 self.remove(Part::All);
                 Ok(here.floors())
@@ -228,19 +256,25 @@ impl<'a> Binding<'a> {
                 let cell = (mint.dot.actor, Cell { p, n, date, ..Cell::default() });
                 Ok(Body { counter: Counter::from_cells([cell].into_iter()), ..Body::default() })
             }
-            Operation::CounterReset => Ok(Body { counter: here.counter.floors(), ..Body::default() }),
+            Operation::CounterReset => {
+                Ok(Body { counter: here.counter.floors(), ..Body::default() })
+            }
             Operation::MapUpdate { .. } if self.path.len() == DEPTH_MAX => Err(BindError::TooDeep),
             Operation::MapUpdate { field, operation } => {
                 self.path.push(field.clone());
                 let absent = Body::default();
                 let here = here.map.get(field).unwrap_or(&absent);
-                let inner = self.change_other_layer(operation, here).joined(self.at(operation, here)?);
+                let inner =
+                    self.change_other_layer(operation, here).joined(self.at(operation, here)?);
                 Ok(Body::of_field(field.clone(), inner))
             }
             Operation::MapRemove { field } => {
                 self.path.push(field.clone());
                 self.remove(Part::All);
-                Ok(Body::of_field(field.clone(), here.map.get(field).map(Body::floors).unwrap_or_default()))
+                Ok(Body::of_field(
+                    field.clone(),
+                    here.map.get(field).map(Body::floors).unwrap_or_default(),
+                ))
             }
             Operation::Patch(_) => Err(PatchError::InvalidPart.into()),
         }
@@ -249,10 +283,15 @@ impl<'a> Binding<'a> {
     /// Adds an element, and replaces its earlier additions. In a field the first one stays, for the position in an array.
     fn add_element(&mut self, element: &Element, date: Hlc, here: &Body) -> Body {
         if let Some(dots) = here.set.get(element) {
-            let first = first_addition(&dots.filter(&|dot, _| !self.path.is_empty() && self.seen.covers(dot)));
+            let first = first_addition(
+                &dots.filter(&|dot, _| !self.path.is_empty() && self.seen.covers(dot)),
+            );
             self.replace_all(Part::Element(element.detached()), dots, first.map(|(_, dot)| dot));
         }
-        Body { set: Keyed::one(element.detached(), DotSet::one(self.mint.dot, date)), ..Body::default() }
+        Body {
+            set: Keyed::one(element.detached(), DotSet::one(self.mint.dot, date)),
+            ..Body::default()
+        }
     }
 
     /// Removes an element. If a written array can hold it, that leaves a mark.
@@ -261,7 +300,10 @@ impl<'a> Binding<'a> {
         if self.path.is_empty() || matches!(element, Element::Bytes(_)) {
             return Body::default();
         }
-        Body { marks: Keyed::one(element.clone(), DotSet::one(self.mint.dot, self.mint.hlc)), ..Body::default() }
+        Body {
+            marks: Keyed::one(element.clone(), DotSet::one(self.mint.dot, self.mint.hlc)),
+            ..Body::default()
+        }
     }
 
     /// Returns the actor's totals after the next addition, which is at the current place.
@@ -297,7 +339,10 @@ impl<'a> Binding<'a> {
         if kept.is_none() && dots.len() > NAMED_DOTS_MAX {
             self.remove(part);
         } else {
-            let named = dots.dots().take(NAMED_DOTS_MAX).filter(|dot| Some(*dot) != kept && self.seen.covers(*dot));
+            let named = dots
+                .dots()
+                .take(NAMED_DOTS_MAX)
+                .filter(|dot| Some(*dot) != kept && self.seen.covers(*dot));
             self.replace(part, &named.collect());
         }
     }
@@ -339,7 +384,8 @@ mod tests {
             let actor = [A, B][at];
             let state = &mut self.states[at];
             let path = operation.counter_path().unwrap_or_default();
-            let total = own_total(state, actor, &path).plus(operation.counter_by().unwrap_or(0)).unwrap();
+            let total =
+                own_total(state, actor, &path).plus(operation.counter_by().unwrap_or(0)).unwrap();
             let delta = bind(operation, &mint(actor, self.minted, total), state).unwrap();
             state.merge_into(&delta);
         }
@@ -426,7 +472,9 @@ mod tests {
     fn a_removal_with_nothing_but_a_context_leaves_what_other_types_hold() {
         let mut state = Object::default();
         for (n, operation) in (1..).zip([add(1), Operation::Enable]) {
-            state.merge_into(&bind(&operation, &mint(A, n, Totals::default()), &Object::default()).unwrap());
+            state.merge_into(
+                &bind(&operation, &mint(A, n, Totals::default()), &Object::default()).unwrap(),
+            );
         }
         let seen = Object::of_context(state.context().clone());
         let left = |operation: Operation| {
@@ -453,7 +501,9 @@ mod tests {
         let mut seen = Object::default();
         for (n, hlc) in [(1, 5), (2, 20)] {
             let mint = Mint { hlc: Hlc(hlc), ..mint(A, n, Totals::default()) };
-            seen.merge_into(&bind(&Operation::AddSibling { value: Value::json("0") }, &mint, &seen).unwrap());
+            seen.merge_into(
+                &bind(&Operation::AddSibling { value: Value::json("0") }, &mint, &seen).unwrap(),
+            );
         }
         let put = Mint { hlc: Hlc(10), ..mint(B, 1, Totals::default()) };
         let delta = bind(&Operation::Put { value: Value::json("1") }, &put, &seen).unwrap();
@@ -468,13 +518,16 @@ mod tests {
         let refused = bind(&Operation::Enable, &wrong, &Object::default());
         assert_eq!(refused, Err(BindError::PrevNotBelowDot { prev: 3, dot: 3 }));
         let add = Operation::CounterAdd { by: 1 };
-        let full = bind(&add, &mint(A, 1, Totals { p: u64::MAX, n: 0 }), &Object::default()).unwrap();
+        let full =
+            bind(&add, &mint(A, 1, Totals { p: u64::MAX, n: 0 }), &Object::default()).unwrap();
         let refused = bind(&add, &Mint { total: None, ..mint(A, 2, Totals::default()) }, &full);
         assert_eq!(refused, Err(BindError::Overflow));
         let nested = |depth| (0..depth).fold(Operation::Enable, |inner, _| field(inner));
-        let deepest = bind(&nested(DEPTH_MAX), &mint(A, 1, Totals::default()), &Object::default()).unwrap();
+        let deepest =
+            bind(&nested(DEPTH_MAX), &mint(A, 1, Totals::default()), &Object::default()).unwrap();
         assert_eq!(Object::decode(&deepest.encode()), Ok(deepest));
-        let refused = bind(&nested(DEPTH_MAX + 1), &mint(A, 1, Totals::default()), &Object::default());
+        let refused =
+            bind(&nested(DEPTH_MAX + 1), &mint(A, 1, Totals::default()), &Object::default());
         assert_eq!(refused, Err(BindError::TooDeep));
     }
 }

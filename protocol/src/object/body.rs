@@ -37,7 +37,11 @@ impl Body {
     /// Returns the floors that reset all counters at and below this place.
     pub(crate) fn floors(&self) -> Self {
         let Self { register: _, flag: _, set: _, marks: _, counter, map } = self;
-        Self { counter: counter.floors(), map: map.counting_parts(&|_, field| field.floors()), ..Self::default() }
+        Self {
+            counter: counter.floors(),
+            map: map.counting_parts(&|_, field| field.floors()),
+            ..Self::default()
+        }
     }
 
     /// Returns only what was reset, of all counters at and below this place.
@@ -63,7 +67,9 @@ impl Body {
     /// Subtracts the cells and fields of `floors` from `count`. Returns `None` as soon as they are more.
     pub(crate) fn subtract_floors(&self, count: usize) -> Option<usize> {
         let left = count.checked_sub(self.counter.len())?;
-        self.map.counting().try_fold(left, |left, field| field.subtract_floors(left.checked_sub(1)?))
+        self.map
+            .counting()
+            .try_fold(left, |left, field| field.subtract_floors(left.checked_sub(1)?))
     }
 
     /// Returns the content under `dots`, all counter totals of `actor`, and all counter floors.
@@ -82,9 +88,14 @@ impl Body {
     pub(crate) fn unseen_by(&self, old: &Self, seen: &Context) -> Self {
         let no_dots = DotSet::default();
         let nowhere = Self::default();
-        let set = self.set.parts(&|element, dots| dots.unseen_by(old.set.get(element).unwrap_or(&no_dots), seen));
-        let marks = self.marks.parts(&|element, dots| dots.unseen_by(old.marks.get(element).unwrap_or(&no_dots), seen));
-        let fields = |field: &_, body: &Self| body.unseen_by(old.map.get(field).unwrap_or(&nowhere), seen);
+        let set = self
+            .set
+            .parts(&|element, dots| dots.unseen_by(old.set.get(element).unwrap_or(&no_dots), seen));
+        let marks = self.marks.parts(&|element, dots| {
+            dots.unseen_by(old.marks.get(element).unwrap_or(&no_dots), seen)
+        });
+        let fields =
+            |field: &_, body: &Self| body.unseen_by(old.map.get(field).unwrap_or(&nowhere), seen);
         Self {
             register: self.register.unseen_by(&old.register, seen),
             flag: self.flag.unseen_by(&old.flag, seen),
@@ -144,14 +155,18 @@ impl Body {
     pub(crate) fn is_hidden(&self, dot: Dot, wall: WallTime) -> bool {
         let here = self.holder(dot);
         here.marks.contains(dot)
-            || here.register.get(dot).is_some_and(|entry| entry.value.is_expired(wall) || entry.is_expiry_mark())
+            || here
+                .register
+                .get(dot)
+                .is_some_and(|entry| entry.value.is_expired(wall) || entry.is_expiry_mark())
     }
 
     /// Returns how many of the counter cells in the fields that are here are live after a merge of `delta`.
     pub(crate) fn live_cells_below_after(&self, delta: &Self) -> usize {
         delta.map.iter().fold(self.map.live_cells(), |count, (field, change)| {
             let Some(field) = self.map.get(field) else { return count };
-            let after = field.counter.live_count_after(&change.counter) + field.live_cells_below_after(change);
+            let after = field.counter.live_count_after(&change.counter)
+                + field.live_cells_below_after(change);
             count + after - field.live_cells()
         })
     }
@@ -181,7 +196,9 @@ impl Body {
             TypeTag::Set => !self.set.is_empty(),
             TypeTag::Counter => self.counter.is_live(),
             TypeTag::Map if self.map.live_cells() > 0 => true,
-            TypeTag::Map if self.map.marks_count() > 0 => self.map.dots_count() > self.map.marks_count(),
+            TypeTag::Map if self.map.marks_count() > 0 => {
+                self.map.dots_count() > self.map.marks_count()
+            }
             TypeTag::Map => self.map.dots().next().is_some(),
         })
     }
@@ -278,7 +295,11 @@ impl DotStore for Body {
 
     fn contains(&self, dot: Dot) -> bool {
         let Self { register, flag, set, marks, counter: _, map } = self;
-        register.contains(dot) || flag.contains(dot) || set.contains(dot) || marks.contains(dot) || map.contains(dot)
+        register.contains(dot)
+            || flag.contains(dot)
+            || set.contains(dot)
+            || marks.contains(dot)
+            || map.contains(dot)
     }
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
@@ -289,7 +310,9 @@ impl DotStore for Body {
     fn between(&self, first: Dot, last: Dot) -> impl Iterator<Item = Dot> {
         let Self { register, flag, set, marks, counter: _, map } = self;
         let own = register.between(first, last).chain(flag.between(first, last));
-        own.chain(set.between(first, last)).chain(marks.between(first, last)).chain(map.between(first, last))
+        own.chain(set.between(first, last))
+            .chain(marks.between(first, last))
+            .chain(map.between(first, last))
     }
 
     fn live_cells(&self) -> usize {
@@ -322,7 +345,12 @@ impl DotStore for Body {
 
     fn weight(&self) -> usize {
         let Self { register, flag, set, marks, counter, map } = self;
-        register.weight() + flag.weight() + set.weight() + marks.weight() + counter.weight() + map.weight()
+        register.weight()
+            + flag.weight()
+            + set.weight()
+            + marks.weight()
+            + counter.weight()
+            + map.weight()
     }
 
     fn nested_weight(&self) -> usize {

@@ -235,8 +235,13 @@ struct Allowed {
 }
 
 impl Allowed {
-    const ALL: Self =
-        Self { bounds: usize::MAX, weight: usize::MAX, dots: usize::MAX, places: usize::MAX, levels: usize::MAX };
+    const ALL: Self = Self {
+        bounds: usize::MAX,
+        weight: usize::MAX,
+        dots: usize::MAX,
+        places: usize::MAX,
+        levels: usize::MAX,
+    };
 }
 
 /// Reads the body and the removals of an object, after its actors and its context.
@@ -280,7 +285,10 @@ impl BodyReader<'_> {
                 }
                 TypeTag::Map if depth == DEPTH_MAX => return Err(DecodeError::TooDeep),
                 TypeTag::Map => {
-                    body.map = self.keyed(|input| Ok(input.reader.str()?.to_owned()), |input| input.body(depth + 1))?;
+                    body.map = self.keyed(
+                        |input| Ok(input.reader.str()?.to_owned()),
+                        |input| input.body(depth + 1),
+                    )?;
                     body.map.is_empty()
                 }
             };
@@ -297,7 +305,10 @@ impl BodyReader<'_> {
         read_store: impl Fn(&mut Self) -> Result<V, DecodeError>,
     ) -> Result<Keyed<K, V>, DecodeError> {
         let count = self.reader.map()?;
-        spend(&mut self.left.weight, count.saturating_mul(FIELD_WEIGHT).saturating_add(KEYED_WEIGHT))?;
+        spend(
+            &mut self.left.weight,
+            count.saturating_mul(FIELD_WEIGHT).saturating_add(KEYED_WEIGHT),
+        )?;
         let mut stores: SortedMap<Arc<K>, V> = SortedMap::for_count(count);
         for _ in 0..count {
             let key = read_key(self)?;
@@ -317,14 +328,18 @@ impl BodyReader<'_> {
             Kind::Unsigned | Kind::Negative => Ok(Element::Int(self.reader.int()?)),
             // A copy, like a text: merged objects share their elements, which must not keep the input in memory.
             Kind::Bin => Ok(Element::Bytes(Bytes::copy_from_slice(self.reader.bin_slice()?))),
-            Kind::Array | Kind::Map | Kind::Nil | Kind::Other => Err(DecodeError::expected("a set element")),
+            Kind::Array | Kind::Map | Kind::Nil | Kind::Other => {
+                Err(DecodeError::expected("a set element"))
+            }
         }
     }
 
     fn part(&mut self) -> Result<Part, DecodeError> {
         match self.reader.kind()? {
             Kind::Nil => self.reader.nil().map(|()| Part::All),
-            Kind::Array if self.reader.array()? == 1 => type_tag(self.reader.byte()?).map(Part::Type),
+            Kind::Array if self.reader.array()? == 1 => {
+                type_tag(self.reader.byte()?).map(Part::Type)
+            }
             Kind::Array => Err(DecodeError::expected("one type")),
             Kind::Str | Kind::Unsigned | Kind::Negative | Kind::Bin | Kind::Map | Kind::Other => {
                 self.element().map(Part::Element)
@@ -351,7 +366,9 @@ impl BodyReader<'_> {
             ascending(gone.last().is_none_or(|last| *last < spot))?;
             let context = Context::read_with_actors(&mut self.reader)?;
             if context.is_empty() || context.minus(&self.context) != context {
-                return Err(DecodeError::not_canonical("removals that the context covers are left out"));
+                return Err(DecodeError::not_canonical(
+                    "removals that the context covers are left out",
+                ));
             }
             gone.add(&spot, &context);
         }
@@ -375,7 +392,9 @@ impl BodyReader<'_> {
                 Some(WallTime(self.reader.uint()?))
             };
             let bytes = self.reader.bin()?;
-            ascending(entries.push(dot, Entry { hlc, value: Value { content_type, bytes, expires_at } }))?;
+            ascending(
+                entries.push(dot, Entry { hlc, value: Value { content_type, bytes, expires_at } }),
+            )?;
         }
         Ok(entries)
     }
@@ -383,7 +402,9 @@ impl BodyReader<'_> {
     fn content_type(&mut self) -> Result<ContentType, DecodeError> {
         if self.reader.kind()? == Kind::Str {
             let content_type = ContentType::new(self.reader.str()?);
-            let other = content_type.ok().filter(|content_type| matches!(content_type, ContentType::Other(_)));
+            let other = content_type
+                .ok()
+                .filter(|content_type| matches!(content_type, ContentType::Other(_)));
             return other.ok_or(DecodeError::not_canonical("a known content type is a number"));
         }
         known_content_type(self.reader.uint()?)
@@ -400,7 +421,8 @@ impl BodyReader<'_> {
             let actor = self.actors.read_index(&mut self.reader)?;
             ascending(cells.last().is_none_or(|(last, _)| *last < actor))?;
             let mut total = || self.reader.uint();
-            let cell = Cell { p: total()?, n: total()?, pr: total()?, nr: total()?, date: Hlc(total()?) };
+            let cell =
+                Cell { p: total()?, n: total()?, pr: total()?, nr: total()?, date: Hlc(total()?) };
             if cell.is_zero() {
                 return Err(NO_EMPTY);
             }
@@ -435,7 +457,11 @@ impl BodyReader<'_> {
 fn check_distinct(live: Vec<Dot>) -> Result<(), DecodeError> {
     // Sorting with a heap needs a tenth of the code of `sort`, and browsers have to load this code.
     let is_distinct = BinaryHeap::from(live).into_sorted_vec().is_sorted_by(|a, b| a < b);
-    if is_distinct { Ok(()) } else { Err(DecodeError::not_canonical("each live dot is at one place only")) }
+    if is_distinct {
+        Ok(())
+    } else {
+        Err(DecodeError::not_canonical("each live dot is at one place only"))
+    }
 }
 
 fn known_content_type(number: u64) -> Result<ContentType, DecodeError> {
@@ -448,7 +474,10 @@ fn known_content_type(number: u64) -> Result<ContentType, DecodeError> {
 }
 
 fn type_tag(number: u8) -> Result<TypeTag, DecodeError> {
-    TypeTag::ALL.into_iter().find(|tag| tag.number() == number).ok_or(DecodeError::expected("a type tag"))
+    TypeTag::ALL
+        .into_iter()
+        .find(|tag| tag.number() == number)
+        .ok_or(DecodeError::expected("a type tag"))
 }
 
 fn spend(left: &mut usize, amount: usize) -> Result<(), DecodeError> {
@@ -467,7 +496,8 @@ const VERSION_WITH_GONE: u8 = 2;
 const VERSION_WITH_FLOOR: u8 = 3;
 /// The number of the removal marks in a field. It follows those of the types.
 const MARKS_TAG: u8 = 6;
-const ASCENDING: DecodeError = DecodeError::not_canonical("keys, dots and tags are ascending and unique");
+const ASCENDING: DecodeError =
+    DecodeError::not_canonical("keys, dots and tags are ascending and unique");
 const NO_EMPTY: DecodeError = DecodeError::not_canonical("empty stores and cells are left out");
 
 #[cfg(test)]
@@ -478,7 +508,8 @@ mod tests {
 
     /// Returns an object with one piece of each type: the example of `docs/formats/object.md`.
     fn example() -> Object {
-        let field = |operation| Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) };
+        let field =
+            |operation| Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) };
         let text = Value {
             content_type: ContentType::new("text/plain").unwrap(),
             bytes: Bytes::from_static(b"hi"),
@@ -530,21 +561,37 @@ mod tests {
         assert_eq!(refused(&[1, 0x93, 0x90, 0x90, 0x80, 0]), DecodeError::Trailing);
         assert_eq!(refused(&[1, 0x93, 0x90, 0x90]), DecodeError::Truncated);
         assert_eq!(refused(&[1, 0x93, 0x91, 5, 0x91, 1, 0x81, 2, 0x90]), NO_EMPTY);
-        assert_eq!(refused(&[1, 0x93, 0x91, 5, 0x91, 1, 0x81, 2, 0x93, 0, 2, 0]), DecodeError::Uncovered);
-        assert_eq!(refused(&[1, 0x93, 0x91, 5, 0x91, 2, 0x81, 2, 0x96, 0, 2, 0, 0, 1, 0]), ASCENDING);
+        assert_eq!(
+            refused(&[1, 0x93, 0x91, 5, 0x91, 1, 0x81, 2, 0x93, 0, 2, 0]),
+            DecodeError::Uncovered
+        );
+        assert_eq!(
+            refused(&[1, 0x93, 0x91, 5, 0x91, 2, 0x81, 2, 0x96, 0, 2, 0, 0, 1, 0]),
+            ASCENDING
+        );
         let twice = [1, 0x93, 0x91, 5, 0x91, 1, 0x82, 2, 0x93, 0, 1, 0, 3, 0x81, 7, 0x93, 0, 1, 0];
-        assert_eq!(refused(&twice), DecodeError::not_canonical("each live dot is at one place only"));
+        assert_eq!(
+            refused(&twice),
+            DecodeError::not_canonical("each live dot is at one place only")
+        );
         let top_level_mark = [1, 0x93, 0x91, 5, 0x91, 1, 0x81, 6, 0x81, 7, 0x93, 0, 1, 0];
         assert_eq!(refused(&top_level_mark), DecodeError::expected("a type tag"));
 
         let with_gone = |gone: &[u8]| [&[2, 0x94, 0x91, 5, 0x91, 1, 0x80], gone].concat();
         for part in [&[0xc0][..], &[0x91, 3], &[7]] {
-            let unseen = with_gone(&[&[0x93, 0x90], part, &[0x92, 0x91, 5, 0x91, 0x92, 1, 2]].concat());
+            let unseen =
+                with_gone(&[&[0x93, 0x90], part, &[0x92, 0x91, 5, 0x91, 0x92, 1, 2]].concat());
             assert_eq!(Object::decode(&unseen).unwrap().encode(), unseen);
         }
-        assert_eq!(refused(&with_gone(&[0x90])), DecodeError::expected("[path, part, context] for each place"));
+        assert_eq!(
+            refused(&with_gone(&[0x90])),
+            DecodeError::expected("[path, part, context] for each place")
+        );
         let seen = with_gone(&[0x93, 0x90, 0xc0, 0x92, 0x91, 5, 0x91, 2]);
-        assert_eq!(refused(&seen), DecodeError::not_canonical("removals that the context covers are left out"));
+        assert_eq!(
+            refused(&seen),
+            DecodeError::not_canonical("removals that the context covers are left out")
+        );
 
         let mut deep = vec![1, 0x93, 0x90, 0x90];
         for _ in 0..=DEPTH_MAX {

@@ -115,7 +115,8 @@ impl Counter {
     fn insert(&mut self, actor: Actor, cell: Cell) {
         if !cell.is_zero() {
             self.live_count += usize::from(cell.is_live());
-            self.live_count -= usize::from(self.cells.insert(actor, cell).is_some_and(|old| old.is_live()));
+            self.live_count -=
+                usize::from(self.cells.insert(actor, cell).is_some_and(|old| old.is_live()));
         }
     }
 
@@ -194,7 +195,8 @@ impl Counter {
 
     /// Returns the cells that a merge of `delta` can change, and one more if there are others.
     pub(crate) fn touched(&self, delta: &Self) -> Self {
-        let other = self.iter().map(|(actor, _)| actor).find(|actor| !delta.cells.contains_key(actor));
+        let other =
+            self.iter().map(|(actor, _)| actor).find(|actor| !delta.cells.contains_key(actor));
         let actors = delta.iter().map(|(actor, _)| actor).chain(other);
         Self::from_cells(actors.map(|actor| (actor, self.cell(actor))))
     }
@@ -216,12 +218,19 @@ impl Counter {
 
     /// Returns only what was reset.
     pub(crate) fn resets(&self) -> Self {
-        Self::from_cells(self.iter().map(|(actor, cell)| (actor, Cell { pr: cell.pr, nr: cell.nr, ..Cell::default() })))
+        Self::from_cells(
+            self.iter()
+                .map(|(actor, cell)| (actor, Cell { pr: cell.pr, nr: cell.nr, ..Cell::default() })),
+        )
     }
 
     /// Returns the cells that `keep` selects.
     pub(crate) fn only(&self, keep: impl Fn(Actor, &Cell) -> bool) -> Self {
-        Self::from_cells(self.iter().filter(|(actor, cell)| keep(*actor, cell)).map(|(actor, cell)| (actor, *cell)))
+        Self::from_cells(
+            self.iter()
+                .filter(|(actor, cell)| keep(*actor, cell))
+                .map(|(actor, cell)| (actor, *cell)),
+        )
     }
 
     pub(crate) fn merge(&mut self, other: &Self, join: &mut Join<'_>) {

@@ -22,7 +22,8 @@ impl Digest {
     #[must_use]
     pub fn of_encoded(key: &DigestKey, place: &Place, canonical: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new_keyed(&key.0);
-        let mut parts = Vec::with_capacity(3 * size_of::<u64>() + place.collection.len() + place.key.len());
+        let mut parts =
+            Vec::with_capacity(3 * size_of::<u64>() + place.collection.len() + place.key.len());
         place.write(&mut parts);
         hasher.update(&parts).update(canonical);
         let mut bytes = [0; 16];
@@ -76,6 +77,9 @@ mod tests {
             Digest::of_encoded(&key, &place("ab", "c"), &object.encode())
         );
         assert_ne!(object.digest(&key, &place("ab", "c")), object.digest(&key, &place("a", "bc")));
-        assert_ne!(object.digest(&key, &place("ab", "c")), object.digest(&DigestKey([2; 32]), &place("ab", "c")));
+        assert_ne!(
+            object.digest(&key, &place("ab", "c")),
+            object.digest(&DigestKey([2; 32]), &place("ab", "c"))
+        );
     }
 }

@@ -42,12 +42,15 @@ impl Body {
         } else if conflict.is_lww() {
             return winner(&self.register).and_then(end).unwrap_or_default();
         }
-        self.written().try_fold(WallTime(0), |last, entry| Some(last.max(end(entry)?))).unwrap_or_default()
+        self.written()
+            .try_fold(WallTime(0), |last, entry| Some(last.max(end(entry)?)))
+            .unwrap_or_default()
     }
 
     /// Returns the cutoff of this field, if an edit that is dated `wall` comes after it.
     pub(super) fn ended_at(&self, wall: WallTime) -> Option<WallTime> {
-        Some(self.cutoff(Conflict::Siblings, wall)).filter(|cutoff| (1..=wall.0).contains(&cutoff.0))
+        Some(self.cutoff(Conflict::Siblings, wall))
+            .filter(|cutoff| (1..=wall.0).contains(&cutoff.0))
     }
 
     /// Returns the elements of the set that were added since `cutoff`, in order.
@@ -77,7 +80,8 @@ impl Body {
         // Browsers would have to load far more code for `sort`.
         let present = elements.iter().filter_map(|element| first_addition(self.set.get(element)?));
         let present = present.collect::<BinaryHeap<_>>().into_sorted_vec();
-        let added: BinaryHeap<_> = self.set.iter().filter_map(|(_, dots)| first_addition(dots)).collect();
+        let added: BinaryHeap<_> =
+            self.set.iter().filter_map(|(_, dots)| first_addition(dots)).collect();
         for addition in added.into_sorted_vec() {
             if present.binary_search(&addition).is_err() {
                 elements.extend(self.set.key_of(addition.1).cloned());
@@ -88,10 +92,23 @@ impl Body {
 
     /// Returns a written value as a reader sees it.
     pub(super) fn edited(&self, value: &Value) -> Value {
-        let number = || self.counter.is_live().then(|| self.edited_number(value))?.map(|number| number.to_string());
-        let array =
-            || Some(json::array(self.has_element_edits().then(|| self.edited_array(value))??.iter().map(element_json)));
-        number().or_else(array).map_or_else(|| value.clone(), |json| Value { bytes: json.into(), ..value.clone() })
+        let number = || {
+            self.counter
+                .is_live()
+                .then(|| self.edited_number(value))?
+                .map(|number| number.to_string())
+        };
+        let array = || {
+            Some(json::array(
+                self.has_element_edits()
+                    .then(|| self.edited_array(value))??
+                    .iter()
+                    .map(element_json),
+            ))
+        };
+        number()
+            .or_else(array)
+            .map_or_else(|| value.clone(), |json| Value { bytes: json.into(), ..value.clone() })
     }
 
     /// Returns the floors that `delta` lacks for the expired cells that it adds to, in the fields below this place.

@@ -35,13 +35,18 @@ impl Value {
 
     /// Returns whether a sweep has taken the content of this value.
     pub(crate) fn is_emptied(&self) -> bool {
-        self.expires_at == Some(WallTime(0)) && self.content_type.name() == EMPTIED && matches!(self.bytes.len(), 0 | 8)
+        self.expires_at == Some(WallTime(0))
+            && self.content_type.name() == EMPTIED
+            && matches!(self.bytes.len(), 0 | 8)
     }
 
     /// Returns when this value has expired; `None` if it shows at `wall`.
     pub(crate) fn expired_at(&self, wall: WallTime) -> Option<WallTime> {
-        let noted =
-            self.bytes.first_chunk().filter(|_| self.is_emptied()).map(|time| WallTime(u64::from_be_bytes(*time)));
+        let noted = self
+            .bytes
+            .first_chunk()
+            .filter(|_| self.is_emptied())
+            .map(|time| WallTime(u64::from_be_bytes(*time)));
         noted.or(self.expires_at.filter(|end| *end <= wall))
     }
 
@@ -66,7 +71,11 @@ impl Object {
     pub fn expiring(&self) -> Vec<Expiring> {
         let mut found = Vec::new();
         collect_expiring(&self.body, &mut found);
-        found.extend(self.surplus_marks().iter().map(|mark| Expiring { at: mark.date.wall(), weight: mark.weight }));
+        found.extend(
+            self.surplus_marks()
+                .iter()
+                .map(|mark| Expiring { at: mark.date.wall(), weight: mark.weight }),
+        );
         found
     }
 
@@ -88,7 +97,9 @@ impl Object {
     /// Returns whether the object has content, and all of it is values that `expire` has emptied.
     #[must_use]
     pub fn is_emptied(&self) -> bool {
-        !self.is_vacant() && self.is_absent(Conflict::Siblings, WallTime(0)) && !has_unswept_mark(&self.body)
+        !self.is_vacant()
+            && self.is_absent(Conflict::Siblings, WallTime(0))
+            && !has_unswept_mark(&self.body)
     }
 }
 
@@ -110,7 +121,13 @@ fn outlasts_an_expiry(body: &Body) -> bool {
         || body.map.iter().any(|(_, field)| outlasts_an_expiry(field))
 }
 
-fn expire(body: &mut Body, join: &mut Join<'_>, conflict: Conflict, wall: WallTime, is_field: bool) {
+fn expire(
+    body: &mut Body,
+    join: &mut Join<'_>,
+    conflict: Conflict,
+    wall: WallTime,
+    is_field: bool,
+) {
     let due = |entry: &Entry| expiry(entry).filter(|at| *at <= wall);
     if body.register.len() > EMPTIED_SIBLINGS_MAX {
         let last = body.expiry_mark().map(|(dot, _)| dot);
@@ -154,9 +171,11 @@ mod tests {
     fn write(actor: u64, hlc: u64, value: Value, field: Option<&str>) -> Object {
         let mut operation = Operation::AddSibling { value };
         if let Some(field) = field {
-            operation = Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
+            operation =
+                Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
         }
-        let mint = Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(hlc), total: None };
+        let mint =
+            Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(hlc), total: None };
         bind(&operation, &mint, &Object::default()).unwrap()
     }
 
@@ -184,8 +203,15 @@ mod tests {
                 assert!(has_secret(&object) && !has_secret(&after));
                 let stays = conflict.is_lww() || field.is_some();
                 assert_eq!((after.is_vacant(), after.is_emptied()), (!stays, stays));
-                assert_eq!(after.outlasts_an_expiry(), field.is_some(), "no client may choose the cutoff of a field");
-                assert!(after.is_absent(conflict, WallTime(1)), "a clock that is behind must show no empty value");
+                assert_eq!(
+                    after.outlasts_an_expiry(),
+                    field.is_some(),
+                    "no client may choose the cutoff of a field"
+                );
+                assert!(
+                    after.is_absent(conflict, WallTime(1)),
+                    "a clock that is behind must show no empty value"
+                );
             }
         }
     }
@@ -200,12 +226,14 @@ mod tests {
     fn objects() -> impl Strategy<Value = Object> {
         let types = prop::sample::select(vec!["application/json", "text/plain", "~", "~~"]);
         let fields = prop::option::of(prop::sample::select(vec!["a", "b"]));
-        let writes = prop::collection::vec((1..5u64, prop::option::of(0..6u64), types, fields), 0..6);
+        let writes =
+            prop::collection::vec((1..5u64, prop::option::of(0..6u64), types, fields), 0..6);
         writes.prop_map(|writes| {
             let mut object = Object::default();
             for (actor, (hlc, end, name, field)) in (1..).zip(writes) {
                 let content_type = ContentType::new(name).unwrap();
-                let value = Value { content_type, bytes: "1".into(), expires_at: end.map(WallTime) };
+                let value =
+                    Value { content_type, bytes: "1".into(), expires_at: end.map(WallTime) };
                 object.merge_into(&write(actor, hlc, value, field));
             }
             object

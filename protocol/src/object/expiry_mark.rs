@@ -19,7 +19,9 @@ impl Operation {
     /// Returns the part of a patch that lets the additions to its field expire at `end`.
     pub(super) fn expiry_mark(end: WallTime) -> Self {
         let content_type = ContentType::new(MARK).unwrap_or_default();
-        Self::AddSibling { value: Value { content_type, bytes: Bytes::new(), expires_at: Some(end) } }
+        Self::AddSibling {
+            value: Value { content_type, bytes: Bytes::new(), expires_at: Some(end) },
+        }
     }
 
     pub(super) fn is_expiry_mark(&self) -> bool {
@@ -53,7 +55,9 @@ impl Object {
     /// Returns whether `operation` gives a new lifetime to a field that has expired at `wall`, and so removes its edits.
     #[must_use]
     pub fn is_restarted_by(&self, operation: &Operation, wall: WallTime) -> bool {
-        operation.marked_fields().any(|path| self.body.at(path).and_then(|field| field.ended_at(wall)).is_some())
+        operation
+            .marked_fields()
+            .any(|path| self.body.at(path).and_then(|field| field.ended_at(wall)).is_some())
     }
 
     /// Returns the dots of the values and marks that decide `is_restarted_by`.
@@ -72,7 +76,8 @@ impl Object {
 impl Entry {
     /// Returns whether this is an expiry mark, emptied or not.
     pub(super) fn is_expiry_mark(&self) -> bool {
-        self.hlc == Hlc(0) && (is_mark(&self.value) || self.value.is_emptied() && !self.value.bytes.is_empty())
+        self.hlc == Hlc(0)
+            && (is_mark(&self.value) || self.value.is_emptied() && !self.value.bytes.is_empty())
     }
 }
 
@@ -91,12 +96,20 @@ impl Body {
     }
 
     /// Returns the counter or the set of this field as a value, if an expiry mark will end it. Only a value can show an expiry.
-    pub(super) fn as_expiring_value(&self, sum: Option<i64>, elements: &[Element], wall: WallTime) -> Option<Value> {
+    pub(super) fn as_expiring_value(
+        &self,
+        sum: Option<i64>,
+        elements: &[Element],
+        wall: WallTime,
+    ) -> Option<Value> {
         let end = self.expiry_mark()?.1.value.expires_at.filter(|end| *end > wall)?;
-        if sum.is_some() != elements.is_empty() || elements.iter().any(|element| matches!(element, Element::Bytes(_))) {
+        if sum.is_some() != elements.is_empty()
+            || elements.iter().any(|element| matches!(element, Element::Bytes(_)))
+        {
             return None;
         }
-        let json = sum.map_or_else(|| json::array(elements.iter().map(element_json)), |sum| sum.to_string());
+        let json = sum
+            .map_or_else(|| json::array(elements.iter().map(element_json)), |sum| sum.to_string());
         Some(Value { expires_at: Some(end), ..Value::json(json) })
     }
 }

@@ -71,7 +71,8 @@ impl Object {
         let mut rest = path;
         loop {
             for (_, entry) in body.register.iter() {
-                let is_base = rest.is_empty() && body.counter.is_live() && entry.value.integer().is_some();
+                let is_base =
+                    rest.is_empty() && body.counter.is_live() && entry.value.integer().is_some();
                 let edited = is_base.then(|| body.edited(&entry.value));
                 visit(FieldContent::Value { value: edited.as_ref().unwrap_or(&entry.value), rest });
             }
@@ -85,7 +86,10 @@ impl Object {
             visit(FieldContent::Flag);
         }
         if body.counter.is_live() {
-            for sum in baseless_cutoffs(body).into_iter().filter_map(|cutoff| body.counter.sum_since(cutoff)) {
+            for sum in baseless_cutoffs(body)
+                .into_iter()
+                .filter_map(|cutoff| body.counter.sum_since(cutoff))
+            {
                 visit(FieldContent::Counter(held(sum)));
             }
         }

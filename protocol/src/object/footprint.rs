@@ -29,14 +29,17 @@ impl Footprint {
     pub fn of(operation: &Operation) -> Option<Self> {
         let mut bytes_left = BYTES_MAX;
         let mut part = |path: Vec<&String>, target: &Operation| {
-            let element = if let Operation::SetAdd { element } | Operation::SetRemove { element } = target {
-                Some(element)
-            } else {
-                None
-            };
-            let names = path.iter().map(|field| field.len()).chain(element.map(Element::bytes_count));
+            let element =
+                if let Operation::SetAdd { element } | Operation::SetRemove { element } = target {
+                    Some(element)
+                } else {
+                    None
+                };
+            let names =
+                path.iter().map(|field| field.len()).chain(element.map(Element::bytes_count));
             let bytes: usize = names.map(|bytes| size_of::<String>() + bytes).sum();
-            bytes_left = bytes_left.checked_sub(bytes).filter(|_| bytes > 0 && path.len() <= DEPTH_MAX)?;
+            bytes_left =
+                bytes_left.checked_sub(bytes).filter(|_| bytes > 0 && path.len() <= DEPTH_MAX)?;
             Some((path.into_iter().cloned().collect(), element.cloned()))
         };
 
@@ -89,7 +92,9 @@ impl Body {
                 Some((Arc::new(name.clone()), map.get(name)?.excerpt(parts, depth + 1)))
             });
             let mut fields: SortedMap<_, _> = fields.collect();
-            if let Some((name, marker)) = map.iter().take(2).find(|(name, _)| depth == 0 && *name == MARKER_FIELD) {
+            if let Some((name, marker)) =
+                map.iter().take(2).find(|(name, _)| depth == 0 && *name == MARKER_FIELD)
+            {
                 fields.insert(Arc::new(name.clone()), marker.clone());
             }
             with(Keyed::default(), Keyed::from_stores(fields))
@@ -98,7 +103,8 @@ impl Body {
             && parts.iter().all(|(path, element)| path.len() == depth && element.is_some())
         {
             let elements = parts.iter().filter_map(|(_, element)| element.as_ref());
-            let found = elements.filter_map(|element| Some((Arc::new(element.clone()), set.get(element)?.clone())));
+            let found = elements
+                .filter_map(|element| Some((Arc::new(element.clone()), set.get(element)?.clone())));
             with(Keyed::from_stores(found.collect()), map.clone())
         } else {
             self.clone()
@@ -133,8 +139,12 @@ mod tests {
             let mut object = Object::default();
             let footprint = Footprint::of(&operation(1)).unwrap();
             let weights = (1..50).map(|number| {
-                let write =
-                    Numbered { session: Actor::session(9, 1), number, operation: &operation(number), seen: None };
+                let write = Numbered {
+                    session: Actor::session(9, 1),
+                    number,
+                    operation: &operation(number),
+                    seen: None,
+                };
                 object.merge_into(&write.bind(&object, WallTime(0)).unwrap());
                 (object.weight(), object.excerpt(&footprint).weight())
             });

@@ -35,8 +35,12 @@ impl Object {
             return;
         }
         // A sum could not tell expired additions from later ones.
-        let mut dots: Vec<Dot> =
-            self.idle_marks().iter().map(|mark| mark.dot).filter(|dot| dot.actor.has_ended_by(horizon)).collect();
+        let mut dots: Vec<Dot> = self
+            .idle_marks()
+            .iter()
+            .map(|mark| mark.dot)
+            .filter(|dot| dot.actor.has_ended_by(horizon))
+            .collect();
         let floors = expired_edits(&self.body, horizon, &mut dots);
         self.remove(&dots, &floors);
 
@@ -94,7 +98,9 @@ impl Object {
         due = due.max(self.context.floor().plus(1));
 
         if self.body.is_empty() && self.gone.is_empty() {
-            due = due.min(self.context.actors().map(Actor::last_day).fold(self.context.floor(), Day::max));
+            due = due.min(
+                self.context.actors().map(Actor::last_day).fold(self.context.floor(), Day::max),
+            );
         }
         (due <= Day::LAST).then_some(due)
     }
@@ -107,7 +113,10 @@ impl Object {
         }
         let has_ended = || self.context.actors().all(|actor| actor.has_ended_by(horizon));
         let shows_nothing = || self.is_vacant() || self.is_emptied();
-        !horizon.is_none() && has_ended() && shows_nothing() && self.clone().purged(horizon) == Purged::Gone
+        !horizon.is_none()
+            && has_ended()
+            && shows_nothing()
+            && self.clone().purged(horizon) == Purged::Gone
     }
 
     /// Returns whether a replica that holds `other` lacks this object only because nothing is left of it at `horizon`.
@@ -120,7 +129,8 @@ impl Object {
     #[must_use]
     pub fn is_of_ended_actor(&self, day: Day) -> bool {
         let mut has_total = false;
-        self.body.each_cell(&mut |actor, cell| has_total |= cell.is_live() && actor.has_ended_by(day));
+        self.body
+            .each_cell(&mut |actor, cell| has_total |= cell.is_live() && actor.has_ended_by(day));
         has_total
             || self.body.dots().any(|dot| dot.actor.has_ended_by(day))
             || self.context.actors().all(|actor| actor.has_ended_by(day))
@@ -130,8 +140,11 @@ impl Object {
     /// drop content that it has never seen, but only of the actors that have ended by this day.
     #[must_use]
     pub fn purged_through(&self) -> Day {
-        let mut day = self.gone.iter().map(|(_, gone)| gone.floor()).fold(self.context.floor(), Day::max);
-        self.body.each_cell(&mut |actor, _| day = actor.summed_days().map_or(day, |(_, through)| day.max(through)));
+        let mut day =
+            self.gone.iter().map(|(_, gone)| gone.floor()).fold(self.context.floor(), Day::max);
+        self.body.each_cell(&mut |actor, _| {
+            day = actor.summed_days().map_or(day, |(_, through)| day.max(through))
+        });
         day
     }
 
@@ -142,16 +155,23 @@ impl Object {
             return;
         }
         let is_unknown = |dot: &_| !current.context.covers(*dot);
-        let removed: Context =
-            self.body.dots().filter(|dot| dot.actor.has_ended_by(horizon)).filter(is_unknown).collect();
+        let removed: Context = self
+            .body
+            .dots()
+            .filter(|dot| dot.actor.has_ended_by(horizon))
+            .filter(is_unknown)
+            .collect();
         self.merge_into(&Self::of_context(removed));
         if self.has_ended_cells(horizon) {
             self.change_counters(&current.body, &|counter, known| {
                 // The response may be from replicas that have not summed these cells yet. A late reset alone does not
                 // show that.
                 let parts = known.only(|_, cell| cell.is_live()).ended_by(horizon);
-                let is_later_sum = |actor: Actor| actor.summed_days().is_some() && parts.overlap(actor);
-                counter.only(|actor, _| !actor.has_ended_by(horizon) || known.contains(actor) || is_later_sum(actor))
+                let is_later_sum =
+                    |actor: Actor| actor.summed_days().is_some() && parts.overlap(actor);
+                counter.only(|actor, _| {
+                    !actor.has_ended_by(horizon) || known.contains(actor) || is_later_sum(actor)
+                })
             });
         }
     }
@@ -163,12 +183,14 @@ impl Object {
         let own_floor = self.context.floor();
         let their_floor = other.context.floor();
         if other.has_ended_cells(own_floor) {
-            theirs
-                .to_mut()
-                .change_counters(&self.body, &|counter, mine| above_floor(counter, their_floor, mine, own_floor));
+            theirs.to_mut().change_counters(&self.body, &|counter, mine| {
+                above_floor(counter, their_floor, mine, own_floor)
+            });
         }
         if self.has_ended_cells(their_floor) {
-            self.change_counters(&other.body, &|counter, theirs| above_floor(counter, own_floor, theirs, their_floor));
+            self.change_counters(&other.body, &|counter, theirs| {
+                above_floor(counter, own_floor, theirs, their_floor)
+            });
         }
         theirs
     }
@@ -182,8 +204,9 @@ impl Object {
                 let summed = counter.summed(floor);
                 let resets = summed.resets();
                 // A whole write can also add to a counter.
-                let cell =
-                    |actor: Actor| if actor.has_ended_by(floor) { resets.cell(actor) } else { summed.cell(actor) };
+                let cell = |actor: Actor| {
+                    if actor.has_ended_by(floor) { resets.cell(actor) } else { summed.cell(actor) }
+                };
                 Counter::from_cells(summed.iter().map(|(actor, _)| (actor, cell(actor))))
             });
         }
@@ -243,14 +266,18 @@ pub(super) fn with_counters(body: &Body, other: &Body, change: &CounterChange<'_
         set: set.clone(),
         marks: marks.clone(),
         counter: change(counter, &other.counter),
-        map: map.parts(&|field, inner| with_counters(inner, other.map.get(field).unwrap_or(&nowhere), change)),
+        map: map.parts(&|field, inner| {
+            with_counters(inner, other.map.get(field).unwrap_or(&nowhere), change)
+        }),
     }
 }
 
 fn resets_unknown_cell(current: &Body, delta: &Body) -> bool {
     let nowhere = Body::default();
     delta.counter.iter().any(|(actor, cell)| !cell.is_live() && !current.counter.contains(actor))
-        || delta.map.iter().any(|(field, inner)| resets_unknown_cell(current.map.get(field).unwrap_or(&nowhere), inner))
+        || delta.map.iter().any(|(field, inner)| {
+            resets_unknown_cell(current.map.get(field).unwrap_or(&nowhere), inner)
+        })
 }
 
 /// Returns the cells of `counter` that still count beside `whole`. Each comes with the floor of its object. Cells below the
@@ -258,20 +285,29 @@ fn resets_unknown_cell(current: &Body, delta: &Body) -> bool {
 /// stays until a higher floor comes, because a replica that has missed the reset may still need its amount.
 fn above_floor(counter: &Counter, own_floor: Day, whole: &Counter, floor: Day) -> Counter {
     let sums = whole.sums();
-    let is_needed = |actor: Actor, cell: &Cell| own_floor >= floor && actor.summed_days().is_some() && !cell.is_live();
-    counter.only(|actor, cell| !actor.has_ended_by(floor) || sums.overlap(actor) || is_needed(actor, cell))
+    let is_needed = |actor: Actor, cell: &Cell| {
+        own_floor >= floor && actor.summed_days().is_some() && !cell.is_live()
+    };
+    counter.only(|actor, cell| {
+        !actor.has_ended_by(floor) || sums.overlap(actor) || is_needed(actor, cell)
+    })
 }
 
 /// Returns whether a counter will have fewer cells when all its actors are purged.
 fn has_needless_cells(body: &Body) -> bool {
     body.has_cells()
-        && (body.counter.purged(Day::LAST).len() < body.counter.len() || body.map.counting().any(has_needless_cells))
+        && (body.counter.purged(Day::LAST).len() < body.counter.len()
+            || body.map.counting().any(has_needless_cells))
 }
 
 /// Returns the day from which an emptied value can hide nothing any more: every session that was granted before it has
 /// ended; in a field, before its expiry. `None` for other values.
 fn emptied_end(actor: Actor, entry: &Entry) -> Option<Day> {
-    let hides_until = entry.value.expired_at(WallTime(0)).filter(|_| entry.value.is_emptied())?.max(entry.hlc.wall());
+    let hides_until = entry
+        .value
+        .expired_at(WallTime(0))
+        .filter(|_| entry.value.is_emptied())?
+        .max(entry.hlc.wall());
     Some(actor.last_day().max(Day::of(hides_until).plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS)))
 }
 
@@ -284,7 +320,8 @@ fn first_emptied_end(body: &Body) -> Day {
 
 /// Returns the cutoff of a field whose values are emptied, if it has edits from before that time.
 fn swept_cutoff(field: &Body) -> Option<WallTime> {
-    let cutoff = Some(field.cutoff(Conflict::Siblings, WallTime(0))).filter(|cutoff| cutoff.0 > 0)?;
+    let cutoff =
+        Some(field.cutoff(Conflict::Siblings, WallTime(0))).filter(|cutoff| cutoff.0 > 0)?;
     let (mut dots, floors) = field.edits_before(cutoff);
     (dots.next().is_some() || !floors.is_empty()).then_some(cutoff)
 }
@@ -308,7 +345,8 @@ fn expired_edits(body: &Body, horizon: Day, dots: &mut Vec<Dot>) -> Body {
 
 fn drop_emptied(body: &mut Body, join: &mut Join<'_>, horizon: Day) {
     let was_written = body.written().next().is_some();
-    body.register.retain(join, |dot, entry| emptied_end(dot.actor, entry).is_none_or(|end| end > horizon));
+    body.register
+        .retain(join, |dot, entry| emptied_end(dot.actor, entry).is_none_or(|end| end > horizon));
     // The expiry marks behind the last value must not take effect now.
     if was_written && body.expiry_mark().is_some() {
         body.register.retain(join, |_, _| false);
@@ -325,14 +363,21 @@ mod tests {
     use crate::time::{Hlc, WallTime};
 
     fn mint(day: u16, total: Option<Totals>) -> Mint {
-        Mint { dot: Dot { actor: Actor::incarnation(1).until(Day(day)), n: 1 }, prev: 0, hlc: Hlc(1), total }
+        Mint {
+            dot: Dot { actor: Actor::incarnation(1).until(Day(day)), n: 1 },
+            prev: 0,
+            hlc: Hlc(1),
+            total,
+        }
     }
 
     /// Returns a counter to which the actors that end on days 2 and 3 have added 5 each, as it is and when it has
     /// purged them.
     fn counter() -> (Object, Object) {
         let total = Totals::default().plus(5);
-        let add = |day| bind(&Operation::CounterAdd { by: 5 }, &mint(day, total), &Object::default()).unwrap();
+        let add = |day| {
+            bind(&Operation::CounterAdd { by: 5 }, &mint(day, total), &Object::default()).unwrap()
+        };
         let whole = merge(&add(2), &add(3));
         let mut summed = whole.clone();
         summed.purge(Day(3));
@@ -355,13 +400,17 @@ mod tests {
             (write(&once, 7, &put), Some(7)),
             (write(&once, 7, &Operation::Delete), Some(7)),
             (Object::of_context(once.context().clone()), Some(3)),
-            (write(&Object::default(), 3, &Operation::Replace { value: Value::emptied() }), Some(9)),
+            (
+                write(&Object::default(), 3, &Operation::Replace { value: Value::emptied() }),
+                Some(9),
+            ),
             (write(&counter().1, 4, &add), Some(4)),
             (write(&counter().1, 9, &add), None),
             (counter().1, None),
             (once, None),
         ] {
-            let first = (1..30).map(Day).find(|day| object.clone().purged(*day) != Purged::Unchanged);
+            let first =
+                (1..30).map(Day).find(|day| object.clone().purged(*day) != Purged::Unchanged);
             assert_eq!([object.purge_day(), first], [day.map(Day); 2], "{object:?}");
         }
     }
@@ -369,7 +418,8 @@ mod tests {
     #[test]
     fn a_whole_write_that_resets_a_sum_keeps_its_own_addition() {
         let write = |day, by, observed: &Object| {
-            let whole = Patch::whole(vec![(vec!["n".to_owned()], Operation::CounterAdd { by })]).unwrap();
+            let whole =
+                Patch::whole(vec![(vec!["n".to_owned()], Operation::CounterAdd { by })]).unwrap();
             let mut mint = mint(day, None);
             mint.dot.n = 2;
             merge(observed, &bind(&Operation::Patch(whole), &mint, observed).unwrap())
@@ -384,14 +434,17 @@ mod tests {
     fn a_client_cannot_send_sums_that_a_merge_would_change() {
         let session = Actor::session(20_000, 1);
         let is_accepted = |days: &[(u16, u16)]| {
-            let cells = days
-                .iter()
-                .map(|(since, through)| (Actor::sum(Day(*since), Day(*through)), Cell { pr: 1, ..Cell::default() }));
+            let cells = days.iter().map(|(since, through)| {
+                (Actor::sum(Day(*since), Day(*through)), Cell { pr: 1, ..Cell::default() })
+            });
             let body = Body { counter: Counter::from_cells(cells), ..Body::default() };
             let delta = Object::new([Dot { actor: session, n: 1 }].into_iter().collect(), body);
             delta.authored_by(session, &Context::of_floor(Day(9)), Day::NONE).is_ok()
         };
-        assert_eq!([&[(2, 3), (5, 9)][..], &[(3, 2)], &[(2, 5), (5, 9)]].map(is_accepted), [true, false, false]);
+        assert_eq!(
+            [&[(2, 3), (5, 9)][..], &[(3, 2)], &[(2, 5), (5, 9)]].map(is_accepted),
+            [true, false, false]
+        );
     }
 
     #[test]
@@ -406,7 +459,8 @@ mod tests {
     #[test]
     fn a_copy_drops_its_sum_if_a_response_has_only_a_late_reset_of_a_part() {
         let total = Totals::default().plus(5);
-        let part = bind(&Operation::CounterAdd { by: 5 }, &mint(2, total), &Object::default()).unwrap();
+        let part =
+            bind(&Operation::CounterAdd { by: 5 }, &mint(2, total), &Object::default()).unwrap();
         let late = bind(&Operation::CounterReset, &mint(20, None), &part).unwrap();
         let (_, mut copy) = counter();
         copy.drop_purged(&late, Day(15));
@@ -416,7 +470,10 @@ mod tests {
     #[test]
     fn a_reset_carries_on_what_a_delete_below_a_floor_has_reset() {
         let (whole, summed) = counter();
-        let deleted = merge(&whole, &bind_seen(&Operation::Delete, &mint(8, None), &whole, summed.context()).unwrap());
+        let deleted = merge(
+            &whole,
+            &bind_seen(&Operation::Delete, &mint(8, None), &whole, summed.context()).unwrap(),
+        );
         let reset = bind(&Operation::CounterReset, &mint(9, None), &deleted).unwrap();
         assert_eq!(view(&merge(&summed, &reset)), View::Absent);
     }

@@ -101,7 +101,8 @@ impl Gone {
 
     /// Returns whether `settle` would add at most this many ranges.
     pub(crate) fn settles_within(&self, seen: &Context, mut splits_max: usize) -> bool {
-        self.is_light() || self.iter().all(|(_, context)| context.minus_within(seen, &mut splits_max).is_some())
+        self.is_light()
+            || self.iter().all(|(_, context)| context.minus_within(seen, &mut splits_max).is_some())
     }
 
     /// Settles the spots that grow by at most `splits_max` ranges. Drops the spots beyond `RANGES_MAX` or
@@ -136,8 +137,9 @@ impl Gone {
 
     /// Returns the entries that `old` lacks, completely or in part.
     pub(crate) fn unknown_to(&self, old: &Self) -> Self {
-        let is_known =
-            |spot: &Spot, context: &Context| old.spots.get(spot).is_some_and(|known| known.covers_all(context));
+        let is_known = |spot: &Spot, context: &Context| {
+            old.spots.get(spot).is_some_and(|known| known.covers_all(context))
+        };
         let mut unknown = Self::default();
         for (spot, context) in self.iter().filter(|(spot, context)| !is_known(spot, context)) {
             unknown.add(spot, context);
@@ -158,7 +160,9 @@ impl Gone {
 
     /// Returns the live dots of `body` that are gone. Costs by what is gone, and by what it finds.
     pub(crate) fn dots_of(&self, body: &Body) -> Vec<Dot> {
-        let found = self.iter().filter_map(|(spot, context)| Some(spot.part.covered_by(context, body.at(&spot.path)?)));
+        let found = self.iter().filter_map(|(spot, context)| {
+            Some(spot.part.covered_by(context, body.at(&spot.path)?))
+        });
         found.flatten().collect()
     }
 
@@ -173,12 +177,21 @@ impl Gone {
     fn collect(&self, body: &Body, spot: &mut Spot, found: &mut Vec<Dot>) {
         // The spots at and below a path follow each other, and `All` is the first of them.
         spot.part = Part::All;
-        if !self.spots.starting_at(spot).next().is_some_and(|(next, _)| next.path.starts_with(&spot.path)) {
+        if !self
+            .spots
+            .starting_at(spot)
+            .next()
+            .is_some_and(|(next, _)| next.path.starts_with(&spot.path))
+        {
             return;
         }
 
         let types = TypeTag::ALL.into_iter().map(Part::Type);
-        let elements = body.set.iter().chain(body.marks.iter()).map(|(element, _)| Part::Element(element.clone()));
+        let elements = body
+            .set
+            .iter()
+            .chain(body.marks.iter())
+            .map(|(element, _)| Part::Element(element.clone()));
         for part in std::iter::once(Part::All).chain(types).chain(elements) {
             spot.part = part;
             if let Some(context) = self.spots.get(spot) {
@@ -197,7 +210,8 @@ impl Gone {
         let mut found = Vec::new();
         let mut spot = Spot { path: Path::new(), part: Part::All };
         for depth in 0..=path.len() {
-            for part in [Part::All, Part::Type(if depth < path.len() { TypeTag::Map } else { tag })] {
+            for part in [Part::All, Part::Type(if depth < path.len() { TypeTag::Map } else { tag })]
+            {
                 spot.part = part;
                 found.extend(self.spots.get(&spot));
             }
@@ -234,7 +248,8 @@ impl Spot {
 
     /// Estimates the bytes of its path and its element.
     pub(crate) fn names_bytes(&self) -> usize {
-        let element = if let Part::Element(element) = &self.part { element.bytes_count() } else { 0 };
+        let element =
+            if let Part::Element(element) = &self.part { element.bytes_count() } else { 0 };
         element + self.path.iter().map(|field| NAME_WEIGHT + field.len()).sum::<usize>()
     }
 }
@@ -246,7 +261,9 @@ impl Part {
             Self::All => here.covered_by(context),
             Self::Type(tag) => here.covered_of_type(*tag, context),
             Self::Element(element) => [&here.set, &here.marks]
-                .map(|all| all.get(element).map(|dots| dots.covered_by(context)).unwrap_or_default())
+                .map(|all| {
+                    all.get(element).map(|dots| dots.covered_by(context)).unwrap_or_default()
+                })
                 .concat(),
         }
     }

@@ -86,12 +86,15 @@ pub(crate) trait DotStore: Default {
     /// store if the context has a floor.
     fn covered_by(&self, context: &Context) -> Vec<Dot> {
         let ranges_count = context.ranges_count();
-        if !context.floor().is_none() || self.dots().take(ranges_count + 1).count() <= ranges_count {
+        if !context.floor().is_none() || self.dots().take(ranges_count + 1).count() <= ranges_count
+        {
             let mut covered = Vec::new();
             self.each_dot(|dot| covered.extend(context.covers(dot).then_some(dot)));
             return covered;
         }
-        let ranges = context.ranges().map(|(actor, lo, hi)| (Dot { actor, n: lo + 1 }, Dot { actor, n: hi }));
+        let ranges = context
+            .ranges()
+            .map(|(actor, lo, hi)| (Dot { actor, n: lo + 1 }, Dot { actor, n: hi }));
         ranges.flat_map(|(first, last)| self.between(first, last)).collect()
     }
 }

@@ -53,8 +53,9 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         if stores.is_empty() {
             return Self::default();
         }
-        let Parts { mut index, mut counting, mut live_cells, mut reset_cells, mut marks_count, .. } =
-            Parts::<K, V>::default();
+        let Parts {
+            mut index, mut counting, mut live_cells, mut reset_cells, mut marks_count, ..
+        } = Parts::<K, V>::default();
         for (key, store) in &stores {
             for dot in store.dots() {
                 index.insert(dot, Arc::clone(key));
@@ -66,7 +67,14 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
             reset_cells += store.reset_cells();
             marks_count += store.marks_count();
         }
-        Self(Some(Box::new(Parts { stores, index, counting, live_cells, reset_cells, marks_count })))
+        Self(Some(Box::new(Parts {
+            stores,
+            index,
+            counting,
+            live_cells,
+            reset_cells,
+            marks_count,
+        })))
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
@@ -95,18 +103,27 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.0.as_ref().map(|parts| parts.stores.iter()).unwrap_or_default().map(|(key, store)| (&**key, store))
+        self.0
+            .as_ref()
+            .map(|parts| parts.stores.iter())
+            .unwrap_or_default()
+            .map(|(key, store)| (&**key, store))
     }
 
     /// Returns the stores with counter cells.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &V> {
-        self.0.iter().flat_map(|parts| parts.counting.iter().filter_map(|key| parts.stores.get(key)))
+        self.0
+            .iter()
+            .flat_map(|parts| parts.counting.iter().filter_map(|key| parts.stores.get(key)))
     }
 
     /// Returns what `part` takes from every store with counter cells.
     pub(crate) fn counting_parts(&self, part: &dyn Fn(&K, &V) -> V) -> Self {
-        let Some(Parts { stores, counting, .. }) = self.0.as_deref() else { return Self::default() };
-        let parts = counting.iter().filter_map(|key| Some((Arc::clone(key), part(key, stores.get(key)?))));
+        let Some(Parts { stores, counting, .. }) = self.0.as_deref() else {
+            return Self::default();
+        };
+        let parts =
+            counting.iter().filter_map(|key| Some((Arc::clone(key), part(key, stores.get(key)?))));
         Self::from_stores(parts.collect())
     }
 
@@ -117,30 +134,46 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
     /// Returns what `part` takes from every store.
     pub(crate) fn parts(&self, part: &dyn Fn(&K, &V) -> V) -> Self {
         let Some(Parts { stores, .. }) = self.0.as_deref() else { return Self::default() };
-        let parts = stores.iter().map(|(key, store)| (key, part(key, store))).filter(|(_, part)| !part.is_empty());
+        let parts = stores
+            .iter()
+            .map(|(key, store)| (key, part(key, store)))
+            .filter(|(_, part)| !part.is_empty());
         Self::from_stores(parts.map(|(key, part)| (Arc::clone(key), part)).collect())
     }
 
     /// Returns what `part` takes of the stores that a merge of `delta` can change, and of one more: what is not empty
     /// without them must not look so. `part` gets each store with its change and its covered dots.
-    pub(crate) fn touched(&self, delta: &Self, covered: &[Dot], part: fn(&V, &V, &[Dot]) -> V) -> Self {
+    pub(crate) fn touched(
+        &self,
+        delta: &Self,
+        covered: &[Dot],
+        part: fn(&V, &V, &[Dot]) -> V,
+    ) -> Self {
         let Some(Parts { stores, index, .. }) = self.0.as_deref() else { return Self::default() };
         let absent = V::default();
         let nothing = Parts::default();
         let changes = &delta.0.as_deref().unwrap_or(&nothing).stores;
         let covered = CoveredDots::new(index, covered);
-        let untouched = stores.keys().find(|key| covered.of(key).is_empty() && !changes.contains_key(*key));
+        let untouched =
+            stores.keys().find(|key| covered.of(key).is_empty() && !changes.contains_key(*key));
         let mut parts = SortedMap::new();
         for key in covered.touched_keys(index, changes).chain(untouched) {
             if let Some((key, store)) = stores.entry_of(key) {
-                parts.insert(Arc::clone(key), part(store, changes.get(key).unwrap_or(&absent), covered.of(key)));
+                parts.insert(
+                    Arc::clone(key),
+                    part(store, changes.get(key).unwrap_or(&absent), covered.of(key)),
+                );
             }
         }
         Self::from_stores(parts)
     }
 
     /// Applies `change` to every store, then drops the empty ones. `change` may only remove, and no counter cells or marks.
-    pub(crate) fn shrink(&mut self, join: &mut Join<'_>, mut change: impl FnMut(&mut V, &mut Join<'_>)) {
+    pub(crate) fn shrink(
+        &mut self,
+        join: &mut Join<'_>,
+        mut change: impl FnMut(&mut V, &mut Join<'_>),
+    ) {
         let Some(Parts { stores, index, .. }) = self.0.as_deref_mut() else { return };
         let mut dots = Vec::new();
         for (key, store) in stores.iter_mut() {
@@ -153,7 +186,9 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
 
             // Keys can be long, so their addresses are compared.
             while let Some(dot) = dots.pop() {
-                if !store.contains(dot) && index.get(&dot).is_some_and(|holder| Arc::ptr_eq(holder, key)) {
+                if !store.contains(dot)
+                    && index.get(&dot).is_some_and(|holder| Arc::ptr_eq(holder, key))
+                {
                     index.remove(&dot);
                     join.lose(INDEX_WEIGHT);
                 }
@@ -217,7 +252,8 @@ impl<K: Key, V: DotStore> DotStore for Keyed<K, V> {
     }
 
     fn between(&self, first: Dot, last: Dot) -> impl Iterator<Item = Dot> {
-        let later = self.0.as_ref().map(|parts| parts.index.starting_at(&first)).unwrap_or_default();
+        let later =
+            self.0.as_ref().map(|parts| parts.index.starting_at(&first)).unwrap_or_default();
         later.map(|(dot, _)| *dot).take_while(move |dot| *dot <= last)
     }
 
@@ -249,7 +285,8 @@ impl<K: Key, V: DotStore> DotStore for Keyed<K, V> {
 
     fn weight(&self) -> usize {
         let Some(Parts { stores, index, .. }) = self.0.as_deref() else { return 0 };
-        let entries = stores.iter().map(|(key, store)| key.weight() + store.weight() + store.nested_weight());
+        let entries =
+            stores.iter().map(|(key, store)| key.weight() + store.weight() + store.nested_weight());
         INDEX_WEIGHT * index.len() + entries.sum::<usize>()
     }
 }
@@ -405,7 +442,10 @@ mod tests {
             let new_set = || {
                 let mut set = Keyed::default();
                 for dot in &dots {
-                    let added = Keyed::one(CountingKey((dot.n % 2) as u8), DotSet::one(*dot, crate::time::Hlc(0)));
+                    let added = Keyed::one(
+                        CountingKey((dot.n % 2) as u8),
+                        DotSet::one(*dot, crate::time::Hlc(0)),
+                    );
                     set.merge(&added, &mut Join::new(&seen), &[]);
                 }
                 set

@@ -59,7 +59,10 @@ fn collect<'a>(body: &'a Body, path: &mut Vec<&'a str>, found: &mut Vec<Live<'a>
     let Body { register, flag, set, marks, counter, map } = body;
     let piece = |by, content| Live { path: path.clone(), by, content };
     let values = register.iter().filter(|(dot, entry)| !is_ledger(*dot) && !entry.is_expiry_mark());
-    found.extend(values.map(|(dot, entry)| piece(Writer::Write(dot), Content::Value(&entry.value, entry.hlc))));
+    found
+        .extend(values.map(|(dot, entry)| {
+            piece(Writer::Write(dot), Content::Value(&entry.value, entry.hlc))
+        }));
     found.extend(flag.dots().map(|dot| piece(Writer::Write(dot), Content::On)));
     for (element, dots) in set.iter() {
         found.extend(dots.dots().map(|dot| piece(Writer::Write(dot), Content::Element(element))));
@@ -93,7 +96,10 @@ mod tests {
         let entry = Entry { hlc: Hlc(7), value: Value::json("1") };
         let field = Body {
             set: Keyed::one(Element::Int(5), DotMap::one(b, Hlc(0))),
-            counter: Counter::from_cells(std::iter::once((Actor(3), Cell { p: 9, n: 1, pr: 2, ..Cell::default() }))),
+            counter: Counter::from_cells(std::iter::once((
+                Actor(3),
+                Cell { p: 9, n: 1, pr: 2, ..Cell::default() },
+            ))),
             ..Body::default()
         };
         let map = Keyed::one("f".to_owned(), field);
@@ -101,8 +107,16 @@ mod tests {
         let object = Object::new(Context::default(), body);
         let live = object.live();
         let expected = [
-            Live { path: vec![], by: Writer::Write(a), content: Content::Value(&entry.value, Hlc(7)) },
-            Live { path: vec!["f"], by: Writer::Write(b), content: Content::Element(&Element::Int(5)) },
+            Live {
+                path: vec![],
+                by: Writer::Write(a),
+                content: Content::Value(&entry.value, Hlc(7)),
+            },
+            Live {
+                path: vec!["f"],
+                by: Writer::Write(b),
+                content: Content::Element(&Element::Int(5)),
+            },
             Live { path: vec!["f"], by: Writer::All(Actor(3)), content: Content::Part(6) },
         ];
         assert_eq!(live, expected);

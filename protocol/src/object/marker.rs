@@ -45,19 +45,39 @@ impl Object {
     ///
     /// # Errors
     /// `WrongType`: the key holds something other than a map. `NoDocument`: it is absent, under `delete_wins`.
-    pub fn check_target(&self, operation: &Operation, conflict: Conflict, wall: WallTime) -> Result<(), RequestError> {
+    pub fn check_target(
+        &self,
+        operation: &Operation,
+        conflict: Conflict,
+        wall: WallTime,
+    ) -> Result<(), RequestError> {
         if self.is_absent(conflict, wall) {
-            return if operation.needs_document(conflict) { Err(RequestError::NoDocument) } else { Ok(()) };
+            return if operation.needs_document(conflict) {
+                Err(RequestError::NoDocument)
+            } else {
+                Ok(())
+            };
         }
-        let found = self.live_types().last().filter(|found| *found != TypeTag::Map && operation.changes_fields());
-        found.map_or(Ok(()), |found| Err(RequestError::WrongType { found, wanted: TypeTag::Map, field: Vec::new() }))
+        let found = self
+            .live_types()
+            .last()
+            .filter(|found| *found != TypeTag::Map && operation.changes_fields());
+        found.map_or(Ok(()), |found| {
+            Err(RequestError::WrongType { found, wanted: TypeTag::Map, field: Vec::new() })
+        })
     }
 
     /// Returns the lifetime of the marker; `None` if no marker is live at `wall`.
     #[must_use]
-    pub fn document_lifetime(&self, conflict: Conflict, wall: WallTime) -> Option<DocumentLifetime> {
-        let ends = shown_entries(self.marker()?, conflict, wall).map(|entry| entry.value.expires_at);
-        ends.max_by_key(|end| (end.is_none(), *end)).map(|expires_at| DocumentLifetime { expires_at })
+    pub fn document_lifetime(
+        &self,
+        conflict: Conflict,
+        wall: WallTime,
+    ) -> Option<DocumentLifetime> {
+        let ends =
+            shown_entries(self.marker()?, conflict, wall).map(|entry| entry.value.expires_at);
+        ends.max_by_key(|end| (end.is_none(), *end))
+            .map(|expires_at| DocumentLifetime { expires_at })
     }
 
     /// Returns whether the object is vacant, or a fragment.
@@ -78,14 +98,22 @@ impl Object {
 
     /// Returns whether reads hide the fields of the top-level map.
     pub(crate) fn hides_fields(&self, conflict: Conflict, wall: WallTime) -> bool {
-        conflict == Conflict::DeleteWins && self.marker().is_none_or(|marker| is_absent(marker, conflict, wall))
+        conflict == Conflict::DeleteWins
+            && self.marker().is_none_or(|marker| is_absent(marker, conflict, wall))
     }
 
     fn is_fragment_in(&self, keyspace: KeyspaceId) -> bool {
-        keyspace.is_delete_wins() && self.marker().is_none() && self.live_types().next() == Some(TypeTag::Map)
+        keyspace.is_delete_wins()
+            && self.marker().is_none()
+            && self.live_types().next() == Some(TypeTag::Map)
     }
 
     pub(super) fn marker(&self) -> Option<&Body> {
-        self.body.map.iter().take(2).find(|(field, _)| *field == MARKER_FIELD).map(|(_, marker)| marker)
+        self.body
+            .map
+            .iter()
+            .take(2)
+            .find(|(field, _)| *field == MARKER_FIELD)
+            .map(|(_, marker)| marker)
     }
 }

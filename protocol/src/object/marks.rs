@@ -60,7 +60,9 @@ impl Object {
 fn collect_idle(body: &Body, path_bytes: usize, found: &mut Vec<IdleMark>) {
     if !body.marks.is_empty() {
         let written = written_elements(body);
-        for (element, dots) in body.marks.iter().filter(|(element, _)| written.binary_search(element).is_err()) {
+        for (element, dots) in
+            body.marks.iter().filter(|(element, _)| written.binary_search(element).is_err())
+        {
             found.extend(dots.iter().map(|(dot, &date)| IdleMark {
                 date,
                 dot,
@@ -76,7 +78,10 @@ fn collect_idle(body: &Body, path_bytes: usize, found: &mut Vec<IdleMark>) {
 }
 
 fn marked_weight(body: &Body, delta: &Body) -> usize {
-    let below = delta.map.iter().filter_map(|(name, inner)| Some(marked_weight(body.map.get(name)?, inner)));
+    let below = delta
+        .map
+        .iter()
+        .filter_map(|(name, inner)| Some(marked_weight(body.map.get(name)?, inner)));
     let mut weight: usize = below.sum();
     if !delta.marks.is_empty() {
         let written = written_elements(body);

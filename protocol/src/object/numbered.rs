@@ -65,8 +65,14 @@ impl Numbered<'_> {
         if self.seen.is_some_and(|seen| found.resets_unseen(self.operation, seen)) {
             return Err(RequestError::CounterChanged);
         }
-        let mint = Mint { dot, prev: last.n, hlc: found.hlc_before(self.operation).next_write(wall), total: None };
-        let mut delta = bind_seen(self.operation, &mint, found, self.seen.unwrap_or(found.context()))?;
+        let mint = Mint {
+            dot,
+            prev: last.n,
+            hlc: found.hlc_before(self.operation).next_write(wall),
+            total: None,
+        };
+        let mut delta =
+            bind_seen(self.operation, &mint, found, self.seen.unwrap_or(found.context()))?;
         if !all.is_empty() {
             // Each write is dated by another node. At a replica that has missed the removal of the session's earlier
             // value, that value must not win by its date.
@@ -84,7 +90,11 @@ impl Numbered<'_> {
     fn put_paths(&self) -> Vec<Path> {
         let is_put = |operation: &Operation| matches!(operation, Operation::Put { .. });
         if let Operation::Patch(patch) = self.operation {
-            return patch.parts().filter(|(_, part)| is_put(part)).map(|(path, _)| path.to_vec()).collect();
+            return patch
+                .parts()
+                .filter(|(_, part)| is_put(part))
+                .map(|(path, _)| path.to_vec())
+                .collect();
         }
         let (path, target) = self.operation.target();
         if is_put(target) { vec![path.into_iter().cloned().collect()] } else { Vec::new() }
@@ -122,9 +132,14 @@ impl Numbered<'_> {
         let mut operation = self.operation.clone();
         operation.change_values(&|value| value.expires_at = None);
         let hash = blake3::hash(&codec::encode(&operation));
-        let fingerprint = u16::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"));
-        let fingerprint = fingerprint | u16::from(matches!(operation, Operation::Patch(_))) << (FINGERPRINT_BITS - 1);
-        Dot { actor: self.session, n: u64::from(self.number) << FINGERPRINT_BITS | u64::from(fingerprint) }
+        let fingerprint =
+            u16::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"));
+        let fingerprint = fingerprint
+            | u16::from(matches!(operation, Operation::Patch(_))) << (FINGERPRINT_BITS - 1);
+        Dot {
+            actor: self.session,
+            n: u64::from(self.number) << FINGERPRINT_BITS | u64::from(fingerprint),
+        }
     }
 }
 
@@ -133,14 +148,20 @@ impl Object {
     /// live, all totals of the actor, and the removals. The delta covers no dots of other actors, because it
     /// would then claim to have their counter totals, too.
     fn retold(&self, dot: Dot) -> Self {
-        let first = (dot.n >> FINGERPRINT_BITS << FINGERPRINT_BITS).max(dot.n.saturating_sub(DOTS_MAX - 1));
+        let first =
+            (dot.n >> FINGERPRINT_BITS << FINGERPRINT_BITS).max(dot.n.saturating_sub(DOTS_MAX - 1));
         let mut written = Context::default();
         written.insert_range(dot.actor, first.saturating_sub(1), dot.n);
         // Nodes take no value from a client that a sweep has emptied in a field.
         let is_swept = |live: &Dot| {
-            self.body.holder(*live).register.get(*live).is_some_and(|entry| entry.value.outlasts_its_expiry())
+            self.body
+                .holder(*live)
+                .register
+                .get(*live)
+                .is_some_and(|entry| entry.value.outlasts_its_expiry())
         };
-        let written = written.minus(&self.body.covered_by(&written).into_iter().filter(is_swept).collect());
+        let written =
+            written.minus(&self.body.covered_by(&written).into_iter().filter(is_swept).collect());
 
         let others: Context = self.body.dots().filter(|live| !written.covers(*live)).collect();
         let known = self.context.after(self.context.floor()).minus(&others);
@@ -173,7 +194,11 @@ mod tests {
     fn a_numbered_write_counts_once_and_its_number_fits_no_other_write() {
         let add = |by| Operation::CounterAdd { by };
         let first = bound(1, &add(3), &Object::default()).unwrap();
-        assert_eq!(bound(1, &add(3), &Object::default()), Ok(first.clone()), "another node binds it to the same delta");
+        assert_eq!(
+            bound(1, &add(3), &Object::default()),
+            Ok(first.clone()),
+            "another node binds it to the same delta"
+        );
         let second = merge(&first, &bound(2, &add(4), &first).unwrap());
         assert_eq!(second.view(Conflict::Siblings, WallTime(5)), View::Counter(7));
         for (number, by) in [(1, 3), (2, 4)] {
@@ -182,7 +207,10 @@ mod tests {
             assert_eq!(merge(&first, &again), second, "a replica that missed the write gets it");
         }
         assert_eq!(bound(2, &add(5), &second), Err(RequestError::NumberReused { number: 2 }));
-        assert_eq!(bound(4, &add(5), &second), Err(RequestError::NumberTooEarly { number: 4, last: 2 }));
+        assert_eq!(
+            bound(4, &add(5), &second),
+            Err(RequestError::NumberTooEarly { number: 4, last: 2 })
+        );
         let late = bound(2, &add(4), &first).unwrap();
         let stale = RequestError::Stale { object: late.encode() };
         assert_eq!(bound(3, &add(1), &late), Err(stale), "the first one is missing there");
@@ -205,9 +233,12 @@ mod tests {
     fn a_put_replaces_a_value_from_a_wrong_clock_and_does_not_take_its_date() {
         let old = Operation::Put { value: Value::json("1") };
         let new = Operation::Put { value: Value::json("2") };
-        let ahead = Numbered { session: Actor::session(20_000, 2), number: 1, operation: &old, seen: None };
+        let ahead =
+            Numbered { session: Actor::session(20_000, 2), number: 1, operation: &old, seen: None };
         let found = ahead.bind(&Object::default(), WallTime(WallTime::DAY_MS)).unwrap();
-        assert!(!merge(&found, &bound(1, &new, &found).unwrap()).hlc_max().is_implausible(WallTime(0)));
+        assert!(
+            !merge(&found, &bound(1, &new, &found).unwrap()).hlc_max().is_implausible(WallTime(0))
+        );
     }
 
     #[test]

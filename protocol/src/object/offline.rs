@@ -16,7 +16,9 @@ use crate::object::dot_map::DotSet;
 use crate::object::gone::{Gone, Part, Spot};
 use crate::object::join::DotStore;
 use crate::object::projection::{has_only_fields, is_absent, shown_entries};
-use crate::object::{BindError, Conflict, Mint, Object, Operation, Path, Value, bind_with_totals, own_total};
+use crate::object::{
+    BindError, Conflict, Mint, Object, Operation, Path, Value, bind_with_totals, own_total,
+};
 use crate::time::{Day, Hlc, WallTime};
 
 /// A write that is delivered later than it was made.
@@ -38,7 +40,12 @@ impl OfflineWrite<'_> {
     ///
     /// # Errors
     /// The operation cannot be applied to the older content; see `BindError`.
-    pub fn overtaken(&self, found: &Object, horizon: Day, wall: WallTime) -> Result<Object, BindError> {
+    pub fn overtaken(
+        &self,
+        found: &Object,
+        horizon: Day,
+        wall: WallTime,
+    ) -> Result<Object, BindError> {
         let changes: Vec<&[String]> = self.changes.iter().map(Vec::as_slice).collect();
         let body = older_part(&found.body, &changes, horizon, self.date, wall);
         // A floor in the context would turn the resets into sums, which stand for newer additions, too.
@@ -46,7 +53,12 @@ impl OfflineWrite<'_> {
 
         let prev = found.context.max(self.session);
         let dot = Dot { actor: self.session, n: prev + self.operation.dots_count() };
-        let delta = bind_part(self.operation, Mint { dot, prev, hlc: self.date, total: None }, &older, found)?;
+        let delta = bind_part(
+            self.operation,
+            Mint { dot, prev, hlc: self.date, total: None },
+            &older,
+            found,
+        )?;
 
         let mut removal = Object::new(Context::default(), delta.body.resets());
         let removed = older.removed_by(&delta);
@@ -57,20 +69,40 @@ impl OfflineWrite<'_> {
 
     /// Adds to `gone` what `found` has lost already at the spots that this write clears, because another replica may still have it.
     /// The dots of an actor end before its first one that is live there and not `removed`, so no range is split.
-    fn repeat_removals(&self, found: &Object, removed: &Context, gone: &mut Gone) -> Result<(), BindError> {
+    fn repeat_removals(
+        &self,
+        found: &Object,
+        removed: &Context,
+        gone: &mut Gone,
+    ) -> Result<(), BindError> {
         let known = Object::of_context(found.context.after(found.context.floor()));
         let dot = Dot { actor: Actor(0), n: self.operation.dots_count() };
-        let probe = bind_part(self.operation, Mint { dot, prev: 0, hlc: self.date, total: None }, &known, &known)?;
+        let probe = bind_part(
+            self.operation,
+            Mint { dot, prev: 0, hlc: self.date, total: None },
+            &known,
+            &known,
+        )?;
 
         for (spot, dots) in probe.removal(dot.actor).gone.iter() {
             let mut kept = Context::default();
-            for live in found.body.at(&spot.path).map(|here| spot.part.covered_by(dots, here)).unwrap_or_default() {
+            for live in found
+                .body
+                .at(&spot.path)
+                .map(|here| spot.part.covered_by(dots, here))
+                .unwrap_or_default()
+            {
                 if !removed.covers(live) {
                     kept.insert_range(live.actor, live.n - 1, u64::MAX);
                 }
             }
             let dots = dots.minus(&kept);
-            if !dots.is_empty() && self.changes.iter().any(|path| spot.path.is_empty() || spot.path.starts_with(path)) {
+            if !dots.is_empty()
+                && self
+                    .changes
+                    .iter()
+                    .any(|path| spot.path.is_empty() || spot.path.starts_with(path))
+            {
                 gone.add(spot, &dots);
             }
         }
@@ -88,7 +120,9 @@ pub fn bind_offline(
     current: &Object,
     removal: &Object,
 ) -> Result<Object, BindError> {
-    let total = |(path, by): (Path, i64)| own_total(current, mint.dot.actor, &path).plus(by).ok_or(BindError::Overflow);
+    let total = |(path, by): (Path, i64)| {
+        own_total(current, mint.dot.actor, &path).plus(by).ok_or(BindError::Overflow)
+    };
     let totals = operation.additions().into_iter().map(total).collect::<Result<Vec<_>, _>>()?;
     let mut delta = bind_with_totals(operation, mint, &Object::default(), &totals)?;
     delta.merge_into(removal);
@@ -108,7 +142,9 @@ impl Object {
             let here = self.body.at(path).unwrap_or(&absent);
             let is_changed = match part.value() {
                 Some(value) => !shows(here, value, wall),
-                None if matches!(part, Operation::Delete) => path.is_empty() || !is_absent(here, Conflict::Lww, wall),
+                None if matches!(part, Operation::Delete) => {
+                    path.is_empty() || !is_absent(here, Conflict::Lww, wall)
+                }
                 None => !part.brings_content(),
             };
             if is_changed {
@@ -124,7 +160,8 @@ impl Object {
     /// Returns what this delta removes, apart from the dots of `actor`.
     #[must_use]
     pub fn removal(&self, actor: Actor) -> Self {
-        let mut removal = Self { gone: self.gone.clone(), ..Self::new(Context::default(), self.body.resets()) };
+        let mut removal =
+            Self { gone: self.gone.clone(), ..Self::new(Context::default(), self.body.resets()) };
         removal.declare_gone(&self.context);
         let mut own = Context::default();
         own.insert_range(actor, 0, u64::MAX);
@@ -153,7 +190,9 @@ fn shows(field: &Body, value: &Value, wall: WallTime) -> bool {
     !has_others
         && match (shown_entries(field, Conflict::Lww, wall).next(), array) {
             (Some(written), Some(array)) => field.edited_array(&written.value) == Some(array),
-            (Some(written), None) if number.is_some() => field.edited_number(&written.value) == number,
+            (Some(written), None) if number.is_some() => {
+                field.edited_number(&written.value) == number
+            }
             (Some(written), None) => written.value.bytes == value.bytes,
             (None, Some(array)) => field.elements_since(cutoff).eq(&array),
             (None, None) => number == Some(sum.unwrap_or(0)),
@@ -168,7 +207,8 @@ fn collect_dropped(
     wall: WallTime,
     dropped: &mut Vec<Path>,
 ) {
-    for (name, field) in body.map.iter().filter(|(_, field)| !is_absent(field, Conflict::Lww, wall)) {
+    for (name, field) in body.map.iter().filter(|(_, field)| !is_absent(field, Conflict::Lww, wall))
+    {
         path.push(name.clone());
         match parts.iter().find(|(written, _)| written.starts_with(path)) {
             Some((written, _)) if written.len() == path.len() => {}
@@ -191,8 +231,10 @@ fn older_part(body: &Body, paths: &[&[String]], horizon: Day, date: Hlc, wall: W
 
     // A cell is older only as a whole, and so are all cells that replicas may have summed.
     let is_newer = |cell: &Cell| cell.is_live() && cell.date >= date;
-    let has_newer_sum = counter.iter().any(|(actor, cell)| actor.has_ended_by(horizon) && is_newer(cell));
-    let counter = counter.only(|actor, cell| !(is_newer(cell) || has_newer_sum && actor.has_ended_by(horizon)));
+    let has_newer_sum =
+        counter.iter().any(|(actor, cell)| actor.has_ended_by(horizon) && is_newer(cell));
+    let counter = counter
+        .only(|actor, cell| !(is_newer(cell) || has_newer_sum && actor.has_ended_by(horizon)));
 
     let map = map.parts(&|name, field| {
         let below = paths.iter().filter(|path| path.first().is_none_or(|first| first == name));
@@ -204,8 +246,9 @@ fn older_part(body: &Body, paths: &[&[String]], horizon: Day, date: Hlc, wall: W
     let set = set.parts(&|_, dots| older(dots));
     let marks = marks.parts(&|_, dots| older(dots));
     Body {
-        register: register
-            .filter(&|dot, entry| entry.hlc < date && Some(dot) != newer_mark || entry.hlc.is_implausible(wall)),
+        register: register.filter(&|dot, entry| {
+            entry.hlc < date && Some(dot) != newer_mark || entry.hlc.is_implausible(wall)
+        }),
         flag: older(flag),
         set,
         marks,
@@ -219,7 +262,9 @@ fn runs(body: &Body, chosen: &Context, known: &Context) -> Context {
     let mut runs = Context::default();
     let mut last = None::<Dot>;
     for dot in body.dots().collect::<BinaryHeap<_>>().into_sorted_vec() {
-        let before = last.take().filter(|last| last.actor == dot.actor && known.end_of_range(*last) >= Some(dot.n));
+        let before = last
+            .take()
+            .filter(|last| last.actor == dot.actor && known.end_of_range(*last) >= Some(dot.n));
         if chosen.covers(dot) {
             runs.insert_range(dot.actor, before.map_or(dot.n - 1, |before| before.n), dot.n);
             last = Some(dot);

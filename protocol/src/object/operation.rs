@@ -79,8 +79,14 @@ impl Operation {
     /// Returns the path and the amount of each addition to a counter, in the order of the paths.
     #[must_use]
     pub fn additions(&self) -> Vec<(Path, i64)> {
-        let Self::Patch(patch) = self else { return self.counter_path().zip(self.counter_by()).into_iter().collect() };
-        patch.parts.iter().filter_map(|(path, part)| part.counter_by().map(|by| (path.clone(), by))).collect()
+        let Self::Patch(patch) = self else {
+            return self.counter_path().zip(self.counter_by()).into_iter().collect();
+        };
+        patch
+            .parts
+            .iter()
+            .filter_map(|(path, part)| part.counter_by().map(|by| (path.clone(), by)))
+            .collect()
     }
 
     /// Returns whether the operation can reset counters. Any patch does if it changes the type of their field.
@@ -102,13 +108,21 @@ impl Operation {
     #[must_use]
     pub fn bytes_count(&self) -> usize {
         match self {
-            Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } => value.bytes.len(),
+            Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } => {
+                value.bytes.len()
+            }
             Self::SetAdd { element } | Self::SetRemove { element } => element.bytes_count(),
             Self::MapUpdate { field, operation } => field.len() + operation.bytes_count(),
             Self::MapRemove { field } => field.len(),
             Self::Patch(patch) => {
-                let names = |path: &Path| path.iter().map(|field| size_of::<String>() + field.len()).sum::<usize>();
-                patch.parts.iter().map(|(path, part)| size_of::<Self>() + names(path) + part.bytes_count()).sum()
+                let names = |path: &Path| {
+                    path.iter().map(|field| size_of::<String>() + field.len()).sum::<usize>()
+                };
+                patch
+                    .parts
+                    .iter()
+                    .map(|(path, part)| size_of::<Self>() + names(path) + part.bytes_count())
+                    .sum()
             }
             Self::Delete
             | Self::Enable
@@ -173,9 +187,11 @@ impl Operation {
     pub fn binds_counters(&self) -> bool {
         let (path, operation) = self.target();
         match operation {
-            Self::CounterAdd { .. } | Self::CounterReset | Self::Delete | Self::MapRemove { .. } | Self::Patch(_) => {
-                true
-            }
+            Self::CounterAdd { .. }
+            | Self::CounterReset
+            | Self::Delete
+            | Self::MapRemove { .. }
+            | Self::Patch(_) => true,
             // Inside a map, a write resets a counter only if it finds one; see `Object::resets_more_than`.
             Self::Replace { .. } => path.is_empty(),
             Self::Put { .. }
@@ -237,7 +253,9 @@ impl Operation {
 
     pub(super) fn change_values(&mut self, change: &dyn Fn(&mut Value)) {
         match self {
-            Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } => change(value),
+            Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } => {
+                change(value)
+            }
             Self::MapUpdate { operation, .. } => operation.change_values(change),
             Self::Patch(patch) => {
                 for (_, part) in patch.parts.iter_mut() {
@@ -266,7 +284,8 @@ impl Operation {
     /// Returns whether the operation changes a counter or a set in a map field.
     #[must_use]
     pub fn edits_field(&self) -> bool {
-        let is_edit = |part: &Self| matches!(part.type_tag(), Some(TypeTag::Counter | TypeTag::Set));
+        let is_edit =
+            |part: &Self| matches!(part.type_tag(), Some(TypeTag::Counter | TypeTag::Set));
         self.parts().iter().any(|(path, part)| !path.is_empty() && is_edit(part))
     }
 
@@ -294,7 +313,11 @@ impl Operation {
     /// Returns whether the operation, without a context, removes all that a read would show of its places.
     #[must_use]
     pub fn removes_seen(&self, conflict: Conflict) -> bool {
-        if let Self::Patch(patch) = self { patch.removes_seen(conflict) } else { !self.brings_content() }
+        if let Self::Patch(patch) = self {
+            patch.removes_seen(conflict)
+        } else {
+            !self.brings_content()
+        }
     }
 
     /// Returns whether the operation, or a part of it, only removes, and so does nothing unless the key's content is known.
@@ -313,7 +336,8 @@ impl Operation {
     /// Returns whether the replica that binds the operation must know `found`, the result of its read.
     #[must_use]
     pub fn depends_on(&self, found: &Object, conflict: Conflict) -> bool {
-        self.removes_seen(conflict) || self.parts().iter().any(|(path, part)| part.puts_base() && found.has_edits(path))
+        self.removes_seen(conflict)
+            || self.parts().iter().any(|(path, part)| part.puts_base() && found.has_edits(path))
     }
 
     fn puts_base(&self) -> bool {

@@ -9,7 +9,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
-use crate::object::{Conflict, DEPTH_MAX, DocumentLifetime, Element, MARKER_FIELD, Operation, Path, TypeTag, Value};
+use crate::object::{
+    Conflict, DEPTH_MAX, DocumentLifetime, Element, MARKER_FIELD, Operation, Path, TypeTag, Value,
+};
 use crate::time::WallTime;
 
 /// Most parts of a patch or a whole write.
@@ -27,13 +29,17 @@ pub struct Patch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatchError {
     /// There are more than `PATCH_PARTS_MAX` parts.
-    #[error("one write can have at most {PATCH_PARTS_MAX} fields; add the others with further patches")]
+    #[error(
+        "one write can have at most {PATCH_PARTS_MAX} fields; add the others with further patches"
+    )]
     TooManyParts,
     /// A path lies inside another, or two parts have the same field or set element.
     #[error("a patch changes a field twice, or a field and one inside it")]
     Overlap,
     /// A path is empty, too long or reserved, or an operation has paths of its own.
-    #[error("each part of a patch needs one operation and 1 to {DEPTH_MAX} fields; the name U+0000 is reserved")]
+    #[error(
+        "each part of a patch needs one operation and 1 to {DEPTH_MAX} fields; the name U+0000 is reserved"
+    )]
     InvalidPart,
 }
 
@@ -75,7 +81,10 @@ impl Patch {
     ///
     /// # Errors
     /// See `PatchError`.
-    pub fn with_expiries(given: &[(Path, Operation, Option<WallTime>)], is_whole: bool) -> Result<Self, PatchError> {
+    pub fn with_expiries(
+        given: &[(Path, Operation, Option<WallTime>)],
+        is_whole: bool,
+    ) -> Result<Self, PatchError> {
         let parts = given.iter().map(|(path, part, _)| (path.clone(), part.clone())).collect();
         let mut patch = if is_whole { Self::whole(parts) } else { Self::new(parts) }?;
         patch.mark_additions(&|path| given.iter().find(|part| part.0 == path)?.2);
@@ -102,7 +111,9 @@ impl Patch {
         // Binding refuses a patch that is too long.
         let mut start = 0;
         let mut at = 0;
-        while let Some((path, part)) = self.parts.get(at).filter(|_| self.parts.len() as u64 <= DOTS_MAX) {
+        while let Some((path, part)) =
+            self.parts.get(at).filter(|_| self.parts.len() as u64 <= DOTS_MAX)
+        {
             if *path != self.parts[start].0 {
                 start = at;
             }
@@ -131,14 +142,20 @@ impl Patch {
     }
 
     pub(super) fn removes_seen(&self, conflict: Conflict) -> bool {
-        let replaces =
-            |part: &Operation| matches!(part, Operation::Replace { .. }) || part.is_blind_put() && !conflict.is_lww();
+        let replaces = |part: &Operation| {
+            matches!(part, Operation::Replace { .. }) || part.is_blind_put() && !conflict.is_lww()
+        };
         self.is_whole() || self.parts().any(|(_, part)| !part.brings_content() || replaces(part))
     }
 
     /// Checks the invariant.
     pub(crate) fn check(&self) -> Result<(), PatchError> {
-        let marks_count = self.parts.iter().filter(|(_, part)| part.is_expiry_mark()).count().min(PATCH_PARTS_MAX);
+        let marks_count = self
+            .parts
+            .iter()
+            .filter(|(_, part)| part.is_expiry_mark())
+            .count()
+            .min(PATCH_PARTS_MAX);
         if self.parts.len() > PATCH_PARTS_MAX + marks_count + usize::from(self.is_whole()) {
             return Err(PatchError::TooManyParts);
         }
@@ -154,7 +171,8 @@ impl Patch {
         let is_apart = |a: &(Path, Operation), b: &(Path, Operation)| {
             if a.0 == b.0 {
                 a.1.type_tag() == Some(TypeTag::Set) && element(b).is_some()
-                    || a.1.is_expiry_mark() && matches!(b.1.type_tag(), Some(TypeTag::Counter | TypeTag::Set))
+                    || a.1.is_expiry_mark()
+                        && matches!(b.1.type_tag(), Some(TypeTag::Counter | TypeTag::Set))
             } else {
                 a.0 < b.0 && !b.0.starts_with(&a.0)
             }
@@ -162,7 +180,10 @@ impl Patch {
         for parts in self.parts.chunk_by(|a, b| a.0 == b.0) {
             elements.clear();
             for element in parts.iter().filter_map(element) {
-                elements.insert(elements.binary_search(&element).err().ok_or(PatchError::Overlap)?, element);
+                elements.insert(
+                    elements.binary_search(&element).err().ok_or(PatchError::Overlap)?,
+                    element,
+                );
             }
         }
         if self.parts.is_sorted_by(is_apart) { Ok(()) } else { Err(PatchError::Overlap) }
@@ -180,9 +201,9 @@ impl Patch {
     /// Inserts a part at its position, unless it repeats an operation on a set. Browsers would have to load far more code
     /// for `sort`.
     fn insert(&mut self, part: (Path, Operation)) {
-        let index = self
-            .parts
-            .partition_point(|known| (&known.0, element(known).is_some()) <= (&part.0, element(&part).is_some()));
+        let index = self.parts.partition_point(|known| {
+            (&known.0, element(known).is_some()) <= (&part.0, element(&part).is_some())
+        });
         let is_same = |known: &(Path, Operation)| {
             element(known) == element(&part) && known.1.kind() == part.1.kind() && known.0 == part.0
         };
@@ -193,7 +214,11 @@ impl Patch {
 }
 
 const fn element(part: &(Path, Operation)) -> Option<&Element> {
-    if let Operation::SetAdd { element } | Operation::SetRemove { element } = &part.1 { Some(element) } else { None }
+    if let Operation::SetAdd { element } | Operation::SetRemove { element } = &part.1 {
+        Some(element)
+    } else {
+        None
+    }
 }
 
 fn is_marker(path: &Path) -> bool {

@@ -92,13 +92,19 @@ impl Object {
 
 pub(super) fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallTime) -> Vec<View> {
     let mut entries: Vec<&Entry> = shown_entries(body, conflict, wall).collect();
-    let has_base = |is_base: fn(&Value) -> bool| is_field && entries.iter().any(|entry| is_base(&entry.value));
+    let has_base =
+        |is_base: fn(&Value) -> bool| is_field && entries.iter().any(|entry| is_base(&entry.value));
     let cutoff = if is_field { body.cutoff(conflict, wall) } else { WallTime(0) };
 
     // Edits show by themselves if no value takes them.
     let is_plain_set = !body.set.is_empty() && !has_base(|value| value.elements().is_some());
-    let mut elements = if is_plain_set { body.elements_since(cutoff).cloned().collect() } else { Vec::new() };
-    let mut sum = body.counter.sum_since(cutoff).filter(|_| !has_base(|value| value.integer().is_some())).map(held);
+    let mut elements =
+        if is_plain_set { body.elements_since(cutoff).cloned().collect() } else { Vec::new() };
+    let mut sum = body
+        .counter
+        .sum_since(cutoff)
+        .filter(|_| !has_base(|value| value.integer().is_some()))
+        .map(held);
 
     let mut values: Vec<Value> = Vec::with_capacity(entries.len());
     if is_field {
@@ -119,7 +125,8 @@ pub(super) fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallT
         }
     }
 
-    let fields = body.map.iter().map(|(name, field)| (name.clone(), views(field, true, conflict, wall)));
+    let fields =
+        body.map.iter().map(|(name, field)| (name.clone(), views(field, true, conflict, wall)));
     let fields: SortedMap<_, _> = fields.filter(|(_, views)| !views.is_empty()).collect();
     let is_dated = is_field || !fields.is_empty();
 
@@ -153,21 +160,32 @@ fn last_writes(body: &Body, conflict: Conflict, wall: WallTime) -> [Hlc; 3] {
 
 /// Returns whether nothing shows in this field.
 pub(super) fn is_absent(field: &Body, conflict: Conflict, wall: WallTime) -> bool {
-    has_only_fields(field, true, conflict, wall) && field.map.iter().all(|(_, inner)| is_absent(inner, conflict, wall))
+    has_only_fields(field, true, conflict, wall)
+        && field.map.iter().all(|(_, inner)| is_absent(inner, conflict, wall))
 }
 
 /// Returns whether nothing shows at this place, apart from its map.
-pub(super) fn has_only_fields(body: &Body, is_field: bool, conflict: Conflict, wall: WallTime) -> bool {
+pub(super) fn has_only_fields(
+    body: &Body,
+    is_field: bool,
+    conflict: Conflict,
+    wall: WallTime,
+) -> bool {
     if shown_entries(body, conflict, wall).next().is_some() || !body.flag.is_empty() {
         return false;
     }
     let cutoff = if is_field { body.cutoff(conflict, wall) } else { WallTime(0) };
-    let counts = body.counter.is_live() && (cutoff.0 == 0 || body.counter.sum_since(cutoff).is_some());
+    let counts =
+        body.counter.is_live() && (cutoff.0 == 0 || body.counter.sum_since(cutoff).is_some());
     !counts && body.elements_since(cutoff).next().is_none()
 }
 
 /// Returns the written values that show at this place, in the order of their dots.
-pub(super) fn shown_entries(body: &Body, conflict: Conflict, wall: WallTime) -> impl Iterator<Item = &Entry> {
+pub(super) fn shown_entries(
+    body: &Body,
+    conflict: Conflict,
+    wall: WallTime,
+) -> impl Iterator<Item = &Entry> {
     let only = conflict.is_lww().then(|| winner(&body.register)).flatten().map(|(dot, _)| dot);
     let candidates = body.written().filter(move |(dot, _)| only.is_none_or(|only| only == *dot));
     candidates.map(|(_, entry)| entry).filter(move |entry| !entry.value.is_expired(wall))
@@ -184,7 +202,8 @@ mod tests {
 
     fn write(actor: u64, hlc: u64, text: &'static str, end: Option<u64>) -> Object {
         let value = Value { expires_at: end.map(WallTime), ..Value::json(text) };
-        let mint = Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(hlc), total: None };
+        let mint =
+            Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(hlc), total: None };
         bind(&Operation::AddSibling { value }, &mint, &Object::default()).unwrap()
     }
 
@@ -197,13 +216,16 @@ mod tests {
     }
 
     fn shown(object: &Object, conflict: Conflict, wall: u64) -> Vec<Bytes> {
-        let View::Register { values } = object.view(conflict, WallTime(wall)) else { return Vec::new() };
+        let View::Register { values } = object.view(conflict, WallTime(wall)) else {
+            return Vec::new();
+        };
         values.into_iter().map(|value| value.bytes).collect()
     }
 
     #[test]
     fn equal_siblings_are_shown_once_and_the_greatest_hlc_wins() {
-        let object = joined(&[write(1, 9, "a", None), write(2, 9, "b", None), write(3, 1, "a", None)]);
+        let object =
+            joined(&[write(1, 9, "a", None), write(2, 9, "b", None), write(3, 1, "a", None)]);
         assert_eq!(shown(&object, Conflict::Siblings, 0), ["a", "b"]);
         assert_eq!(shown(&object, Conflict::Lww, 0), ["b"], "the dot decides between equal hlcs");
         assert_eq!(object.hlc_max(), Hlc(9));

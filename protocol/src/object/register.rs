@@ -25,7 +25,10 @@ impl Payload for Entry {
 
 /// Returns the written value with the greatest (hlc, dot).
 pub(crate) fn winner(register: &DotMap<Entry>) -> Option<(Dot, &Entry)> {
-    register.iter().filter(|(_, entry)| !entry.is_expiry_mark()).max_by_key(|(dot, entry)| (entry.hlc, *dot))
+    register
+        .iter()
+        .filter(|(_, entry)| !entry.is_expiry_mark())
+        .max_by_key(|(dot, entry)| (entry.hlc, *dot))
 }
 
 impl Object {
@@ -36,8 +39,13 @@ impl Object {
         let mut removed = None;
         let mut latest = None;
         each_written_register(&self.body, &delta.body, &mut |held, dot, hlc| {
-            let later = held.iter().map(|(other, entry)| (entry.hlc, other)).filter(|other| *other > (hlc, dot));
-            let kept = later.filter(|(_, other)| !removed.get_or_insert_with(|| self.removed_by(delta)).covers(*other));
+            let later = held
+                .iter()
+                .map(|(other, entry)| (entry.hlc, other))
+                .filter(|other| *other > (hlc, dot));
+            let kept = later.filter(|(_, other)| {
+                !removed.get_or_insert_with(|| self.removed_by(delta)).covers(*other)
+            });
             let Some((hlc, other)) = kept.max() else { return };
             let is_late = self.context.covers(dot) || other.actor == dot.actor && other.n > dot.n;
             if must_win && !is_late || hlc.is_implausible(wall) {
@@ -49,7 +57,11 @@ impl Object {
 }
 
 /// Calls `visit` with each register of `body` that `delta` writes to, and with the dot and the date of that write.
-fn each_written_register(body: &Body, delta: &Body, visit: &mut dyn FnMut(&DotMap<Entry>, Dot, Hlc)) {
+fn each_written_register(
+    body: &Body,
+    delta: &Body,
+    visit: &mut dyn FnMut(&DotMap<Entry>, Dot, Hlc),
+) {
     if let Some((dot, entry)) = winner(&delta.register) {
         visit(&body.register, dot, entry.hlc);
     }

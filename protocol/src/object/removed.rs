@@ -24,7 +24,10 @@ impl Object {
         if !self.has_removed_parts() {
             return 0;
         }
-        let rest = Self { gone: self.gone.clone(), ..Self::new(self.context.clone(), without_removed(&self.body)) };
+        let rest = Self {
+            gone: self.gone.clone(),
+            ..Self::new(self.context.clone(), without_removed(&self.body))
+        };
         encoded_bytes.saturating_sub(rest.encode().len())
     }
 }

@@ -18,7 +18,10 @@ impl Object {
     /// depends only on `count_max`.
     #[must_use]
     pub fn resets_more_than(&self, operation: &Operation, count_max: usize) -> bool {
-        self.reset_by(operation).into_iter().try_fold(count_max, |left, body| body.subtract_floors(left)).is_none()
+        self.reset_by(operation)
+            .into_iter()
+            .try_fold(count_max, |left, body| body.subtract_floors(left))
+            .is_none()
     }
 
     /// Returns whether `operation`, bound to this object, may reset additions that `seen` does not cover. That is so if an
@@ -31,9 +34,11 @@ impl Object {
         let unseen = self.context.minus(seen);
         let first_end = unseen.actors().map(Actor::last_day).min();
         let is_unseen = |actor: Actor| {
-            let (since, through) = actor.summed_days().unwrap_or((actor.last_day(), actor.last_day()));
+            let (since, through) =
+                actor.summed_days().unwrap_or((actor.last_day(), actor.last_day()));
             let is_purged = since <= unseen.floor() && through > seen.floor();
-            let is_summed = actor.summed_days().is_some() && first_end.is_some_and(|end| end <= through);
+            let is_summed =
+                actor.summed_days().is_some() && first_end.is_some_and(|end| end <= through);
             is_purged || is_summed || unseen.max(actor) > 0 && !self.is_new_to(seen, actor)
         };
         let mut resets = false;
@@ -47,7 +52,9 @@ impl Object {
     #[must_use]
     pub fn as_read_by(&self, seen: &Context) -> Self {
         let mut read = self.as_seen_by(seen);
-        read.change_counters(&Body::default(), &|counter, _| counter.only(|actor, _| !self.is_new_to(seen, actor)));
+        read.change_counters(&Body::default(), &|counter, _| {
+            counter.only(|actor, _| !self.is_new_to(seen, actor))
+        });
         read
     }
 
@@ -57,9 +64,14 @@ impl Object {
             return delta;
         }
         let spared = |(actor, cell): (Actor, &Cell)| {
-            (actor, if self.is_new_to(seen, actor) { Cell { pr: 0, nr: 0, ..*cell } } else { *cell })
+            (
+                actor,
+                if self.is_new_to(seen, actor) { Cell { pr: 0, nr: 0, ..*cell } } else { *cell },
+            )
         };
-        with_counters(&delta, &Body::default(), &|counter, _| Counter::from_cells(counter.iter().map(spared)))
+        with_counters(&delta, &Body::default(), &|counter, _| {
+            Counter::from_cells(counter.iter().map(spared))
+        })
     }
 
     /// Returns whether `actor` has written to this object, and `seen` covers none of these writes.
@@ -70,7 +82,8 @@ impl Object {
     /// Returns whether `delta` is new, and resets a part of the cells that replicas sum at `horizon`.
     #[must_use]
     pub fn is_sum_split_by(&self, delta: &Self, horizon: Day) -> bool {
-        splits_sum(&self.body, &delta.body, horizon) && !self.context.covers_all_after(&delta.context, horizon)
+        splits_sum(&self.body, &delta.body, horizon)
+            && !self.context.covers_all_after(&delta.context, horizon)
     }
 
     /// Returns the places whose counters `operation` resets.
@@ -82,7 +95,8 @@ impl Object {
         if let Operation::Patch(patch) = operation
             && !patch.is_whole()
         {
-            let mut places: Vec<_> = patch.parts().filter_map(|(path, part)| self.reset_by_part(path, part)).collect();
+            let mut places: Vec<_> =
+                patch.parts().filter_map(|(path, part)| self.reset_by_part(path, part)).collect();
             places.dedup_by(|a, b| std::ptr::eq(*a, *b));
             return places;
         }
@@ -90,7 +104,10 @@ impl Object {
         if let Operation::MapRemove { field } = target {
             path.push(field);
         }
-        path.into_iter().try_fold(&self.body, |body, field| body.map.get(field)).into_iter().collect()
+        path.into_iter()
+            .try_fold(&self.body, |body, field| body.map.get(field))
+            .into_iter()
+            .collect()
     }
 
     /// Returns the first place on the path of a part whose counters it resets.
@@ -107,7 +124,8 @@ impl Object {
 }
 
 fn splits_sum(body: &Body, delta: &Body, horizon: Day) -> bool {
-    let splits_below = |(field, inner)| body.map.get(field).is_some_and(|body| splits_sum(body, inner, horizon));
+    let splits_below =
+        |(field, inner)| body.map.get(field).is_some_and(|body| splits_sum(body, inner, horizon));
     body.counter.is_sum_split_by(&delta.counter, horizon) || delta.map.iter().any(splits_below)
 }
 
@@ -125,8 +143,10 @@ mod tests {
     fn delta(object: &Object, day: u16, operation: &Operation) -> Object {
         let actor = Actor::incarnation(0).until(Day(day));
         let prev = object.context.max(actor);
-        let total = operation.counter_path().and_then(|path| own_total(object, actor, &path).plus(5));
-        bind(operation, &Mint { dot: Dot { actor, n: prev + 1 }, prev, hlc: Hlc(1), total }, object).unwrap()
+        let total =
+            operation.counter_path().and_then(|path| own_total(object, actor, &path).plus(5));
+        bind(operation, &Mint { dot: Dot { actor, n: prev + 1 }, prev, hlc: Hlc(1), total }, object)
+            .unwrap()
     }
 
     fn after(object: &Object, day: u16, operation: &Operation) -> Object {
@@ -147,8 +167,12 @@ mod tests {
             (field(field(ADD)), Operation::MapRemove { field: "f".into() }),
         ] {
             let read = after(&Object::default(), 2, &add);
-            let reset =
-                Numbered { session: Actor::session(9, 1), number: 1, operation: &reset, seen: Some(&read.context) };
+            let reset = Numbered {
+                session: Actor::session(9, 1),
+                number: 1,
+                operation: &reset,
+                seen: Some(&read.context),
+            };
             assert!(reset.bind(&after(&read, 3, &Operation::Enable), WallTime(0)).is_ok());
 
             let mut summed = after(&read, 3, &add);
@@ -166,7 +190,8 @@ mod tests {
     fn a_context_cannot_tell_how_much_of_a_running_total_was_read() {
         let history = |first: i64, second: i64| {
             let add = |object: &Object, n: u64, by: i64| {
-                let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total: None };
+                let mint =
+                    Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total: None };
                 merge(object, &bind(&field(Operation::CounterAdd { by }), &mint, object).unwrap())
             };
             let read = add(&Object::default(), 1, first);
@@ -191,7 +216,8 @@ mod tests {
     fn an_old_read_can_reset_a_whole_sum_but_not_a_part_of_one() {
         let read = after(&Object::default(), 2, &field(ADD));
         let reset = delta(&read, 20, &Operation::Delete);
-        let splits = |day, horizon| after(&read, day, &field(ADD)).is_sum_split_by(&reset, Day(horizon));
+        let splits =
+            |day, horizon| after(&read, day, &field(ADD)).is_sum_split_by(&reset, Day(horizon));
         assert_eq!([splits(3, 2), splits(3, 9), splits(5, 9)], [false, true, false]);
     }
 }

@@ -35,7 +35,13 @@ impl<'a> TrialWrite<'a> {
     /// Tries `delta` on `before`, the whole key as a quorum shows it at `wall`.
     #[must_use]
     pub fn new(before: &'a Object, delta: &Object, spec: &'a KeyspaceSpec, wall: WallTime) -> Self {
-        Self { before, content: content_of(&delta.body, &before.body), after: merge(before, delta), spec, wall }
+        Self {
+            before,
+            content: content_of(&delta.body, &before.body),
+            after: merge(before, delta),
+            spec,
+            wall,
+        }
     }
 
     /// Returns what the copy knows of the delta's dots: their stored values, or their removal. `None` if all are new.
@@ -52,7 +58,8 @@ impl<'a> TrialWrite<'a> {
 
     pub(crate) fn check_delete(&self) -> Result<(), WriteRefusal> {
         // A repeated delete changes nothing, also if the owner has written the key again.
-        let is_whole = self.is_absent(&self.after) || self.view(&self.after) == self.view(self.before);
+        let is_whole =
+            self.is_absent(&self.after) || self.view(&self.after) == self.view(self.before);
         if is_whole { Ok(()) } else { Err(WriteRefusal::LeavesPart) }
     }
 
@@ -72,7 +79,11 @@ impl<'a> TrialWrite<'a> {
 
     /// Checks that a create results in a visible document. Otherwise its fields would appear in the key's next document, whoever writes it.
     pub(crate) fn check_shown(&self) -> Result<(), WriteRefusal> {
-        if self.is_absent(&self.after) && !self.is_repetition() { Err(WriteRefusal::NoCreation) } else { Ok(()) }
+        if self.is_absent(&self.after) && !self.is_repetition() {
+            Err(WriteRefusal::NoCreation)
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) fn check_fields(&self, fields: &FieldSet) -> Result<(), WriteRefusal> {
@@ -96,21 +107,29 @@ impl<'a> TrialWrite<'a> {
     pub(crate) fn check_expiries(&self) -> Result<(), WriteRefusal> {
         let conflict = self.spec.conflict();
         let date = self.ttl_start();
-        let of_document = self.before.document_lifetime(conflict, self.wall).map(|lifetime| lifetime.expires_at);
+        let of_document =
+            self.before.document_lifetime(conflict, self.wall).map(|lifetime| lifetime.expires_at);
 
-        let mut places = vec![(&self.content, Some(&self.before.body).filter(|_| !self.is_absent(self.before)))];
+        let mut places =
+            vec![(&self.content, Some(&self.before.body).filter(|_| !self.is_absent(self.before)))];
         while let Some((new, old)) = places.pop() {
             let is_allowed = |end: Option<WallTime>| {
                 let has_it = |old: &Body| {
                     let mark = old.expiry_mark().map(|(_, mark)| mark);
-                    shown_entries(old, conflict, self.wall).chain(mark).any(|entry| entry.value.expires_at == end)
+                    shown_entries(old, conflict, self.wall)
+                        .chain(mark)
+                        .any(|entry| entry.value.expires_at == end)
                 };
-                is_default_expiry(self.spec, end, date) || of_document == Some(end) || old.is_some_and(has_it)
+                is_default_expiry(self.spec, end, date)
+                    || of_document == Some(end)
+                    || old.is_some_and(has_it)
             };
             if !new.register.iter().all(|(_, entry)| is_allowed(entry.value.expires_at)) {
                 return if self.is_repetition() { Ok(()) } else { Err(WriteRefusal::Expiry) };
             }
-            places.extend(new.map.iter().map(|(name, field)| (field, old.and_then(|old| old.map.get(name)))));
+            places.extend(
+                new.map.iter().map(|(name, field)| (field, old.and_then(|old| old.map.get(name)))),
+            );
         }
         Ok(())
     }
@@ -119,9 +138,12 @@ impl<'a> TrialWrite<'a> {
     /// must have half of its lifetime left, or its author could let it expire at will, and create it again.
     fn ttl_start(&self) -> WallTime {
         let date = self.content.hlc_max().wall().min(self.wall);
-        let is_new = self.is_absent(self.before) || self.content.map.get(&MARKER_FIELD.to_owned()).is_some();
+        let is_new =
+            self.is_absent(self.before) || self.content.map.get(&MARKER_FIELD.to_owned()).is_some();
         let ttl_s = self.spec.ttl_s().or(self.spec.ttl_max_s()).filter(|_| is_new);
-        ttl_s.map_or(date, |ttl_s| date.max(WallTime(self.wall.0.saturating_sub(1_000 * u64::from(ttl_s) / 2))))
+        ttl_s.map_or(date, |ttl_s| {
+            date.max(WallTime(self.wall.0.saturating_sub(1_000 * u64::from(ttl_s) / 2)))
+        })
     }
 
     /// Known dots do not prove a repetition, because a reused dot can carry a greater value.
@@ -145,7 +167,8 @@ fn content_of(delta: &Body, before: &Body) -> Body {
         let known = before.counter.cell(actor).totals();
         cell.is_live() || named.p > known.p || named.n > known.n
     });
-    let map = delta.map.parts(&|name, field| content_of(field, before.map.get(name).unwrap_or(&absent)));
+    let map =
+        delta.map.parts(&|name, field| content_of(field, before.map.get(name).unwrap_or(&absent)));
     Body { counter, map, ..own_part(delta) }
 }
 
@@ -153,7 +176,9 @@ fn content_of(delta: &Body, before: &Body) -> Body {
 fn stored_values(delta: &Body, before: &Body) -> Body {
     let absent = Body::default();
     let register = before.register.filter(&|dot, _| delta.register.contains(dot));
-    let map = delta.map.parts(&|name, field| stored_values(field, before.map.get(name).unwrap_or(&absent)));
+    let map = delta
+        .map
+        .parts(&|name, field| stored_values(field, before.map.get(name).unwrap_or(&absent)));
     Body { register, map, ..Body::default() }
 }
 
@@ -173,7 +198,11 @@ fn own_part(body: &Body) -> Body {
 /// Returns whether a place has no other content than values that pass `test`.
 fn has_only_values(body: &Body, test: impl Fn(&Value) -> bool) -> bool {
     let Body { register, flag, set, marks, counter, map } = body;
-    let is_register = flag.is_empty() && set.is_empty() && marks.is_empty() && counter.is_empty() && map.is_empty();
+    let is_register = flag.is_empty()
+        && set.is_empty()
+        && marks.is_empty()
+        && counter.is_empty()
+        && map.is_empty();
     is_register && register.iter().all(|(_, entry)| test(&entry.value))
 }
 
@@ -212,8 +241,9 @@ fn check_content(body: &Body, fields: &FieldSet, path: &mut Path) -> Result<(), 
 
 fn is_admitted(field: &Body, rule: &FieldRule) -> bool {
     let Body { register: _, flag, set: _, marks: _, counter, map } = field;
-    field.written().all(|(_, entry)| json_text(&entry.value).map_or(rule.admits_bytes(), |text| rule.admits(text)))
-        && (flag.is_empty() || rule.admits("true"))
+    field.written().all(|(_, entry)| {
+        json_text(&entry.value).map_or(rule.admits_bytes(), |text| rule.admits(text))
+    }) && (flag.is_empty() || rule.admits("true"))
         && edited_elements(field).is_none_or(|array| rule.admits(&array))
         && (counter.is_empty() || rule.admits_additions())
         && (map.is_empty() || rule.admits("{}"))
@@ -221,16 +251,21 @@ fn is_admitted(field: &Body, rule: &FieldRule) -> bool {
 
 /// Returns the added and the removed elements as one JSON array.
 fn edited_elements(field: &Body) -> Option<String> {
-    let elements = field.set.iter().chain(field.marks.iter()).map(|(element, _)| element_json(element));
+    let elements =
+        field.set.iter().chain(field.marks.iter()).map(|(element, _)| element_json(element));
     field.has_element_edits().then(|| json::array(elements))
 }
 
 /// Returns the length of a field's content as JSON. `value_bytes` measures the values of the field itself.
 fn json_bytes(field: &Body, value_bytes: fn(&str) -> usize) -> usize {
     let Body { register, flag, set: _, marks: _, counter, map } = field;
-    let values = register.iter().map(|(_, entry)| json_text(&entry.value).map_or(entry.value.bytes.len(), value_bytes));
+    let values = register
+        .iter()
+        .map(|(_, entry)| json_text(&entry.value).map_or(entry.value.bytes.len(), value_bytes));
     let additions = counter.iter().map(|(_, cell)| cell.value().to_string().len());
-    let members = map.iter().map(|(name, inner)| json::quoted(name).len() + ":,".len() + json_bytes(inner, str::len));
+    let members = map
+        .iter()
+        .map(|(name, inner)| json::quoted(name).len() + ":,".len() + json_bytes(inner, str::len));
     values.chain(additions).chain(members).sum::<usize>()
         + usize::from(!map.is_empty())
         + flag.len() * "true".len()
@@ -240,10 +275,14 @@ fn json_bytes(field: &Body, value_bytes: fn(&str) -> usize) -> usize {
 /// Returns what is stored outside of the listed fields, by path.
 fn stored_unlisted(body: &Body, fields: &FieldSet, path: &[String]) -> BTreeMap<Path, Body> {
     let mut found = BTreeMap::new();
-    for (name, field) in body.map.iter().filter(|(name, _)| !path.is_empty() || *name != MARKER_FIELD) {
+    for (name, field) in
+        body.map.iter().filter(|(name, _)| !path.is_empty() || *name != MARKER_FIELD)
+    {
         match fields.get(name) {
             None => _ = found.insert(child(path, name), field.clone()),
-            Some(FieldEntry::Parent(inner)) => found.extend(stored_unlisted(field, inner, &child(path, name))),
+            Some(FieldEntry::Parent(inner)) => {
+                found.extend(stored_unlisted(field, inner, &child(path, name)))
+            }
             Some(FieldEntry::Listed(_)) => {}
         }
     }
@@ -258,7 +297,11 @@ fn stored_unlisted(body: &Body, fields: &FieldSet, path: &[String]) -> BTreeMap<
 }
 
 /// Returns what a document shows outside of the listed fields, by path. Of several types it shows the last.
-fn shown_unlisted<'a>(view: &'a View, fields: &FieldSet, path: &[String]) -> BTreeMap<Path, &'a View> {
+fn shown_unlisted<'a>(
+    view: &'a View,
+    fields: &FieldSet,
+    path: &[String],
+) -> BTreeMap<Path, &'a View> {
     let mut found = BTreeMap::new();
     match view {
         View::Absent => {}
@@ -270,10 +313,14 @@ fn shown_unlisted<'a>(view: &'a View, fields: &FieldSet, path: &[String]) -> BTr
             found = views.last().map(|last| shown_unlisted(last, fields, path)).unwrap_or_default()
         }
         View::Map(members) => {
-            for (name, last) in members.iter().filter_map(|(name, views)| Some((name, views.last()?))) {
+            for (name, last) in
+                members.iter().filter_map(|(name, views)| Some((name, views.last()?)))
+            {
                 match fields.get(name) {
                     None => _ = found.insert(child(path, name), last),
-                    Some(FieldEntry::Parent(inner)) => found.extend(shown_unlisted(last, inner, &child(path, name))),
+                    Some(FieldEntry::Parent(inner)) => {
+                        found.extend(shown_unlisted(last, inner, &child(path, name)))
+                    }
                     Some(FieldEntry::Listed(_)) => {}
                 }
             }
@@ -287,7 +334,8 @@ fn child(path: &[String], name: &str) -> Path {
 }
 
 fn check_equal<T: PartialEq>([before, after]: &[BTreeMap<Path, T>; 2]) -> Result<(), WriteRefusal> {
-    let changed = before.keys().chain(after.keys()).find(|path| before.get(*path) != after.get(*path));
+    let changed =
+        before.keys().chain(after.keys()).find(|path| before.get(*path) != after.get(*path));
     changed.map_or(Ok(()), |path| Err(changes(path)))
 }
 

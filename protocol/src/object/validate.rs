@@ -70,7 +70,8 @@ impl Limits {
         let context = &object.context;
         context.ranges_count() >= self.crowd_sessions_max
             && context.max(session) == 0
-            && context.actors().filter(|actor| actor.is_session()).count() >= self.crowd_sessions_max
+            && context.actors().filter(|actor| actor.is_session()).count()
+                >= self.crowd_sessions_max
     }
 }
 
@@ -165,7 +166,12 @@ pub enum ValidationError {
 ///
 /// # Errors
 /// The first limit that it breaks.
-pub fn validate(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), ValidationError> {
+pub fn validate(
+    current: &Object,
+    delta: &Object,
+    limits: &Limits,
+    wall: WallTime,
+) -> Result<(), ValidationError> {
     validate_concurrent(current, delta, limits, wall, false)
 }
 
@@ -182,13 +188,16 @@ pub fn validate_concurrent(
     has_read: bool,
 ) -> Result<(), ValidationError> {
     let base_bytes_left = Cell::new(BASES_BYTES_MAX);
-    let admission = Validation { seen: &current.context, delta, limits, wall, has_read, base_bytes_left };
+    let admission =
+        Validation { seen: &current.context, delta, limits, wall, has_read, base_bytes_left };
     validate_splits(current, delta, limits)?;
     admission.gone(&current.body)?;
     admission.body(&current.body, &delta.body, &mut Vec::new())?;
     let fits = current.weight() + delta.weight() <= limits.object_bytes_max
-        && current.gone.reserved_weight() + delta.gone.reserved_weight() <= limits.object_bytes_max / GONE_DIVISOR
-        && current.context.ranges_count() + delta.context.ranges_count() <= limits.session_actors_max
+        && current.gone.reserved_weight() + delta.gone.reserved_weight()
+            <= limits.object_bytes_max / GONE_DIVISOR
+        && current.context.ranges_count() + delta.context.ranges_count()
+            <= limits.session_actors_max
         && current.context.all_gaps_count() + delta.context.all_gaps_count() <= limits.gaps_max;
     if fits {
         return Ok(());
@@ -196,7 +205,10 @@ pub fn validate_concurrent(
     // Content that this replica has removed already is new at a replica that has missed its dot.
     let one_write = limits.value_bytes_max.saturating_add(PATH_WEIGHT_MAX);
     if delta.weight > limit(limits.object_bytes_max, true).max(current.weight).max(one_write) {
-        return Err(ValidationError::ObjectTooLarge { bytes: delta.weight, bytes_max: limits.object_bytes_max });
+        return Err(ValidationError::ObjectTooLarge {
+            bytes: delta.weight,
+            bytes_max: limits.object_bytes_max,
+        });
     }
     // The outline cannot tell what such a delta frees, so it must fit beside the object.
     let bytes = current.weight() + delta.weight();
@@ -210,43 +222,65 @@ pub fn validate_concurrent(
 
 /// Checks the gaps of the delta as it was sent. A delta can split dots that the object has seen, and a merge would not show that.
 /// But each replica has to read all its ranges, and the response to the write would seal them.
-fn validate_splits(current: &Object, delta: &Object, limits: &Limits) -> Result<(), ValidationError> {
-    let count =
-        delta.gone.iter().map(|(_, gone)| gone.all_gaps_count()).sum::<usize>() + delta.context.all_gaps_count();
+fn validate_splits(
+    current: &Object,
+    delta: &Object,
+    limits: &Limits,
+) -> Result<(), ValidationError> {
+    let count = delta.gone.iter().map(|(_, gone)| gone.all_gaps_count()).sum::<usize>()
+        + delta.context.all_gaps_count();
     // The client may have read the object with gaps that are closed by now.
     let closed_max = limits.gaps_max.saturating_mul(2 * OBJECT_GAPS_FACTOR).max(CLOSED_GAPS_MIN);
     // Each removal of a patch repeats the gaps of the object.
-    let count_max = (current.context.all_gaps_count() * delta.gone.len().max(1)).saturating_add(closed_max);
+    let count_max =
+        (current.context.all_gaps_count() * delta.gone.len().max(1)).saturating_add(closed_max);
     if count > count_max { Err(ValidationError::TooManyGaps { count, count_max }) } else { Ok(()) }
 }
 
 /// Returns whether the delta reuses the dot of a live value, here or below, for a greater value. A merge keeps that one.
 fn replaces_value(current: &Body, delta: &Body) -> bool {
-    delta.register.iter().any(|(dot, entry)| current.register.get(dot).is_some_and(|known| known < entry))
-        || delta.map.iter().any(|(field, inner)| current.map.get(field).is_some_and(|here| replaces_value(here, inner)))
+    delta
+        .register
+        .iter()
+        .any(|(dot, entry)| current.register.get(dot).is_some_and(|known| known < entry))
+        || delta.map.iter().any(|(field, inner)| {
+            current.map.get(field).is_some_and(|here| replaces_value(here, inner))
+        })
 }
 
 /// Checks what a merge would make of the object. `adds` says whether the delta brings new content.
-fn validate_joined(current: &Object, delta: &Object, limits: &Limits, adds: bool) -> Result<(), ValidationError> {
+fn validate_joined(
+    current: &Object,
+    delta: &Object,
+    limits: &Limits,
+    adds: bool,
+) -> Result<(), ValidationError> {
     // Finding the removed content can cost as much as the object holds. A delta that is refused can be sent again and
     // again, so the other checks come first.
     validate_history(current, delta, &current.history_with(delta), limits, true)?;
 
     let joined = current.outline_with(delta);
-    let cells =
-        current.body.counter.live_count_after(&delta.body.counter) + current.body.live_cells_below_after(&delta.body);
+    let cells = current.body.counter.live_count_after(&delta.body.counter)
+        + current.body.live_cells_below_after(&delta.body);
     let removes = joined.weight < current.weight
         || joined.weight == current.weight && cells < current.body.live_cells()
         || delta.is_vacant() && delta.has_marks();
 
     let known = current.context.of_actors(joined.context.actors());
-    let ranges_count = current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
+    let ranges_count =
+        current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
     let bytes = joined.weight + CONTEXT_RANGE_WEIGHT * ranges_count;
-    let grows = bytes > limit(limits.object_bytes_max, removes) && bytes > current.weight() - current.gone.weight();
+    let grows = bytes > limit(limits.object_bytes_max, removes)
+        && bytes > current.weight() - current.gone.weight();
     // Reset cells stay until tombstone GC. A write without additions can use the reserve in their place.
     let fits_without_resets = || {
-        let freed = (current.body.reset_cells() + current.body.live_cells()).saturating_sub(cells) * CELL_WEIGHT;
-        bytes <= limits.object_bytes_max.saturating_add(freed).min(limit(limits.object_bytes_max, true))
+        let freed = (current.body.reset_cells() + current.body.live_cells()).saturating_sub(cells)
+            * CELL_WEIGHT;
+        bytes
+            <= limits
+                .object_bytes_max
+                .saturating_add(freed)
+                .min(limit(limits.object_bytes_max, true))
     };
     if grows && (delta.body.live_cells() > 0 || !fits_without_resets())
         || (adds && bytes > limit(limits.object_bytes_max, true))
@@ -274,10 +308,13 @@ fn validate_history(
 
     // No delete frees what is gone, so it must not take the space of the content.
     let before = current.gone.reserved_weight();
-    let bytes = before - current.gone.touched(&delta.gone).reserved_weight() + joined.gone.reserved_weight();
+    let bytes = before - current.gone.touched(&delta.gone).reserved_weight()
+        + joined.gone.reserved_weight();
     let bytes_max = limits.object_bytes_max / GONE_DIVISOR;
     let adds = || !joined.gone.unknown_to(&current.gone).is_empty();
-    if (bytes > with_reserve(bytes_max) && bytes > before) || (bytes > limit(bytes_max, true) && adds()) {
+    if (bytes > with_reserve(bytes_max) && bytes > before)
+        || (bytes > limit(bytes_max, true) && adds())
+    {
         return Err(ValidationError::TooManyRemovals { bytes, bytes_max });
     }
 
@@ -287,17 +324,25 @@ fn validate_history(
     if added > 0 && current.context.ranges_count() + added > sessions_max {
         let count = sessions(&current.context) + added;
         if count > sessions_max {
-            return Err(ValidationError::TooManySessions { count, count_max: limits.session_actors_max });
+            return Err(ValidationError::TooManySessions {
+                count,
+                count_max: limits.session_actors_max,
+            });
         }
     }
 
     // The gaps of other sessions never keep out a store, or the first write of a session.
-    let all_gaps_count = current.context.all_gaps_count() - known.all_gaps_count() + joined.context.all_gaps_count();
-    let is_crowded = all_gaps_count > with_reserve(limits.gaps_max.saturating_mul(OBJECT_GAPS_FACTOR));
+    let all_gaps_count =
+        current.context.all_gaps_count() - known.all_gaps_count() + joined.context.all_gaps_count();
+    let is_crowded =
+        all_gaps_count > with_reserve(limits.gaps_max.saturating_mul(OBJECT_GAPS_FACTOR));
     for actor in joined.context.actors() {
-        let count_max = if is_crowded && actor.is_session() { CROWDED_GAPS_MAX } else { limits.gaps_max };
+        let count_max =
+            if is_crowded && actor.is_session() { CROWDED_GAPS_MAX } else { limits.gaps_max };
         let count = joined.context.gaps_count(actor);
-        if count > with_reserve(count_max) && (count > known.gaps_count(actor) || opens_gap(&known, delta, actor)) {
+        if count > with_reserve(count_max)
+            && (count > known.gaps_count(actor) || opens_gap(&known, delta, actor))
+        {
             return Err(ValidationError::TooManyGaps { count, count_max });
         }
     }
@@ -308,12 +353,17 @@ fn validate_history(
 fn opens_gap(known: &Context, delta: &Object, actor: Actor) -> bool {
     let is_known = |n: u64| n == 0 || known.covers(Dot { actor, n });
     let own = delta.context.of_actors(std::iter::once(actor));
-    own.ranges().any(|(_, lo, hi)| ![lo, lo + 1, hi, hi.saturating_add(1)].into_iter().any(is_known))
+    own.ranges()
+        .any(|(_, lo, hi)| ![lo, lo + 1, hi, hi.saturating_add(1)].into_iter().any(is_known))
 }
 
 /// Checks the bytes of a path that the object does not have yet. A longer path that is stored stays usable.
 fn validate_path(bytes: usize) -> Result<(), ValidationError> {
-    if bytes > PATH_BYTES_MAX { Err(ValidationError::PathTooLong { bytes, bytes_max: PATH_BYTES_MAX }) } else { Ok(()) }
+    if bytes > PATH_BYTES_MAX {
+        Err(ValidationError::PathTooLong { bytes, bytes_max: PATH_BYTES_MAX })
+    } else {
+        Ok(())
+    }
 }
 
 struct Validation<'a> {
@@ -348,7 +398,10 @@ impl<'a> Validation<'a> {
             }
             if !self.seen.covers_all(context) && here.is_none() {
                 if spot.path.len() > DEPTH_MAX {
-                    return Err(ValidationError::TooDeep { depth: spot.path.len(), depth_max: DEPTH_MAX });
+                    return Err(ValidationError::TooDeep {
+                        depth: spot.path.len(),
+                        depth_max: DEPTH_MAX,
+                    });
                 }
                 validate_path(spot.path.iter().map(String::len).sum())?;
             }
@@ -357,10 +410,18 @@ impl<'a> Validation<'a> {
     }
 
     /// Checks the place to which `path` leads, and all below it.
-    fn body(&self, current: &Body, delta: &'a Body, path: &mut Vec<&'a String>) -> Result<(), ValidationError> {
+    fn body(
+        &self,
+        current: &Body,
+        delta: &'a Body,
+        path: &mut Vec<&'a String>,
+    ) -> Result<(), ValidationError> {
         for wanted in TypeTag::ALL.into_iter().filter(|tag| self.adds(*tag, current, delta)) {
             if wanted == TypeTag::Map && path.len() >= self.limits.map_depth_max {
-                return Err(ValidationError::TooDeep { depth: path.len() + 1, depth_max: self.limits.map_depth_max });
+                return Err(ValidationError::TooDeep {
+                    depth: path.len() + 1,
+                    depth_max: self.limits.map_depth_max,
+                });
             }
             self.check_type(wanted, current, delta, path)?;
         }
@@ -419,17 +480,28 @@ impl<'a> Validation<'a> {
             let too_deep = |depth| Err(ValidationError::JsonTooDeep { depth });
             entry.value.excess_depth().map_or(Ok(()), too_deep)
         })?;
-        set.iter().chain(marks.iter()).try_for_each(|(element, _)| self.bytes(element.bytes_count()))
+        set.iter()
+            .chain(marks.iter())
+            .try_for_each(|(element, _)| self.bytes(element.bytes_count()))
     }
 
     fn bytes(&self, bytes: usize) -> Result<(), ValidationError> {
         let bytes_max = self.limits.value_bytes_max;
-        if bytes > bytes_max { Err(ValidationError::ValueTooLarge { bytes, bytes_max }) } else { Ok(()) }
+        if bytes > bytes_max {
+            Err(ValidationError::ValueTooLarge { bytes, bytes_max })
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks the number of siblings that are shown, and also that of all siblings: a write looks at the expired ones,
     /// too.
-    fn siblings(&self, current: &Body, delta: &Body, path: &[&String]) -> Result<(), ValidationError> {
+    fn siblings(
+        &self,
+        current: &Body,
+        delta: &Body,
+        path: &[&String],
+    ) -> Result<(), ValidationError> {
         let added = delta.register.iter().filter(|(dot, _)| !self.seen.covers(*dot)).count();
         if added == 0 || current.register.len() + added <= self.limits.siblings_max {
             return Ok(());
@@ -437,13 +509,16 @@ impl<'a> Validation<'a> {
         let removed = self.removed(TypeTag::Register, path);
         let end = |dot| end_of_removed(&removed, dot);
         let is_shown = |dot: &Dot| !current.is_hidden(*dot, self.wall);
-        let shown =
-            (current.register.dots().filter(is_shown).count(), spared(&current.register, end).filter(is_shown).count());
+        let shown = (
+            current.register.dots().filter(is_shown).count(),
+            spared(&current.register, end).filter(is_shown).count(),
+        );
         let all = (current.register.len(), spared(&current.register, end).count());
         let count_max = self.limits.siblings_max;
         for ((before, kept), count_max) in [(shown, count_max), (all, count_max * EXPIRED_FACTOR)] {
             let count = kept + added;
-            if count > count_max && (count > before || count > count_max * SIBLINGS_EXCHANGE_FACTOR) {
+            if count > count_max && (count > before || count > count_max * SIBLINGS_EXCHANGE_FACTOR)
+            {
                 return Err(ValidationError::TooManySiblings { count, count_max });
             }
         }
@@ -525,7 +600,11 @@ mod tests {
         check_at(state, operation, WallTime(0))
     }
 
-    fn check_at(state: &Object, operation: &Operation, wall: WallTime) -> Result<(), ValidationError> {
+    fn check_at(
+        state: &Object,
+        operation: &Operation,
+        wall: WallTime,
+    ) -> Result<(), ValidationError> {
         validate(state, &delta(2, 1, operation, state), &Limits::default(), wall)
     }
 
@@ -552,7 +631,8 @@ mod tests {
 
     #[test]
     fn a_delta_above_the_limit_is_refused_even_if_its_content_was_removed() {
-        let limits = Limits { object_bytes_max: 1_000, value_bytes_max: 1_000, ..Limits::default() };
+        let limits =
+            Limits { object_bytes_max: 1_000, value_bytes_max: 1_000, ..Limits::default() };
         let large = state(&(900..1_000).map(element).collect::<Vec<_>>());
         let emptied = Object::of_context(large.context.clone());
         assert!(matches!(
@@ -567,7 +647,9 @@ mod tests {
         let add = Operation::CounterAdd { by: 1 };
         let add_in_field = field(Operation::CounterAdd { by: 1 });
         let set = state(&[element(1)]);
-        let wrong = |field| Err(ValidationError::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter, field });
+        let wrong = |field| {
+            Err(ValidationError::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter, field })
+        };
         assert_eq!(check(&set, &add), wrong(Path::new()));
         assert_eq!(check(&state(&[field(element(1))]), &add_in_field), wrong(vec!["f".into()]));
         assert!(check(&set, &add_in_field).is_err());
@@ -593,27 +675,42 @@ mod tests {
 
     #[test]
     fn expired_values_do_not_count_as_content_of_another_type_or_as_siblings() {
-        let until =
-            |end| Operation::AddSibling { value: Value { expires_at: Some(WallTime(end)), ..Value::json("true") } };
+        let until = |end| Operation::AddSibling {
+            value: Value { expires_at: Some(WallTime(end)), ..Value::json("true") },
+        };
         let add = Operation::CounterAdd { by: 1 };
-        for (there, operation) in [(until(100), add.clone()), (field(until(100)), field(add.clone()))] {
+        for (there, operation) in
+            [(until(100), add.clone()), (field(until(100)), field(add.clone()))]
+        {
             let register = state(std::slice::from_ref(&there));
-            assert!(matches!(check_at(&register, &operation, WallTime(99)), Err(ValidationError::WrongType { .. })));
+            assert!(matches!(
+                check_at(&register, &operation, WallTime(99)),
+                Err(ValidationError::WrongType { .. })
+            ));
             assert_eq!(check_at(&register, &operation, WallTime(100)), Ok(()));
         }
 
         let field_of_a_map = field(add.clone());
         assert_eq!(check_at(&state(&[until(100)]), &field_of_a_map, WallTime(100)), Ok(()));
         let one_lives = state(&[until(100), until(101)]);
-        assert!(matches!(check_at(&one_lives, &add, WallTime(100)), Err(ValidationError::WrongType { .. })));
+        assert!(matches!(
+            check_at(&one_lives, &add, WallTime(100)),
+            Err(ValidationError::WrongType { .. })
+        ));
 
         let full = state(&(0..64).map(|_| until(100)).collect::<Vec<_>>());
-        assert!(matches!(check_at(&full, &until(200), WallTime(99)), Err(ValidationError::TooManySiblings { .. })));
+        assert!(matches!(
+            check_at(&full, &until(200), WallTime(99)),
+            Err(ValidationError::TooManySiblings { .. })
+        ));
         assert_eq!(check_at(&full, &until(200), WallTime(100)), Ok(()));
         let many = state(&(0..1_024).map(|_| until(100)).collect::<Vec<_>>());
         let refused = Err(ValidationError::TooManySiblings { count: 1_025, count_max: 1_024 });
         assert_eq!(check_at(&many, &until(200), WallTime(100)), refused);
-        assert_eq!(check_at(&many, &Operation::Replace { value: Value::json("1") }, WallTime(100)), Ok(()));
+        assert_eq!(
+            check_at(&many, &Operation::Replace { value: Value::json("1") }, WallTime(100)),
+            Ok(())
+        );
     }
 
     #[test]
@@ -622,7 +719,11 @@ mod tests {
         both.merge_into(&delta(3, 1, &Operation::CounterAdd { by: 1 }, &Object::default()));
         assert_eq!(both.live_types().collect::<Vec<_>>(), [TypeTag::Register, TypeTag::Counter]);
         assert!(check(&both, &sibling("2")).is_err());
-        for resolution in [Operation::Replace { value: Value::json("2") }, Operation::CounterReset, Operation::Delete] {
+        for resolution in [
+            Operation::Replace { value: Value::json("2") },
+            Operation::CounterReset,
+            Operation::Delete,
+        ] {
             assert_eq!(check(&both, &resolution), Ok(()));
         }
     }
@@ -631,14 +732,26 @@ mod tests {
     fn values_and_siblings_and_depth_have_limits() {
         let limits = Limits::default();
         let large = "v".repeat(limits.value_bytes_max + 1);
-        assert!(matches!(check(&Object::default(), &sibling(&large)), Err(ValidationError::ValueTooLarge { .. })));
-        assert!(matches!(check(&Object::default(), &element(large.len())), Err(ValidationError::ValueTooLarge { .. })));
+        assert!(matches!(
+            check(&Object::default(), &sibling(&large)),
+            Err(ValidationError::ValueTooLarge { .. })
+        ));
+        assert!(matches!(
+            check(&Object::default(), &element(large.len())),
+            Err(ValidationError::ValueTooLarge { .. })
+        ));
         let full = state(&(0..64).map(|n| sibling(&n.to_string())).collect::<Vec<_>>());
-        assert_eq!(check(&full, &sibling("x")), Err(ValidationError::TooManySiblings { count: 65, count_max: 64 }));
+        assert_eq!(
+            check(&full, &sibling("x")),
+            Err(ValidationError::TooManySiblings { count: 65, count_max: 64 })
+        );
         assert_eq!(check(&full, &Operation::Replace { value: Value::json("x") }), Ok(()));
         let nested = |depth| (0..depth).fold(Operation::Enable, |inner, _| field(inner));
         assert_eq!(check(&Object::default(), &nested(8)), Ok(()));
-        assert_eq!(check(&Object::default(), &nested(9)), Err(ValidationError::TooDeep { depth: 9, depth_max: 8 }));
+        assert_eq!(
+            check(&Object::default(), &nested(9)),
+            Err(ValidationError::TooDeep { depth: 9, depth_max: 8 })
+        );
         let list = |depth: usize| sibling(&["[".repeat(depth), "]".repeat(depth)].concat());
         assert_eq!(check(&Object::default(), &field(list(128))), Ok(()));
         let refused = Err(ValidationError::JsonTooDeep { depth: 129 });
@@ -649,20 +762,32 @@ mod tests {
     #[test]
     fn an_outline_has_the_weight_and_the_context_of_the_merged_object() {
         let inner = [element(3), Operation::CounterAdd { by: 2 }, sibling("1"), Operation::Enable];
-        let other = |operation: Operation| Operation::MapUpdate { field: "g".into(), operation: Box::new(operation) };
-        let deep = inner.iter().flat_map(|one| [field(one.clone()), field(field(one.clone())), other(one.clone())]);
+        let other = |operation: Operation| Operation::MapUpdate {
+            field: "g".into(),
+            operation: Box::new(operation),
+        };
+        let deep = inner
+            .iter()
+            .flat_map(|one| [field(one.clone()), field(field(one.clone())), other(one.clone())]);
         let all: Vec<Operation> = inner.iter().cloned().chain(deep).collect();
-        let removals = [Operation::SetClear, Operation::Delete, Operation::CounterReset, Operation::Disable];
+        let removals =
+            [Operation::SetClear, Operation::Delete, Operation::CounterReset, Operation::Disable];
         let remove_field = Operation::MapRemove { field: "f".into() };
         for count in 0..=all.len() {
             let before = state(&all[..count]);
             let nested = removals.iter().cloned().map(field);
-            for operation in all.iter().chain(&removals).cloned().chain(nested).chain([remove_field.clone()]) {
+            for operation in
+                all.iter().chain(&removals).cloned().chain(nested).chain([remove_field.clone()])
+            {
                 let delta = delta(2, 1, &operation, &before);
                 let joined = merge(&before, &delta);
                 let outline = before.outline_with(&delta);
                 let context = joined.context.of_actors(outline.context.actors());
-                assert_eq!((outline.weight, outline.context), (joined.weight, context), "{operation:?}");
+                assert_eq!(
+                    (outline.weight, outline.context),
+                    (joined.weight, context),
+                    "{operation:?}"
+                );
             }
         }
     }
@@ -678,11 +803,16 @@ mod tests {
 
     /// Lets three replicas validate a delta each at the same time, again and again. Returns the object once all are
     /// refused.
-    fn grow_concurrently(mut object: Object, limits: &Limits, next: impl Fn(&Object, u64) -> Object) -> Object {
+    fn grow_concurrently(
+        mut object: Object,
+        limits: &Limits,
+        next: impl Fn(&Object, u64) -> Object,
+    ) -> Object {
         for round in 1..1_000 {
             let deltas = (0..3).map(|replica| next(&object, 3 * round + replica));
-            let validated: Vec<_> =
-                deltas.filter(|delta| validate(&object, delta, limits, WallTime(0)).is_ok()).collect();
+            let validated: Vec<_> = deltas
+                .filter(|delta| validate(&object, delta, limits, WallTime(0)).is_ok())
+                .collect();
             if validated.is_empty() {
                 return object;
             }
@@ -700,14 +830,22 @@ mod tests {
 
     #[test]
     fn replicas_that_validate_swaps_at_the_same_time_cannot_grow_an_object_without_end() {
-        let limits = Limits { object_bytes_max: 64 << 10, siblings_max: 4, gaps_max: 4, ..Limits::default() };
+        let limits = Limits {
+            object_bytes_max: 64 << 10,
+            siblings_max: 4,
+            gaps_max: 4,
+            ..Limits::default()
+        };
         let nothing = Object::default();
 
         let set = grow_concurrently(state(&[element(10_000)]), &limits, |object, n| {
             exchange(object, delta(n, 1, &element(10_000 - n as usize), &nothing))
         });
         assert!(set.weight() < 2 * limits.object_bytes_max);
-        assert_eq!(validate(&set, &delta(2, 1, &Operation::SetClear, &set), &limits, WallTime(0)), Ok(()));
+        assert_eq!(
+            validate(&set, &delta(2, 1, &Operation::SetClear, &set), &limits, WallTime(0)),
+            Ok(())
+        );
 
         let register = grow_concurrently(state(&[sibling("1")]), &limits, |object, n| {
             exchange(object, delta(n, 1, &sibling("1"), &nothing))
@@ -729,8 +867,9 @@ mod tests {
     fn only_sessions_crowd_an_object_and_only_new_ones_are_kept_out() {
         let limits = Limits { crowd_sessions_max: 2, ..Limits::default() };
         let session = |number| Actor::session(20_000, number);
-        let written_by =
-            |actors: &[Actor]| Object::of_context(actors.iter().map(|&actor| Dot { actor, n: 1 }).collect());
+        let written_by = |actors: &[Actor]| {
+            Object::of_context(actors.iter().map(|&actor| Dot { actor, n: 1 }).collect())
+        };
 
         assert!(!limits.crowds_out(&written_by(&[Actor(1), Actor(2), session(1)]), session(3)));
         let crowded = written_by(&[session(1), session(2)]);
@@ -743,17 +882,27 @@ mod tests {
         let limits = Limits { object_bytes_max: 64 << 10, ..Limits::default() };
         let write = |n: u64, bytes: usize| {
             let operation = Box::new(sibling(&"1".repeat(bytes)));
-            delta(1, n, &Operation::MapUpdate { field: n.to_string(), operation }, &Object::default())
+            delta(
+                1,
+                n,
+                &Operation::MapUpdate { field: n.to_string(), operation },
+                &Object::default(),
+            )
         };
         let mut object = write(1, 10_000);
         for n in 2..100 {
             object.merge_into(&write(n, 1));
         }
 
-        let grown = grow_concurrently(object, &limits, |object, n| exchange(object, write(n - 1, 10_000)));
+        let grown =
+            grow_concurrently(object, &limits, |object, n| exchange(object, write(n - 1, 10_000)));
         assert!(grown.weight() < 2 * limits.object_bytes_max);
         let last = grown.body.dots().next().unwrap();
-        assert_eq!(validate(&grown, &write(last.n, 10_000), &limits, WallTime(0)), Ok(()), "a repeat adds nothing");
+        assert_eq!(
+            validate(&grown, &write(last.n, 10_000), &limits, WallTime(0)),
+            Ok(()),
+            "a repeat adds nothing"
+        );
     }
 
     #[test]
@@ -761,7 +910,8 @@ mod tests {
         let limits = Limits { object_bytes_max: 64 << 10, ..Limits::default() };
         let reset = |field: u16, last_day: u16| {
             let actor = Actor::incarnation(1).until(Day(last_day));
-            let counter = Counter::from_cells([(actor, Cell { pr: 1, ..Cell::default() })].into_iter());
+            let counter =
+                Counter::from_cells([(actor, Cell { pr: 1, ..Cell::default() })].into_iter());
             let map = Keyed::one(format!("{field:01000}"), Body { counter, ..Body::default() });
             Object::new(Context::default(), Body { map, ..Body::default() })
         };
@@ -784,7 +934,8 @@ mod tests {
         let limits = Limits { object_bytes_max: 64 << 10, ..Limits::default() };
         let actor = Actor::session(20_000, 1);
         let removal = |n: u64| {
-            let spot = Spot { path: Vec::new(), part: Part::Element(Element::Text(format!("{n:0500}"))) };
+            let spot =
+                Spot { path: Vec::new(), part: Part::Element(Element::Text(format!("{n:0500}"))) };
             let mut removal = Object::default();
             removal.gone.add(&spot, &[Dot { actor, n }].into_iter().collect());
             removal
@@ -836,23 +987,34 @@ mod tests {
         }
         assert_eq!(object.context.actors().count(), 10);
 
-        let mint =
-            Mint { dot: Dot { actor: Actor::incarnation(7), n: 1 }, prev: 0, hlc: object.hlc_max(), total: None };
+        let mint = Mint {
+            dot: Dot { actor: Actor::incarnation(7), n: 1 },
+            prev: 0,
+            hlc: object.hlc_max(),
+            total: None,
+        };
         let delete = bind(&Operation::Delete, &mint, &object).unwrap();
         assert_eq!(validate(&object, &delete, &limits, WallTime(0)), Ok(()));
     }
 
     #[test]
     fn a_long_path_is_refused_unless_it_is_stored() {
-        let write =
-            |bytes| field(Operation::MapUpdate { field: "n".repeat(bytes), operation: Box::new(Operation::Enable) });
+        let write = |bytes| {
+            field(Operation::MapUpdate {
+                field: "n".repeat(bytes),
+                operation: Box::new(Operation::Enable),
+            })
+        };
         let remove = field(Operation::MapRemove { field: "n".repeat(4_096) });
         let refused = Err(ValidationError::PathTooLong { bytes: 4_097, bytes_max: 4_096 });
         let empty = Object::default();
         let stored = state(&[write(4_096)]);
         assert_eq!(check(&empty, &write(4_095)), Ok(()));
         assert_eq!(check(&empty, &write(4_096)), refused);
-        assert_eq!(validate(&empty, &delta(2, 1, &remove, &stored), &Limits::default(), WallTime(0)), refused);
+        assert_eq!(
+            validate(&empty, &delta(2, 1, &remove, &stored), &Limits::default(), WallTime(0)),
+            refused
+        );
         assert_eq!(check(&stored, &write(4_096)), Ok(()));
         assert_eq!(check(&stored, &remove), Ok(()));
     }
@@ -883,15 +1045,30 @@ mod tests {
     fn a_smaller_value_does_not_pay_for_gaps() {
         let object = state(&[sibling(&"1".repeat(10_000))]);
         let shorter = delta(2, 1, &Operation::Replace { value: Value::json("1") }, &object);
-        let with = |count| validate(&object, &with_gaps(shorter.clone(), 2, count), &Limits::default(), WallTime(0));
+        let with = |count| {
+            validate(
+                &object,
+                &with_gaps(shorter.clone(), 2, count),
+                &Limits::default(),
+                WallTime(0),
+            )
+        };
         assert_eq!(with(80), Ok(()));
         assert_eq!(with(81), Err(ValidationError::TooManyGaps { count: 81, count_max: 64 }));
     }
 
     #[test]
     fn an_object_with_many_gaps_takes_one_gap_of_each_further_session() {
-        let object = (10..42).fold(Object::default(), |object, session| with_gaps(object, session, 64));
-        let with = |count| validate(&object, &with_gaps(Object::default(), 2, count), &Limits::default(), WallTime(0));
+        let object =
+            (10..42).fold(Object::default(), |object, session| with_gaps(object, session, 64));
+        let with = |count| {
+            validate(
+                &object,
+                &with_gaps(Object::default(), 2, count),
+                &Limits::default(),
+                WallTime(0),
+            )
+        };
         assert_eq!(with(1), Ok(()));
         assert_eq!(with(2), Err(ValidationError::TooManyGaps { count: 2, count_max: 1 }));
     }
@@ -901,7 +1078,8 @@ mod tests {
         let missing = state(&[element(1)]);
         let mut object = Object::default();
         for n in 1..=5 {
-            let remove = Operation::SetRemove { element: Element::Text(n.to_string().repeat(1 << 20)) };
+            let remove =
+                Operation::SetRemove { element: Element::Text(n.to_string().repeat(1 << 20)) };
             let removal = delta(3, n, &remove, &missing);
             let verdict = validate(&object, &removal, &Limits::default(), WallTime(0));
             assert_eq!(matches!(verdict, Err(ValidationError::TooManyRemovals { .. })), n > 1);
@@ -914,8 +1092,12 @@ mod tests {
     #[test]
     fn a_new_session_can_delete_a_full_object_of_counters() {
         let full = state(&[field(Operation::CounterAdd { by: 1 })]);
-        let limits = Limits { object_bytes_max: full.weight(), session_actors_max: 1, ..Limits::default() };
-        assert_eq!(validate(&full, &delta(2, 1, &Operation::Delete, &full), &limits, WallTime(0)), Ok(()));
+        let limits =
+            Limits { object_bytes_max: full.weight(), session_actors_max: 1, ..Limits::default() };
+        assert_eq!(
+            validate(&full, &delta(2, 1, &Operation::Delete, &full), &limits, WallTime(0)),
+            Ok(())
+        );
     }
 
     #[test]
@@ -937,8 +1119,9 @@ mod tests {
         let mut missing = Context::default();
         missing.insert_range(Actor::session(20_000, 1), 0, 1_000);
         let missing = Object::of_context(missing);
-        let removals =
-            (1..1_000).map(|n| delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &missing));
+        let removals = (1..1_000).map(|n| {
+            delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &missing)
+        });
         let gaps = (1..64).map(|n| delta(1, 2 * n, &Operation::Disable, &Object::default()));
 
         let mut object = Object::default();
@@ -957,9 +1140,11 @@ mod tests {
         let mut seen = Context::default();
         seen.insert_range(Actor::session(20_000, 1), 0, 10_000);
         let row = Object::of_context(seen);
-        let remove = |n: u64| delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &row);
+        let remove =
+            |n: u64| delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &row);
         let gaps = (1..2_000).map(|n| delta(1, 2 * n, &Operation::Disable, &Object::default()));
-        let writes: Vec<_> = (1..200).map(remove).chain(gaps).chain((200..400).map(remove)).collect();
+        let writes: Vec<_> =
+            (1..200).map(remove).chain(gaps).chain((200..400).map(remove)).collect();
 
         let mut whole = row.clone();
         let mut joined = Object::default();
@@ -980,11 +1165,17 @@ mod tests {
         let read = Object::of_context(seen);
         let mut row = Object::default();
         for n in 1..1_000 {
-            row.merge_into(&delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &read));
+            row.merge_into(&delta(
+                2,
+                n,
+                &Operation::SetRemove { element: Element::Int(n as i64) },
+                &read,
+            ));
         }
 
         for round in 0..8 {
-            let gaps = (1..=100).map(|n| Dot { actor: Actor::session(20_000, 1), n: 2 * (100 * round + n) });
+            let gaps = (1..=100)
+                .map(|n| Dot { actor: Actor::session(20_000, 1), n: 2 * (100 * round + n) });
             row.merge_into(&Object::of_context(gaps.collect()));
             row = Object::decode(&row.encode()).unwrap();
         }

@@ -71,12 +71,18 @@ impl Value {
     #[must_use]
     pub fn excess_depth(&self) -> Option<usize> {
         // Each level takes one byte to open and one to close, so smaller values cannot be too deep.
-        let may_be_deep = self.content_type == ContentType::Json && self.bytes.len() > 2 * JSON_DEPTH_MAX;
+        let may_be_deep =
+            self.content_type == ContentType::Json && self.bytes.len() > 2 * JSON_DEPTH_MAX;
         // Counting brackets is far cheaper than following them. Sums of one byte compile to vector instructions.
-        let opened =
-            |chunk: &[u8]| chunk.iter().fold(0_u8, |sum, byte| sum.wrapping_add(matches!(byte, b'[' | b'{').into()));
-        let has_many =
-            || self.bytes.chunks(128).map(|chunk| usize::from(opened(chunk))).sum::<usize>() > JSON_DEPTH_MAX;
+        let opened = |chunk: &[u8]| {
+            chunk
+                .iter()
+                .fold(0_u8, |sum, byte| sum.wrapping_add(matches!(byte, b'[' | b'{').into()))
+        };
+        let has_many = || {
+            self.bytes.chunks(128).map(|chunk| usize::from(opened(chunk))).sum::<usize>()
+                > JSON_DEPTH_MAX
+        };
         let depth = if may_be_deep && has_many() { json_depth(&self.bytes) } else { 0 };
         (depth > JSON_DEPTH_MAX).then_some(depth)
     }
@@ -135,7 +141,9 @@ impl ContentType {
             JSON => Ok(Self::Json),
             BYTES => Ok(Self::Bytes),
             MESSAGE_PACK => Ok(Self::MessagePack),
-            _ if (1..=CONTENT_TYPE_BYTES_MAX).contains(&name.len()) => Ok(Self::Other(MediaType(name.into()))),
+            _ if (1..=CONTENT_TYPE_BYTES_MAX).contains(&name.len()) => {
+                Ok(Self::Other(MediaType(name.into())))
+            }
             _ => Err(ValueError::ContentType { bytes: name.len() }),
         }
     }
@@ -206,9 +214,12 @@ mod tests {
 
     #[test]
     fn nesting_counts_brackets_outside_of_strings() {
-        for (text, depth) in
-            [("1", 0), (r#"{"a":[1,[2]],"b":[]}"#, 3), (r#"["[[[", "\"[[", "\\", [0]]"#, 2), ("]]][", 1)]
-        {
+        for (text, depth) in [
+            ("1", 0),
+            (r#"{"a":[1,[2]],"b":[]}"#, 3),
+            (r#"["[[[", "\"[[", "\\", [0]]"#, 2),
+            ("]]][", 1),
+        ] {
             assert_eq!(json_depth(text.as_bytes()), depth, "{text}");
         }
         let nested = |depth: usize| Value::json(["[".repeat(depth), "]".repeat(depth)].concat());

@@ -18,7 +18,9 @@ use super::register::Entry;
 use super::{Conflict, ContentType, Object, Value, View};
 use crate::causality::{Context, Dot};
 use crate::codec;
-use crate::conditional::{Ballot, Condition, Epoch, IdempotencyKey, Outcome, Stamp, Standing, Unmet, Version};
+use crate::conditional::{
+    Ballot, Condition, Epoch, IdempotencyKey, Outcome, Stamp, Standing, Unmet, Version,
+};
 use crate::id::Actor;
 use crate::msgpack::Reader;
 use crate::query::Query;
@@ -130,7 +132,12 @@ impl Versioned {
     /// Returns the object for a client, which has no stored results, intent or records.
     #[must_use]
     pub fn shown(&self) -> Object {
-        self.with_ledger(&Ledger { stored_results: Vec::new(), intent: None, records: Vec::new(), ..self.ledger })
+        self.with_ledger(&Ledger {
+            stored_results: Vec::new(),
+            intent: None,
+            records: Vec::new(),
+            ..self.ledger
+        })
     }
 
     /// Returns why the key fails `condition` or `filter`, the `where` of a query as JSON; `None` if it meets both. A filter needs
@@ -138,13 +145,16 @@ impl Versioned {
     #[must_use]
     pub fn unmet_check(&self, condition: Condition, filter: Option<&str>) -> Option<Unmet> {
         let Some(value) = &self.value else {
-            let needs_value = filter.is_some() || matches!(condition, Condition::Present | Condition::Version(_));
+            let needs_value =
+                filter.is_some() || matches!(condition, Condition::Present | Condition::Version(_));
             return needs_value.then_some(Unmet::Absent);
         };
         let version = self.ledger.version;
         match condition {
             Condition::Absent => return Some(Unmet::Exists { version }),
-            Condition::Version(wanted) if wanted != version => return Some(Unmet::Changed { version }),
+            Condition::Version(wanted) if wanted != version => {
+                return Some(Unmet::Changed { version });
+            }
             Condition::Always | Condition::Present | Condition::Version(_) => {}
         }
 
@@ -152,14 +162,16 @@ impl Versioned {
         if value.content_type != ContentType::Json {
             return Some(Unmet::NotJson);
         }
-        let is_match = Query::parse_where(filter).is_ok_and(|query| query.matches_json(&value.bytes));
+        let is_match =
+            Query::parse_where(filter).is_ok_and(|query| query.matches_json(&value.bytes));
         (!is_match).then_some(Unmet::Unmatched { version })
     }
 
     /// Returns the bytes of the value, and of the value in the intent.
     #[must_use]
     pub fn values_bytes(&self) -> usize {
-        let pending = self.ledger.intent.as_ref().and_then(|intent| intent.write.as_ref()?.value.as_ref());
+        let pending =
+            self.ledger.intent.as_ref().and_then(|intent| intent.write.as_ref()?.value.as_ref());
         self.value.iter().chain(pending).map(|value| value.bytes.len()).sum()
     }
 
@@ -171,8 +183,12 @@ impl Versioned {
         let mut bytes = BytesMut::with_capacity(LEDGER_BYTES_USUAL);
         codec::encode_to(ledger, &mut bytes);
         let ledger = Value {
-            content_type: ContentType::new(if ledger.intent.is_some() { INTENT_LEDGER } else { LEDGER })
-                .expect("the name is short"),
+            content_type: ContentType::new(if ledger.intent.is_some() {
+                INTENT_LEDGER
+            } else {
+                LEDGER
+            })
+            .expect("the name is short"),
             bytes: bytes.freeze(),
             expires_at: Some(WallTime(0)),
         };
@@ -221,13 +237,19 @@ impl Object {
     #[must_use]
     pub fn client_view(&self, conflict: Conflict, wall: WallTime) -> View {
         let value = Versioned::of(self).and_then(|state| state.expiring_value());
-        value.map_or_else(|| self.view(conflict, wall), |value| View::Register { values: vec![value] })
+        value.map_or_else(
+            || self.view(conflict, wall),
+            |value| View::Register { values: vec![value] },
+        )
     }
 
     /// Returns whether this is a key of a consistent keyspace that has an intent.
     #[must_use]
     pub fn has_intent(&self) -> bool {
-        self.body.register.iter().any(|(dot, entry)| is_ledger(dot) && entry.value.content_type.name() == INTENT_LEDGER)
+        self.body
+            .register
+            .iter()
+            .any(|(dot, entry)| is_ledger(dot) && entry.value.content_type.name() == INTENT_LEDGER)
     }
 
     /// Returns whether this is a key of a consistent keyspace that has a ledger and no value.
@@ -247,7 +269,9 @@ impl Object {
     #[must_use]
     pub fn has_same_write(&self, other: &Self) -> bool {
         // The dates tell most writes apart, and need no decoding.
-        let written_at = |object: &Self| object.body.register.iter().next().map_or(Hlc(0), |(_, entry)| entry.hlc);
+        let written_at = |object: &Self| {
+            object.body.register.iter().next().map_or(Hlc(0), |(_, entry)| entry.hlc)
+        };
         let version = |object: &Self| {
             // The ledger follows the value. Without a value, the key has no version.
             let (_, ledger) = object.body.register.iter().nth(1)?;
@@ -312,7 +336,10 @@ mod tests {
         for a in 10_001..10_006 {
             for b in 10_001..10_006 {
                 let later = Versioned { ballot: Ballot(20_000), ..state(b) };
-                assert_eq!(state(a).object().has_same_write(&later.object()), state(a).version() == later.version());
+                assert_eq!(
+                    state(a).object().has_same_write(&later.object()),
+                    state(a).version() == later.version()
+                );
             }
         }
     }
@@ -324,7 +351,10 @@ mod tests {
         state.set_value(Some(value.clone()));
 
         assert_eq!(state.object().expiring(), []);
-        assert_eq!(state.shown().client_view(Conflict::Siblings, WallTime(9)), View::Register { values: vec![value] });
+        assert_eq!(
+            state.shown().client_view(Conflict::Siblings, WallTime(9)),
+            View::Register { values: vec![value] }
+        );
     }
 
     #[test]
@@ -334,7 +364,9 @@ mod tests {
         assert_eq!(view(10_001), View::Register { values: vec![Value::json("10001")] });
         assert_eq!(view(10_002), View::Absent);
         assert_eq!(state(10_001).object().live().len(), 1);
-        assert!(state(10_002).object().has_only_ledger() && !state(10_001).object().has_only_ledger());
+        assert!(
+            state(10_002).object().has_only_ledger() && !state(10_001).object().has_only_ledger()
+        );
     }
 
     #[test]

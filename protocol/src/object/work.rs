@@ -6,7 +6,8 @@ use crate::causality::{Context, Dot};
 use crate::id::Actor;
 use crate::object::gone::{Gone, Part, Spot};
 use crate::object::{
-    Element, Limits, Mint, Object, Operation, Path, Totals, TypeTag, Value, bind, bind_seen, floors_known, validate,
+    Element, Limits, Mint, Object, Operation, Path, Totals, TypeTag, Value, bind, bind_seen,
+    floors_known, validate,
 };
 use crate::sorted::steps;
 use crate::time::{Day, Hlc, WallTime};
@@ -60,7 +61,9 @@ fn object(kind: usize, size: u64) -> Object {
         let (_, operation) = contents(n).swap_remove(kind);
         object.merge_into(&bind(&operation, &mint(CLIENT, n), &Object::default()).unwrap());
     }
-    object.merge_into(&bind(&in_field("other", Operation::Enable), &mint(OTHER, 1), &Object::default()).unwrap());
+    object.merge_into(
+        &bind(&in_field("other", Operation::Enable), &mint(OTHER, 1), &Object::default()).unwrap(),
+    );
     object
 }
 
@@ -97,7 +100,10 @@ fn deltas(size: u64) -> Vec<(String, Object)> {
     for seen in [[Dot { actor: CLIENT, n: 1 }].into_iter().collect(), all.clone()] {
         let seen = Object::of_context(seen);
         for operation in leaves().iter().flat_map(places) {
-            deltas.push((format!("{operation:?}"), bind(&operation, &mint(CLIENT, size + 1), &seen).unwrap()));
+            deltas.push((
+                format!("{operation:?}"),
+                bind(&operation, &mint(CLIENT, size + 1), &seen).unwrap(),
+            ));
         }
     }
     for (depth, tag) in (0..=8).flat_map(|depth| TypeTag::ALL.map(|tag| (depth, tag))) {
@@ -130,7 +136,8 @@ fn a_delete_that_is_refused_for_its_gaps_does_not_look_at_the_content() {
     }
     let delete = Object::of_context(context);
     let many = steps(|| assert!(validate(&set, &delete, &Limits::default(), NOW).is_err()));
-    let few = steps(|| assert!(validate(&Object::default(), &delete, &Limits::default(), NOW).is_err()));
+    let few =
+        steps(|| assert!(validate(&Object::default(), &delete, &Limits::default(), NOW).is_err()));
     assert!(many < few + 1_000, "{many} steps instead of {few}");
 }
 
@@ -152,7 +159,8 @@ fn a_small_delta_costs_the_same_in_a_small_and_in_a_large_object() {
         for ((what, to_small), (_, to_large)) in deltas(few).into_iter().zip(deltas(many)) {
             // At the limit, a replica also finds out what the merge would make.
             for is_full in [false, true] {
-                let bytes_max = |object: &Object| if is_full { object.weight() } else { usize::MAX };
+                let bytes_max =
+                    |object: &Object| if is_full { object.weight() } else { usize::MAX };
                 let (expected, removed_there) = work(&small, &to_small, bytes_max(&small));
                 let (steps, removed) = work(&large, &to_large, bytes_max(&large));
                 let more = removed.saturating_sub(removed_there);
@@ -183,7 +191,10 @@ fn an_operation_that_has_seen_little_is_bound_at_the_same_cost_in_a_small_and_in
         for operation in leaves().iter().flat_map(places) {
             let expected = bound(&small, &operation);
             let steps = bound(&large, &operation);
-            assert!(steps <= expected + 5, "{name}: {operation:?}: {steps} steps instead of {expected}");
+            assert!(
+                steps <= expected + 5,
+                "{name}: {operation:?}: {steps} steps instead of {expected}"
+            );
         }
     }
 }
@@ -195,17 +206,22 @@ fn content_that_is_not_shown_costs_little_when_a_write_of_another_type_comes() {
         let mut object = Object::default();
         for n in 1..=size {
             let field = format!("f{n}");
-            let written = bind(&in_field(&field, write.clone()), &mint(CLIENT, 2 * n), &Object::default()).unwrap();
+            let written =
+                bind(&in_field(&field, write.clone()), &mint(CLIENT, 2 * n), &Object::default())
+                    .unwrap();
             object.merge_into(&written);
             if let Some(removal) = removal {
-                object
-                    .merge_into(&bind(&in_field(&field, removal.clone()), &mint(CLIENT, 2 * n + 1), &written).unwrap());
+                object.merge_into(
+                    &bind(&in_field(&field, removal.clone()), &mint(CLIENT, 2 * n + 1), &written)
+                        .unwrap(),
+                );
             }
         }
         steps(|| assert_eq!(validate(&object, &flag, &Limits::default(), NOW), Ok(())))
     };
 
-    let expired = Operation::AddSibling { value: Value { expires_at: Some(NOW), ..Value::json("1") } };
+    let expired =
+        Operation::AddSibling { value: Value { expires_at: Some(NOW), ..Value::json("1") } };
     let add = Operation::CounterAdd { by: 1 };
     for (write, removal) in [(expired, None), (add, Some(Operation::CounterReset))] {
         let few = steps_for(1_200, &write, removal.as_ref());
@@ -220,7 +236,9 @@ fn a_merge_does_not_cost_by_what_the_object_declares_gone() {
     // away.
     let object = |size: u64| {
         let mut object = Object::default();
-        let seen = Object::of_context([Dot { actor: OTHER, n: 1 }, Dot { actor: OTHER, n: 3 }].into_iter().collect());
+        let seen = Object::of_context(
+            [Dot { actor: OTHER, n: 1 }, Dot { actor: OTHER, n: 3 }].into_iter().collect(),
+        );
         for n in 1..=size {
             let removal = Operation::SetRemove { element: Element::Int(n as i64) };
             object.merge_into(&bind(&removal, &mint(CLIENT, n), &seen).unwrap());
@@ -231,7 +249,12 @@ fn a_merge_does_not_cost_by_what_the_object_declares_gone() {
     let work = |size: u64| {
         let mut object = object(size);
         // The write of another session that the removals have seen arrives late, and is removed at once.
-        let late = bind(&Operation::SetAdd { element: Element::Int(1) }, &mint(OTHER, 1), &Object::default()).unwrap();
+        let late = bind(
+            &Operation::SetAdd { element: Element::Int(1) },
+            &mint(OTHER, 1),
+            &Object::default(),
+        )
+        .unwrap();
         let steps = steps(|| object.merge_into(&late));
         assert!(object.is_vacant());
         assert_eq!(Object::decode(&object.encode()).as_ref(), Ok(&object));

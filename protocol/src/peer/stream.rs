@@ -35,13 +35,12 @@ impl PeerCall {
     pub fn stream(&self) -> LinkStream {
         match &self.request {
             _ if self.follows_bulk => LinkStream::Bulk,
-            PeerRequest::Replica(ReplicaRequest::Watch(WatchRequest::Show { .. })) | PeerRequest::Node(_) => {
-                LinkStream::Short
-            }
+            PeerRequest::Replica(ReplicaRequest::Watch(WatchRequest::Show { .. }))
+            | PeerRequest::Node(_) => LinkStream::Short,
             PeerRequest::Replica(ReplicaRequest::Watch(_)) => LinkStream::Watches,
-            PeerRequest::Replica(request) => {
-                LinkStream::of_size(request.written_bytes().unwrap_or_else(|| request.query_bytes()))
-            }
+            PeerRequest::Replica(request) => LinkStream::of_size(
+                request.written_bytes().unwrap_or_else(|| request.query_bytes()),
+            ),
             PeerRequest::Repair(_) => LinkStream::Bulk,
         }
     }

@@ -150,17 +150,31 @@ impl PeerScan {
             names_bytes += row.0.len() + row.1.len();
             fits
         });
-        let page = RowsPage { scan: self, summarize, key, finished: finished && rows.len() == read_count, rows };
+        let page = RowsPage {
+            scan: self,
+            summarize,
+            key,
+            finished: finished && rows.len() == read_count,
+            rows,
+        };
         match &summarize.detail {
             Detail::Rows => page.by_row(),
             Detail::Ranges => page.by_range(None, weight),
             Detail::Matches { query, values } => {
-                let query = if query.is_empty() { Some(Query::default()) } else { codec::decode::<Query>(query).ok() };
+                let query = if query.is_empty() {
+                    Some(Query::default())
+                } else {
+                    codec::decode::<Query>(query).ok()
+                };
                 let Some(query) = query.filter(|query| query.check().is_ok()) else {
                     return PeerResponse::Refused(Refusal::Malformed);
                 };
-                let filter =
-                    RowFilter { query: &query, values: *values, conflict: summarize.conflict, wall: summarize.wall };
+                let filter = RowFilter {
+                    query: &query,
+                    values: *values,
+                    conflict: summarize.conflict,
+                    wall: summarize.wall,
+                };
                 page.by_range(Some(filter), weight)
             }
         }
@@ -179,7 +193,8 @@ impl RowFilter<'_> {
         }
         let mut found = RowMatch::default();
         if query.reads_fields() {
-            found.term = query.position_in(object, conflict, wall, weight).ok_or(Mismatch::Filtered)?.0;
+            found.term =
+                query.position_in(object, conflict, wall, weight).ok_or(Mismatch::Filtered)?.0;
             found.totals = query.totals(object, conflict, wall);
             *weight += found.bytes_count();
         }
@@ -195,20 +210,30 @@ impl RowFilter<'_> {
     /// Does the same for a row of a consistent keyspace; `None` if its proposer must decide. The result counts only if a
     /// majority has these bytes.
     #[must_use]
-    pub fn check_vote(self, object: &Bytes, weight: &mut usize) -> Option<Result<RowMatch, Mismatch>> {
+    pub fn check_vote(
+        self,
+        object: &Bytes,
+        weight: &mut usize,
+    ) -> Option<Result<RowMatch, Mismatch>> {
         *weight += object.len();
         let state = voted_state(object, self.wall)?;
         let is_whole = self.values && self.query.select.is_empty();
-        let shown = |found| if is_whole { RowMatch { object: state.shown().encode(), ..found } } else { found };
+        let shown = |found| {
+            if is_whole { RowMatch { object: state.shown().encode(), ..found } } else { found }
+        };
         Some(self.check(object, weight).map(shown))
     }
 }
 
 /// Returns the state in a row, if its replica stands for it, and a read would show it as it is.
 fn voted_state(object: &Bytes, wall: WallTime) -> Option<Versioned> {
-    let object = Object::decode_shared(object).ok().filter(|object| Standing::of(object.context()).is_vote())?;
+    let object = Object::decode_shared(object)
+        .ok()
+        .filter(|object| Standing::of(object.context()).is_vote())?;
     Versioned::of(&object).filter(|Versioned { ledger, .. }| {
-        ledger.intent.is_none() && ledger.lease.is_none() && ledger.expires_at.is_none_or(|end| wall < end)
+        ledger.intent.is_none()
+            && ledger.lease.is_none()
+            && ledger.expires_at.is_none_or(|end| wall < end)
     })
 }
 
@@ -228,15 +253,23 @@ impl RowsPage<'_> {
             return PeerResponse::Rows { rows: self.rows, finished: self.finished };
         }
         let summary = |(collection, key, object): &NamedRow| {
-            let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
+            let place = Place {
+                keyspace: self.scan.keyspace,
+                collection: collection.clone(),
+                key: key.clone(),
+            };
             let summary = RowSummary {
                 digest: Digest::of_encoded(self.key, &place, object),
                 bytes: u32::try_from(object.len()).unwrap_or(u32::MAX),
-                may_be_live: Object::is_absent_in(object, conflict, wall) == Ok(false) || self.needs_proposer(object),
+                may_be_live: Object::is_absent_in(object, conflict, wall) == Ok(false)
+                    || self.needs_proposer(object),
             };
             (place.collection, place.key, summary)
         };
-        PeerResponse::Summaries { rows: self.rows.iter().map(summary).collect(), finished: self.finished }
+        PeerResponse::Summaries {
+            rows: self.rows.iter().map(summary).collect(),
+            finished: self.finished,
+        }
     }
 
     fn by_range(&self, filter: Option<RowFilter<'_>>, weight: &mut usize) -> PeerResponse {
@@ -256,7 +289,9 @@ impl RowsPage<'_> {
             }
             let is_last = at + 1 == self.rows.len() || *weight >= WEIGHT_MAX;
             let ends_range = is_last || is_boundary(&row.0, &row.1);
-            let ends_run = ends_range || run.found.is_some() || RUNS_COUNT_MIN * run.rows_count() >= self.rows.len();
+            let ends_run = ends_range
+                || run.found.is_some()
+                || RUNS_COUNT_MIN * run.rows_count() >= self.rows.len();
             if filter.is_some() && ends_run {
                 runs.push((row.0.clone(), row.1.clone(), take(&mut run)));
             }
@@ -275,7 +310,12 @@ impl RowsPage<'_> {
     }
 
     /// Adds a row to a run. A match takes its size from `bytes_left`.
-    fn extend(run: &mut RowRun, row: &NamedRow, checked: Option<Result<RowMatch, Mismatch>>, bytes_left: &mut usize) {
+    fn extend(
+        run: &mut RowRun,
+        row: &NamedRow,
+        checked: Option<Result<RowMatch, Mismatch>>,
+        bytes_left: &mut usize,
+    ) {
         let bytes = u32::try_from(bytes_of(row)).unwrap_or(u32::MAX);
         run.bytes = run.bytes.saturating_add(bytes);
         match checked {
@@ -293,22 +333,33 @@ impl RowsPage<'_> {
     }
 
     /// Returns the summary of the rows `first..end`.
-    fn range(&self, first: usize, end: usize, runs: Option<Vec<(Bytes, Bytes, RowRun)>>) -> RangeSummary {
+    fn range(
+        &self,
+        first: usize,
+        end: usize,
+        runs: Option<Vec<(Bytes, Bytes, RowRun)>>,
+    ) -> RangeSummary {
         let before = |at: usize| self.rows[..at].last().map(|row| (row.0.clone(), row.1.clone()));
         let last = before(end).filter(|_| !self.finished || end < self.rows.len());
-        let (collection, key) = before(first).or_else(|| self.scan.after.clone()).unwrap_or_default();
+        let (collection, key) =
+            before(first).or_else(|| self.scan.after.clone()).unwrap_or_default();
 
         // One long input is hashed several times faster than its parts.
         let rows = &self.rows[first..end];
-        let mut content =
-            Vec::with_capacity(1 + rows.iter().map(|row| 3 * size_of::<u64>() + bytes_of(row)).sum::<usize>());
+        let mut content = Vec::with_capacity(
+            1 + rows.iter().map(|row| 3 * size_of::<u64>() + bytes_of(row)).sum::<usize>(),
+        );
         content.push(u8::from(last.is_none()));
         for part in rows.iter().flat_map(|row| [&row.0, &row.1, &row.2]) {
             content.extend_from_slice(&(part.len() as u64).to_be_bytes());
             content.extend_from_slice(part);
         }
         let after = Place { keyspace: self.scan.keyspace, collection, key };
-        RangeSummary { last, digest: Digest::of_encoded(self.key, &after, blake3::hash(&content).as_bytes()), runs }
+        RangeSummary {
+            last,
+            digest: Digest::of_encoded(self.key, &after, blake3::hash(&content).as_bytes()),
+            runs,
+        }
     }
 
     /// Returns whether a read of a consistent key can show another state, although a majority has this one.
@@ -321,8 +372,11 @@ impl RangeSummary {
     /// Returns about the bytes that the summary takes in a message.
     #[must_use]
     pub fn bytes_count(&self) -> usize {
-        let runs =
-            self.runs.iter().flatten().map(|(collection, key, run)| collection.len() + key.len() + run.shown_bytes());
+        let runs = self
+            .runs
+            .iter()
+            .flatten()
+            .map(|(collection, key, run)| collection.len() + key.len() + run.shown_bytes());
         let last = self.last.iter().map(|(collection, key)| collection.len() + key.len());
         size_of::<Digest>() + runs.chain(last).sum::<usize>()
     }
@@ -332,7 +386,9 @@ impl RowRun {
     /// Returns the number of all rows.
     #[must_use]
     pub fn rows_count(&self) -> usize {
-        self.deleted_count as usize + self.filtered_count as usize + usize::from(self.found.is_some())
+        self.deleted_count as usize
+            + self.filtered_count as usize
+            + usize::from(self.found.is_some())
     }
 
     /// Returns the size of the match, if there is one.
@@ -357,7 +413,9 @@ fn bytes_of(row: &NamedRow) -> usize {
 
 /// Returns whether a row ends a range, by a multiplicative hash. Chosen names can only make ranges longer or shorter.
 fn is_boundary(collection: &[u8], key: &[u8]) -> bool {
-    let mix = |hash: u64, byte: &u8| (hash.rotate_left(26) ^ u64::from(*byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mix = |hash: u64, byte: &u8| {
+        (hash.rotate_left(26) ^ u64::from(*byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    };
     collection.iter().chain(key).fold(0, mix) < u64::MAX / RANGE_ROWS_COUNT
 }
 

@@ -38,7 +38,12 @@ impl AccessCheck {
     ///
     /// # Errors
     /// `bad_request`: the path has more parts than the keyspace's layout.
-    pub fn new(rights: Rights, keyspace: KeyspaceName, spec: KeyspaceSpec, path: &str) -> Result<Self, RequestError> {
+    pub fn new(
+        rights: Rights,
+        keyspace: KeyspaceName,
+        spec: KeyspaceSpec,
+        path: &str,
+    ) -> Result<Self, RequestError> {
         let mut parts = path.split_terminator('/').map(decode_part);
         let collection = match spec.layout {
             KeyspaceLayout::Collection => parts.next(),
@@ -66,7 +71,11 @@ impl AccessCheck {
     pub fn verdicts(&self, row: Option<&Group>) -> [ExplainedVerdict; 4] {
         RIGHTS.map(|(name, right)| {
             let verdict = self.verdict(right, row);
-            ExplainedVerdict { right: name, allowed: verdict.is_ok(), reason: verdict.unwrap_or_else(|reason| reason) }
+            ExplainedVerdict {
+                right: name,
+                allowed: verdict.is_ok(),
+                reason: verdict.unwrap_or_else(|reason| reason),
+            }
         })
     }
 
@@ -87,7 +96,8 @@ impl AccessCheck {
         let member = role.map_or_else(|| "no role".to_owned(), |role| format!("the role {role}"));
         let visibility = if row.is_public { "published" } else { "private" };
         let standing = format!("the caller has {member} in the {visibility} {kind} {id}");
-        let rights = self.rights.with_groups([(kind, id, GroupStanding { role, is_public: row.is_public })]);
+        let rights =
+            self.rights.with_groups([(kind, id, GroupStanding { role, is_public: row.is_public })]);
         match self.allowing(&rights, right) {
             Some(grant) => Ok(format!("{}; {standing}", cause(&grant, right))),
             None => Err(format!("it needs the role {}; {standing}", enough.join(" or "))),
@@ -97,12 +107,20 @@ impl AccessCheck {
     /// Returns the first grant that gives a right, and prefers one without `fields=`.
     fn allowing(&self, rights: &Rights, right: Right) -> Option<Grant> {
         // By address alone, a `write` with `fields=` only creates. The rest depends on the content.
-        let is_by_content = right == Right::Write || (right == Right::Delete && !self.is_consistent);
+        let is_by_content =
+            right == Right::Write || (right == Right::Delete && !self.is_consistent);
         let gives = |grant: &Grant| {
             grant.allows(self.action(right))
-                || (is_by_content && grant.right() == Right::Write && grant.allows(self.action(Right::Create)))
+                || (is_by_content
+                    && grant.right() == Right::Write
+                    && grant.allows(self.action(Right::Create)))
         };
-        rights.describe().grants.into_iter().filter(gives).min_by_key(|grant| grant.fields().is_some())
+        rights
+            .describe()
+            .grants
+            .into_iter()
+            .filter(gives)
+            .min_by_key(|grant| grant.fields().is_some())
     }
 
     /// Explains a refusal that no role could change, and names a grant that comes close.
@@ -113,7 +131,8 @@ impl AccessCheck {
 
         if let Some(grant) = grants.iter().find(|grant| grant.allows(self.action(Right::Create))) {
             format!("`{grant}` covers this address, but does not include this right")
-        } else if let Some(grant) = grants.iter().find(|grant| grant.keys().is_some() && grant.right().includes(right))
+        } else if let Some(grant) =
+            grants.iter().find(|grant| grant.keys().is_some() && grant.right().includes(right))
         {
             format!("`{grant}` covers only the keys with that prefix, in exactly that collection")
         } else {
@@ -125,7 +144,11 @@ impl AccessCheck {
     fn roles(&self) -> impl Iterator<Item = &str> {
         let roles = self.group().and_then(|(kind, _)| self.rights.policy()?.file().group.get(kind));
         let is_user = self.rights.user().is_some();
-        roles.into_iter().flatten().map(|(role, _)| role.as_str()).filter(move |role| is_user || *role == PUBLIC_ROLE)
+        roles
+            .into_iter()
+            .flatten()
+            .map(|(role, _)| role.as_str())
+            .filter(move |role| is_user || *role == PUBLIC_ROLE)
     }
 
     fn with_role(&self, role: &str) -> Rights {
@@ -134,7 +157,12 @@ impl AccessCheck {
     }
 
     fn action(&self, right: Right) -> Action<'_> {
-        Action { right, keyspace: &self.keyspace, collection: self.collection.as_deref(), key: self.key.as_deref() }
+        Action {
+            right,
+            keyspace: &self.keyspace,
+            collection: self.collection.as_deref(),
+            key: self.key.as_deref(),
+        }
     }
 }
 
@@ -145,8 +173,12 @@ fn cause(grant: &Grant, right: Right) -> String {
     }
 }
 
-const RIGHTS: [(&str, Right); 4] =
-    [("read", Right::Read), ("create", Right::Create), ("write", Right::Write), ("delete", Right::Delete)];
+const RIGHTS: [(&str, Right); 4] = [
+    ("read", Right::Read),
+    ("create", Right::Create),
+    ("write", Right::Write),
+    ("delete", Right::Delete),
+];
 
 #[cfg(test)]
 mod tests {
@@ -181,9 +213,11 @@ mod tests {
         let policy = policy();
         let id = policy.user_id("main", "ada").unwrap();
         let rights = Rights::under(&policy, policy.presume(id, &Profile::default()).0);
-        let spec = KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Lww));
+        let spec =
+            KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Lww));
         let path = format!("site:{}:notes/1", GroupId([7; 16]));
-        let check = AccessCheck::new(rights, KeyspaceName::new("app").unwrap(), spec, &path).unwrap();
+        let check =
+            AccessCheck::new(rights, KeyspaceName::new("app").unwrap(), spec, &path).unwrap();
         let verdicts = |role: &str| {
             let members = [(id, GroupMember { role: role.into(), inviter: None })].into();
             check.verdicts(Some(&Group { kind: "site".into(), members, ..Group::default() }))
@@ -193,14 +227,18 @@ mod tests {
         assert_eq!(verdicts("admin").map(|one| one.allowed), [true, false, false, true]);
         assert!(verdicts("author")[2].reason.starts_with("it needs the role editor;"));
         assert!(verdicts("editor")[2].reason.contains("only the fields of `note`"));
-        assert!(check.verdicts(None).iter().all(|one| !one.allowed && one.reason.ends_with("does not exist")));
+        assert!(
+            check
+                .verdicts(None)
+                .iter()
+                .all(|one| !one.allowed && one.reason.ends_with("does not exist"))
+        );
     }
 
     #[test]
     fn a_profile_gives_the_grants_of_a_token_except_those_from_claims() {
         let policy = policy();
-        let claims =
-            json!({ "sub": "ada", "preferred_username": format!("\u{1b}a{}", "ä".repeat(99)), "email": "a@b" });
+        let claims = json!({ "sub": "ada", "preferred_username": format!("\u{1b}a{}", "ä".repeat(99)), "email": "a@b" });
         let (user, grants) = policy.identify("main", claims.as_object().unwrap()).unwrap();
         assert_eq!((&user.name, &user.email), (&Some(format!("a{}", "ä".repeat(63))), &None));
 

@@ -58,12 +58,20 @@ impl FieldSet {
 
         let mut set = self;
         for parent in parents {
-            set = match set.0.entry(parent.clone()).or_insert_with(|| FieldEntry::Parent(Self::default())) {
+            set = match set
+                .0
+                .entry(parent.clone())
+                .or_insert_with(|| FieldEntry::Parent(Self::default()))
+            {
                 FieldEntry::Parent(inner) => inner,
                 FieldEntry::Listed(_) => return Err(NESTED.into()),
             };
         }
-        if set.0.insert(name.clone(), FieldEntry::Listed(rule)).is_some() { Err(NESTED.into()) } else { Ok(()) }
+        if set.0.insert(name.clone(), FieldEntry::Listed(rule)).is_some() {
+            Err(NESTED.into())
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&FieldEntry> {
@@ -81,18 +89,25 @@ impl FieldSet {
     /// Checks a JSON object or a merge patch at `path`.
     pub(crate) fn check_json(&self, text: &str, path: &mut Path) -> Result<(), WriteRefusal> {
         let mut names = BTreeSet::new();
-        for (name, value) in json::members(text, FIELDS_COUNT_MAX).map_err(|_| WriteRefusal::no_object(path))? {
+        for (name, value) in
+            json::members(text, FIELDS_COUNT_MAX).map_err(|_| WriteRefusal::no_object(path))?
+        {
             let entry = self.get(&name);
             let is_new = names.insert(name.clone());
             path.push(name);
             // The text is stored as it is, so each repetition could bring `max_bytes` again.
             if !is_new {
-                return Err(WriteRefusal::Unfit { field: WriteRefusal::name(path), rule: "one value".into() });
+                return Err(WriteRefusal::Unfit {
+                    field: WriteRefusal::name(path),
+                    rule: "one value".into(),
+                });
             }
             match entry {
                 None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(path) }),
                 Some(FieldEntry::Parent(inner)) => inner.check_json(value, path)?,
-                Some(FieldEntry::Listed(rule)) => rule.check(rule.admits(value), measure(value), path)?,
+                Some(FieldEntry::Listed(rule)) => {
+                    rule.check(rule.admits(value), measure(value), path)?
+                }
             }
             path.pop();
         }
@@ -102,16 +117,24 @@ impl FieldSet {
 
 impl FieldRule {
     fn parse(written: &Json) -> Result<Self, String> {
-        let table = if written.is_string() { serde_json::json!({ "type": written }) } else { written.clone() };
+        let table = if written.is_string() {
+            serde_json::json!({ "type": written })
+        } else {
+            written.clone()
+        };
         if table.get("type").is_none() {
-            return Err("expected a type, or a table with `type`; quote a path that contains dots".into());
+            return Err(
+                "expected a type, or a table with `type`; quote a path that contains dots".into()
+            );
         }
         let rule: Self = serde_json::from_value(table).map_err(|error| error.to_string())?;
 
-        let is_nested = |items| matches!(items, FieldType::Array | FieldType::Object | FieldType::Any);
+        let is_nested =
+            |items| matches!(items, FieldType::Array | FieldType::Object | FieldType::Any);
         if rule.items.is_some_and(|items| rule.kind != FieldType::Array || is_nested(items)) {
             Err("`items` is for an array, and is string, number, integer or boolean".into())
-        } else if rule.has_bounds() && !matches!(rule.kind, FieldType::Number | FieldType::Integer) {
+        } else if rule.has_bounds() && !matches!(rule.kind, FieldType::Number | FieldType::Integer)
+        {
             Err("`min` and `max` are for a number or an integer".into())
         } else if rule.min.as_ref().is_some_and(|min| !rule.is_within_bounds(&min.to_string())) {
             Err("`min` is greater than `max`".into())
@@ -126,7 +149,11 @@ impl FieldRule {
             let mut all_fit = true;
             json::each_element(text, &mut |item| all_fit &= items.includes(item)).is_ok() && all_fit
         };
-        let fits = || self.kind.includes(text) && self.is_within_bounds(text) && self.items.is_none_or(has_items);
+        let fits = || {
+            self.kind.includes(text)
+                && self.is_within_bounds(text)
+                && self.items.is_none_or(has_items)
+        };
         serde_json::from_str::<IgnoredAny>(text).is_ok() && (text == "null" || fits())
     }
 
@@ -141,7 +168,12 @@ impl FieldRule {
     }
 
     /// Refuses content at `path` that is not admitted, or has too many bytes.
-    pub(crate) fn check(&self, is_admitted: bool, bytes: usize, path: &[String]) -> Result<(), WriteRefusal> {
+    pub(crate) fn check(
+        &self,
+        is_admitted: bool,
+        bytes: usize,
+        path: &[String],
+    ) -> Result<(), WriteRefusal> {
         if is_admitted && self.max_bytes.is_none_or(|max| bytes <= max) {
             return Ok(());
         }
@@ -151,7 +183,10 @@ impl FieldRule {
         parts.extend(self.max.as_ref().map(|max| format!("max {max}")));
         parts.extend(self.has_bounds().then(|| "no additions".to_owned()));
         parts.extend(self.max_bytes.map(|max| format!("at most {max} bytes")));
-        Err(WriteRefusal::Unfit { field: WriteRefusal::name(path), rule: parts.join(", ").to_lowercase() })
+        Err(WriteRefusal::Unfit {
+            field: WriteRefusal::name(path),
+            rule: parts.join(", ").to_lowercase(),
+        })
     }
 
     const fn has_bounds(&self) -> bool {
@@ -185,7 +220,11 @@ impl FieldType {
 
 /// Refuses JSON with white space between or around its tokens.
 pub(crate) fn check_compact(text: &str) -> Result<(), WriteRefusal> {
-    if json::compact(text).is_ok_and(|compact| compact != text) { Err(WriteRefusal::Padded) } else { Ok(()) }
+    if json::compact(text).is_ok_and(|compact| compact != text) {
+        Err(WriteRefusal::Padded)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns what a JSON value counts against `max_bytes`: the text that is stored, without the quotes of a string.

@@ -80,7 +80,10 @@ impl UserId {
     #[must_use]
     pub fn of(issuer_url: &str, subject: &str) -> Self {
         let length = (issuer_url.len() as u64).to_be_bytes();
-        let hash = blake3::derive_key("shoal user id", &[&length, issuer_url.as_bytes(), subject.as_bytes()].concat());
+        let hash = blake3::derive_key(
+            "shoal user id",
+            &[&length, issuer_url.as_bytes(), subject.as_bytes()].concat(),
+        );
         Self(*hash.first_chunk().expect("a hash has 32 bytes"))
     }
 }
@@ -91,7 +94,11 @@ impl Policy {
     /// # Errors
     /// The reason for which there can be no such user.
     pub fn user_id(&self, issuer: &str, subject: &str) -> Result<UserId, String> {
-        let issuer = self.file.issuer.get(issuer).ok_or_else(|| format!("the policy has no issuer `{issuer}`"))?;
+        let issuer = self
+            .file
+            .issuer
+            .get(issuer)
+            .ok_or_else(|| format!("the policy has no issuer `{issuer}`"))?;
         if !is_plain(subject) {
             return Err("a subject is a text of 1 to 255 bytes without control characters".into());
         }
@@ -117,13 +124,19 @@ impl Policy {
             }
             for (text, template) in issuer.grants.iter().zip(&self.issuers[name]) {
                 if template.claim().is_some() {
-                    notes.push(format!("the grant `{text}` is left out, because it needs the user's token"));
+                    notes.push(format!(
+                        "the grant `{text}` is left out, because it needs the user's token"
+                    ));
                 } else {
-                    grants.extend(template.grant(Bindings { user: Some(id), ..Bindings::default() }));
+                    grants
+                        .extend(template.grant(Bindings { user: Some(id), ..Bindings::default() }));
                 }
             }
         } else if profile.subject.is_some() {
-            notes.push("no issuer of the policy gives this id any more, so the user cannot log in with it".into());
+            notes.push(
+                "no issuer of the policy gives this id any more, so the user cannot log in with it"
+                    .into(),
+            );
         } else {
             notes.push("the user has no profile, so the grants of its issuer are left out".into());
         }
@@ -135,19 +148,31 @@ impl Policy {
     }
 
     /// Returns the user of a verified token with the grants that need no group, or the reason for refusing the token.
-    pub(crate) fn identify(&self, name: &str, claims: &Claims) -> Result<(User, Vec<Grant>), String> {
-        let (issuer, templates) =
-            self.file.issuer.get(name).zip(self.issuers.get(name)).ok_or("its issuer is not in the policy")?;
+    pub(crate) fn identify(
+        &self,
+        name: &str,
+        claims: &Claims,
+    ) -> Result<(User, Vec<Grant>), String> {
+        let (issuer, templates) = self
+            .file
+            .issuer
+            .get(name)
+            .zip(self.issuers.get(name))
+            .ok_or("its issuer is not in the policy")?;
         let subject = claims.get("sub").and_then(Json::as_str).filter(|text| is_plain(text));
-        let subject = subject.ok_or("its `sub` is not a text of 1 to 255 bytes without control characters")?;
+        let subject = subject
+            .ok_or("its `sub` is not a text of 1 to 255 bytes without control characters")?;
         for (claim, wanted) in &issuer.require {
             if !values(claims, claim).contains(wanted) {
-                return Err(format!("its claim `{claim}` does not meet `issuer.{name}.require` of the policy"));
+                return Err(format!(
+                    "its claim `{claim}` does not meet `issuer.{name}.require` of the policy"
+                ));
             }
         }
 
         let id = self.user_id(name, subject)?;
-        let email = values(claims, "email").first().and_then(Json::as_str).filter(|text| is_plain(text));
+        let email =
+            values(claims, "email").first().and_then(Json::as_str).filter(|text| is_plain(text));
         let user = User {
             id,
             issuer: name.into(),
@@ -162,8 +187,13 @@ impl Policy {
             match template.claim() {
                 None => grants.extend(template.grant(bindings)),
                 Some(claim) => {
-                    let texts: BTreeSet<_> = values(claims, claim).iter().map(Json::as_str).collect();
-                    grants.extend(texts.into_iter().filter_map(|claim| template.grant(Bindings { claim, ..bindings })));
+                    let texts: BTreeSet<_> =
+                        values(claims, claim).iter().map(Json::as_str).collect();
+                    grants.extend(
+                        texts
+                            .into_iter()
+                            .filter_map(|claim| template.grant(Bindings { claim, ..bindings })),
+                    );
                 }
             }
             if grants.len() > USER_GRANTS_COUNT_MAX {
@@ -178,7 +208,9 @@ impl Policy {
 /// the whole name. An e-mail address that is not verified counts as missing, because users choose it freely.
 fn values<'a>(claims: &'a Claims, name: &str) -> &'a [Json] {
     // Some providers write the boolean as a text.
-    if name == "email" && !claims.get("email_verified").is_some_and(|flag| *flag == true || *flag == "true") {
+    if name == "email"
+        && !claims.get("email_verified").is_some_and(|flag| *flag == true || *flag == "true")
+    {
         return &[];
     }
     let nested = || {
@@ -208,8 +240,10 @@ fn is_plain(text: &str) -> bool {
 /// Reads the id with which a text begins, and returns it with the rest.
 pub(super) fn split_id(text: &[u8]) -> Option<([u8; 16], &[u8])> {
     let (digits, rest) = text.split_at_checked(32)?;
-    let value = |digit: &u8| char::from(*digit).to_digit(16).filter(|_| !digit.is_ascii_uppercase());
-    let id = digits.iter().try_fold(0_u128, |id, digit| Some((id << 4) | u128::from(value(digit)?)))?;
+    let value =
+        |digit: &u8| char::from(*digit).to_digit(16).filter(|_| !digit.is_ascii_uppercase());
+    let id =
+        digits.iter().try_fold(0_u128, |id, digit| Some((id << 4) | u128::from(value(digit)?)))?;
     Some((id.to_be_bytes(), rest))
 }
 

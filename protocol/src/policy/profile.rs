@@ -36,7 +36,8 @@ impl Profile {
     /// Reads the value of that key. An absent or malformed one gives a profile with only the id.
     #[must_use]
     pub fn decode(id: UserId, value: Option<&Value>) -> Self {
-        let stored: Option<Self> = value.and_then(|value| serde_json::from_slice(&value.bytes).ok());
+        let stored: Option<Self> =
+            value.and_then(|value| serde_json::from_slice(&value.bytes).ok());
         Self { user: id.to_string(), ..stored.unwrap_or_default() }
     }
 

@@ -59,16 +59,23 @@ impl Template {
             return Err("write `keys=` instead of `key=`".into());
         }
         let (right, scope) = match text.split_once(':') {
-            Some(("read" | "delete", _)) if keys.is_some() => return Err("`keys=` limits only writes".into()),
-            Some(("read" | "delete", _)) if fields.is_some() => return Err("`fields=` limits only writes".into()),
+            Some(("read" | "delete", _)) if keys.is_some() => {
+                return Err("`keys=` limits only writes".into());
+            }
+            Some(("read" | "delete", _)) if fields.is_some() => {
+                return Err("`fields=` limits only writes".into());
+            }
             Some(("create", scope)) => (Right::Create, scope),
             Some(("read", scope)) => (Right::Read, scope),
             Some(("delete", scope)) => (Right::Delete, scope),
             Some(("write", scope)) => (Right::Write, scope),
-            Some(("admin", _)) => return Err("a policy cannot grant `admin`; create a token for that".into()),
+            Some(("admin", _)) => {
+                return Err("a policy cannot grant `admin`; create a token for that".into());
+            }
             _ => return Err("a grant begins with `read:`, `create:`, `delete:` or `write:`".into()),
         };
-        let (keyspace, collection) = scope.split_once('/').map_or((scope, None), |(name, rest)| (name, Some(rest)));
+        let (keyspace, collection) =
+            scope.split_once('/').map_or((scope, None), |(name, rest)| (name, Some(rest)));
         if keyspace == "*" {
             return Err("a policy cannot grant `*`; name each keyspace".into());
         }
@@ -77,8 +84,10 @@ impl Template {
             return Err(format!("the keyspace `{keyspace}` is reserved"));
         }
 
-        let segments =
-            collection.into_iter().flat_map(split_segments).map(|text| TemplateSegment::parse(text, section));
+        let segments = collection
+            .into_iter()
+            .flat_map(split_segments)
+            .map(|text| TemplateSegment::parse(text, section));
         let segments = segments.collect::<Result<_, _>>()?;
         let template = Self {
             right,
@@ -92,10 +101,15 @@ impl Template {
     }
 
     fn check_placeholders(&self, section: PolicySection<'_>) -> Result<(), &'static str> {
-        let count = |is_it: fn(&TemplateSegment) -> bool| self.segments.iter().filter(|one| is_it(one)).count();
-        let first = self.segments.iter().position(|one| !matches!(one, TemplateSegment::Literal(_)));
+        let count = |is_it: fn(&TemplateSegment) -> bool| {
+            self.segments.iter().filter(|one| is_it(one)).count()
+        };
+        let first =
+            self.segments.iter().position(|one| !matches!(one, TemplateSegment::Literal(_)));
         if first == Some(0) {
-            return Err("a placeholder cannot be the first segment; write for example `user:{user}`");
+            return Err(
+                "a placeholder cannot be the first segment; write for example `user:{user}`",
+            );
         }
         if count(|one| matches!(one, TemplateSegment::Claim { .. })) > 1 {
             return Err("a grant has at most one `{claim.NAME}`");
@@ -106,7 +120,11 @@ impl Template {
         {
             return Err("a grant of a role must have `{group}` once, as its first placeholder");
         }
-        let shortest = Bindings { user: Some(UserId([0; 16])), group: Some(GroupId([0; 16])), claim: Some("a") };
+        let shortest = Bindings {
+            user: Some(UserId([0; 16])),
+            group: Some(GroupId([0; 16])),
+            claim: Some("a"),
+        };
         self.grant(shortest).map(drop).ok_or("a collection or a key has at most 512 bytes")
     }
 
@@ -117,14 +135,19 @@ impl Template {
 
     /// Returns the name in `{claim.NAME}`.
     pub(super) fn claim(&self) -> Option<&str> {
-        self.segments
-            .iter()
-            .find_map(|one| if let TemplateSegment::Claim { name, .. } = one { Some(&name[..]) } else { None })
+        self.segments.iter().find_map(|one| {
+            if let TemplateSegment::Claim { name, .. } = one { Some(&name[..]) } else { None }
+        })
     }
 
     /// Fills the placeholders. Returns `None` if a value is missing, empty or too long.
     pub(crate) fn grant(&self, bindings: Bindings<'_>) -> Option<Grant> {
-        let collection = self.segments.iter().map(|one| one.text(bindings)).collect::<Option<Vec<_>>>()?.join(":");
+        let collection = self
+            .segments
+            .iter()
+            .map(|one| one.text(bindings))
+            .collect::<Option<Vec<_>>>()?
+            .join(":");
         let keys = match &self.keys {
             Some((before, after)) => format!("{before}{}{after}", bindings.user?),
             None => String::new(),
@@ -147,13 +170,18 @@ impl Template {
     }
 
     /// Returns the kind and the id of the group in which this template allows a user's action. It allocates nothing.
-    pub(crate) fn group_allowing(&self, action: Action<'_>, user: Option<UserId>) -> Option<(&str, GroupId)> {
+    pub(crate) fn group_allowing(
+        &self,
+        action: Action<'_>,
+        user: Option<UserId>,
+    ) -> Option<(&str, GroupId)> {
         if !self.gives(action.right) || *action.keyspace != self.keyspace {
             return None;
         }
         let owned = self.keys.as_ref().filter(|_| action.right != Right::Read);
         if let Some((before, after)) = owned {
-            strip_user(action.key?.strip_prefix(before.as_bytes())?, user)?.strip_prefix(after.as_bytes())?;
+            strip_user(action.key?.strip_prefix(before.as_bytes())?, user)?
+                .strip_prefix(after.as_bytes())?;
         }
 
         let mut rest = action.collection?;
@@ -179,7 +207,8 @@ impl Template {
 
     /// Returns whether the template writes a collection of a group. It writes none below, where no admin would look.
     fn is_exact(&self) -> bool {
-        self.right.is_writing() && self.segments.iter().any(|one| matches!(one, TemplateSegment::Group { .. }))
+        self.right.is_writing()
+            && self.segments.iter().any(|one| matches!(one, TemplateSegment::Group { .. }))
     }
 
     fn gives(&self, right: Right) -> bool {
@@ -188,13 +217,22 @@ impl Template {
 
     /// Returns whether this template allows a user all that `limited` does, without its `create` or its `fields=`.
     pub(super) fn voids_limit_of(&self, limited: &Self) -> bool {
-        let is_wider = self.right.includes(limited.right) && (self.fields.is_none() || self.fields == limited.fields);
+        let is_wider = self.right.includes(limited.right)
+            && (self.fields.is_none() || self.fields == limited.fields);
         let is_same = self.right == limited.right && self.fields == limited.fields;
         let is_exact = self.is_exact() || (self.keys.is_some() && !self.segments.is_empty());
-        let reaches =
-            if is_exact { limited.segments == self.segments } else { limited.segments.starts_with(&self.segments) };
+        let reaches = if is_exact {
+            limited.segments == self.segments
+        } else {
+            limited.segments.starts_with(&self.segments)
+        };
         let has_keys = self.keys.is_none() || self.keys == limited.keys;
-        limited.right.is_writing() && is_wider && !is_same && self.keyspace == limited.keyspace && reaches && has_keys
+        limited.right.is_writing()
+            && is_wider
+            && !is_same
+            && self.keyspace == limited.keyspace
+            && reaches
+            && has_keys
     }
 
     /// Returns whether this template reads all that any user reaches with `other`.
@@ -211,14 +249,17 @@ impl Template {
     /// Returns whether this template seems to limit users to their own keys, but reads the collections that `other` keeps apart.
     pub(super) fn exposes(&self, other: &Self) -> bool {
         let mut below = other.segments.iter().skip(self.segments.len());
-        self.keys.is_some() && self.reads_all_of(other) && below.any(|one| !matches!(one, TemplateSegment::Literal(_)))
+        self.keys.is_some()
+            && self.reads_all_of(other)
+            && below.any(|one| !matches!(one, TemplateSegment::Literal(_)))
     }
 
     /// Returns whether some collection fits both templates, while one of its segments has two meanings.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
         // All that is below the id of a group belongs to it, whatever follows.
         let mut is_ambiguous = false;
-        for (one, two) in self.segments.iter().zip(&other.segments).filter(|(one, two)| one != two) {
+        for (one, two) in self.segments.iter().zip(&other.segments).filter(|(one, two)| one != two)
+        {
             if !one.can_equal(two) || !two.can_equal(one) {
                 return false;
             }
@@ -256,7 +297,9 @@ impl TemplateSegment {
             return if !text.is_empty() && text.chars().all(is_literal) {
                 Ok(Self::Literal(text.into()))
             } else {
-                Err(format!("the segment `{text}` is neither one placeholder nor a name of {LITERALS}"))
+                Err(format!(
+                    "the segment `{text}` is neither one placeholder nor a name of {LITERALS}"
+                ))
             };
         };
         match (name, name.strip_prefix("claim.").filter(|name| !name.is_empty()), section) {
@@ -267,7 +310,9 @@ impl TemplateSegment {
                 Ok(Self::Claim { issuer: issuer.into(), name: name.into() })
             }
             (_, Some(_), _) => Err("only the grants of an issuer have `{claim.NAME}`".into()),
-            (_, None, _) => Err(format!("`{text}` is not `{{user}}`, `{{group}}` or `{{claim.NAME}}`")),
+            (_, None, _) => {
+                Err(format!("`{text}` is not `{{user}}`, `{{group}}` or `{{claim.NAME}}`"))
+            }
         }
     }
 
@@ -303,7 +348,9 @@ fn split_segments(collection: &str) -> impl Iterator<Item = &str> {
 fn parse_keys(text: &str) -> Result<(String, String), String> {
     let is_valid = |part: &str| part.chars().all(|c| c == ':' || is_literal(c));
     match text.split_once("{user}") {
-        Some((before, after)) if is_valid(before) && is_valid(after) => Ok((before.into(), after.into())),
+        Some((before, after)) if is_valid(before) && is_valid(after) => {
+            Ok((before.into(), after.into()))
+        }
         _ => Err(format!("`keys=` must have `{{user}}` once, and otherwise only : {LITERALS}")),
     }
 }

@@ -39,12 +39,19 @@ fn login(policy: &Arc<Policy>, claims: Json) -> Result<Rights, String> {
 }
 
 fn grants(rights: &Rights, prefix: &str) -> Vec<String> {
-    rights.describe().grants.iter().map(Grant::to_string).filter(|text| text.starts_with(prefix)).collect()
+    rights
+        .describe()
+        .grants
+        .iter()
+        .map(Grant::to_string)
+        .filter(|text| text.starts_with(prefix))
+        .collect()
 }
 
 /// Decides an action on `KEYSPACE COLLECTION KEY`, in which `G` is the group, and `U` the user ada.
 fn allows(rights: &Rights, standing: GroupStanding<'_>, right: Right, place: &str) -> bool {
-    let place = place.replace('G', &GROUP.to_string()).replace('U', &UserId::of(URL, "ada").to_string());
+    let place =
+        place.replace('G', &GROUP.to_string()).replace('U', &UserId::of(URL, "ada").to_string());
     let mut parts = place.split(' ');
     let keyspace = &KeyspaceName::new(parts.next().unwrap()).unwrap();
     let collection = parts.next().map(str::as_bytes);
@@ -61,7 +68,8 @@ fn allows(rights: &Rights, standing: GroupStanding<'_>, right: Right, place: &st
 #[test]
 fn each_role_allows_its_grants_and_those_of_included_roles() {
     let ada = login(&example(), json!({ "sub": "ada" })).unwrap();
-    let roles = [None, Some("public"), Some("retired"), Some("viewer"), Some("editor"), Some("admin")];
+    let roles =
+        [None, Some("public"), Some("retired"), Some("viewer"), Some("editor"), Some("admin")];
     let upper_case = format!("app project:{}", GROUP.to_string().to_uppercase());
     for (right, place, expected) in [
         (Read, "app news", "yyyyyy"),
@@ -92,7 +100,13 @@ fn each_role_allows_its_grants_and_those_of_included_roles() {
         (Read, "app", "------"),
         (Read, "access project:G", "------"),
     ] {
-        let mark = |role| if allows(&ada, GroupStanding { role, is_public: false }, right, place) { 'y' } else { '-' };
+        let mark = |role| {
+            if allows(&ada, GroupStanding { role, is_public: false }, right, place) {
+                'y'
+            } else {
+                '-'
+            }
+        };
         assert_eq!(String::from_iter(roles.map(mark)), expected, "{right:?} {place}");
     }
 }
@@ -127,14 +141,21 @@ fn a_refusal_names_the_prefix_that_the_key_lacks() {
     let user = UserId::of(URL, "ada");
     let comments = format!("project:{GROUP}:comments");
     let refusal = |rights: &Rights, key: &str| {
-        let action =
-            Action { right: Write, keyspace, collection: Some(comments.as_bytes()), key: Some(key.as_bytes()) };
+        let action = Action {
+            right: Write,
+            keyspace,
+            collection: Some(comments.as_bytes()),
+            key: Some(key.as_bytes()),
+        };
         rights.refusal(action).to_string()
     };
     let ada = login(&example(), json!({ "sub": "ada" })).unwrap();
     assert!(refusal(&ada, "k").ends_with(&format!("must begin with `{user}:`")));
     assert!(refusal(&ada, &format!("{user}:k")).ends_with("is needed"));
-    assert!(refusal(&Rights::of(&["write:app keys=a:".parse().unwrap()]), "k").ends_with("must begin with `a:`"));
+    assert!(
+        refusal(&Rights::of(&["write:app keys=a:".parse().unwrap()]), "k")
+            .ends_with("must begin with `a:`")
+    );
 }
 
 #[test]
@@ -146,7 +167,8 @@ fn publishing_a_group_opens_only_the_grants_of_the_public_role() {
         assert!(!allows(&rights, GroupStanding::default(), Read, "app project:G:pages"));
         assert!(!allows(&rights, published, Write, "app project:G:pages k"));
         assert!(!allows(&rights, published, Read, "app project:G:issues"));
-        let reached = ["app", "drafts", "access"].map(|name| rights.reach(&KeyspaceName::new(name).unwrap()));
+        let reached =
+            ["app", "drafts", "access"].map(|name| rights.reach(&KeyspaceName::new(name).unwrap()));
         assert_eq!(reached, [true, !rights.is_anonymous(), false]);
     }
     assert!(!allows(&Rights::of(&[]), published, Read, "app project:G:pages"));
@@ -157,27 +179,43 @@ fn publishing_a_group_opens_only_the_grants_of_the_public_role() {
 #[test]
 fn different_claims_give_disjoint_grants_or_none() {
     let policy = example();
-    let of = |org: Json| grants(&login(&policy, json!({ "sub": "ada", "org": org })).unwrap(), "write:app/org");
-    let values = ["a", "A", "a:x", "a/x", "a%3Ax", "a~3Ax", "*", "a keys=x", "{user}", "ä", "a\0", ":", ".."];
+    let of = |org: Json| {
+        grants(&login(&policy, json!({ "sub": "ada", "org": org })).unwrap(), "write:app/org")
+    };
+    let values = [
+        "a", "A", "a:x", "a/x", "a%3Ax", "a~3Ax", "*", "a keys=x", "{user}", "ä", "a\0", ":", "..",
+    ];
     let all: Vec<Grant> = of(json!(values)).iter().map(|text| text.parse().unwrap()).collect();
     assert_eq!(all.len(), values.len());
     for one in &all {
         assert_eq!(all.iter().filter(|other| one.covers(other)).count(), 1, "{one}");
     }
     assert_eq!(of(json!("a:x")), ["write:app/org:a~3Ax"]);
-    for org in [json!(""), json!(null), json!(7), json!([["a"], ""]), json!({ "a": "b" }), json!(":".repeat(170))] {
+    for org in [
+        json!(""),
+        json!(null),
+        json!(7),
+        json!([["a"], ""]),
+        json!({ "a": "b" }),
+        json!(":".repeat(170)),
+    ] {
         assert_eq!(of(org), [""; 0]);
     }
     let without = login(&policy, json!({ "sub": "ada", "grants": ["write:app/org"] })).unwrap();
     assert_eq!(grants(&without, "write:app/org"), [""; 0]);
     let many: Vec<String> = (0..300).map(|number| number.to_string()).collect();
-    assert!(login(&policy, json!({ "sub": "ada", "org": many })).unwrap_err().contains("256 grants"));
+    assert!(
+        login(&policy, json!({ "sub": "ada", "org": many })).unwrap_err().contains("256 grants")
+    );
 }
 
 #[test]
 fn claims_can_be_nested_or_named_by_urls_and_an_address_counts_only_if_verified() {
-    let templates =
-        json!(["read:x/a:{claim.https://a.example/org}", "read:x/b:{claim.realm.roles}", "read:x/c:{claim.email}"]);
+    let templates = json!([
+        "read:x/a:{claim.https://a.example/org}",
+        "read:x/b:{claim.realm.roles}",
+        "read:x/c:{claim.email}"
+    ]);
     let policy = with("issuer.main.grants", templates).unwrap();
     let mut claims = json!({ "sub": "s", "https://a.example/org": "1", "realm": { "roles": ["2"] }, "email": "A@b" });
     let unverified = login(&policy, claims.clone()).unwrap();
@@ -195,7 +233,10 @@ fn claims_can_be_nested_or_named_by_urls_and_an_address_counts_only_if_verified(
 fn a_token_needs_a_subject_and_the_required_claims() {
     let policy = with("issuer.main.require", json!({ "team": "a" })).unwrap();
     let is_admitted = |team| login(&policy, json!({ "sub": "ada", "team": team })).is_ok();
-    assert_eq!([json!("a"), json!(["b", "a"]), json!("ab"), json!(null)].map(is_admitted), [true, true, false, false]);
+    assert_eq!(
+        [json!("a"), json!(["b", "a"]), json!("ab"), json!(null)].map(is_admitted),
+        [true, true, false, false]
+    );
     for sub in [json!(""), json!(null), json!(1), json!("a\n"), json!("a".repeat(256))] {
         assert!(login(&policy, json!({ "sub": sub, "team": "a" })).unwrap_err().contains("`sub`"));
     }
@@ -203,12 +244,24 @@ fn a_token_needs_a_subject_and_the_required_claims() {
 
 #[test]
 fn the_id_of_a_user_depends_on_the_first_url_and_the_subject() {
-    let id =
-        |issuer| login(&with("issuer.main", issuer).unwrap(), json!({ "sub": "auth0|1" })).unwrap().user().unwrap().id;
+    let id = |issuer| {
+        login(&with("issuer.main", issuer).unwrap(), json!({ "sub": "auth0|1" }))
+            .unwrap()
+            .user()
+            .unwrap()
+            .id
+    };
     let first = id(json!({ "url": URL, "audience": "a" }));
-    assert_eq!(first.to_string(), "3ac56cd450dd466984107de225058c15", "stored data is addressed by it");
+    assert_eq!(
+        first.to_string(),
+        "3ac56cd450dd466984107de225058c15",
+        "stored data is addressed by it"
+    );
     assert_eq!(first.to_string().parse(), Ok(first));
-    assert_eq!(id(json!({ "url": "https://new.example", "former_url": URL, "audience": "b" })), first);
+    assert_eq!(
+        id(json!({ "url": "https://new.example", "former_url": URL, "audience": "b" })),
+        first
+    );
     assert_ne!(id(json!({ "url": "https://new.example", "audience": "a" })), first);
     assert_ne!(UserId::of("https://a", "bc"), UserId::of("https://ab", "c"));
 }
@@ -249,18 +302,31 @@ fn a_policy_with_a_dangerous_grant_is_refused() {
         ("anonymous", "read:app/user:{user}", "no `{user}`"),
     ] {
         let error = with(setting, json!([grant])).expect_err(grant).to_string();
-        assert!(error.contains(reason) && (error.contains(setting) || grant == "admin"), "{grant}: {error}");
+        assert!(
+            error.contains(reason) && (error.contains(setting) || grant == "admin"),
+            "{grant}: {error}"
+        );
     }
-    for grant in ["read:app", "write:app/project:index", "write:other/project:{user}", "write:app keys=vote:{user}"] {
+    for grant in [
+        "read:app",
+        "write:app/project:index",
+        "write:other/project:{user}",
+        "write:app keys=vote:{user}",
+    ] {
         with("issuer.main.grants", json!([grant])).expect(grant);
     }
 }
 
 #[test]
 fn a_policy_with_an_invalid_setting_is_refused() {
-    let other = |field: &str, value: Json| json!({ "url": "https://b", "audience": "a", field: value });
+    let other =
+        |field: &str, value: Json| json!({ "url": "https://b", "audience": "a", field: value });
     for (setting, value, reason) in [
-        ("issuer.other", other("grants", json!(["read:app/org:{claim.org}"])), "a placeholder of one"),
+        (
+            "issuer.other",
+            other("grants", json!(["read:app/org:{claim.org}"])),
+            "a placeholder of one",
+        ),
         ("issuer.other", other("former_url", json!(URL)), "same URL"),
         ("issuer.Other", other("rate", json!(1)), "issuer.Other: a name"),
         ("issuer.main.url", json!("http://id.example.com"), "issuer.main.url"),

@@ -12,7 +12,8 @@ use super::fields::{FIELDS_COUNT_MAX, FieldSet};
 use super::identity::USER_GRANTS_COUNT_MAX;
 use super::template::{PolicySection, Template};
 use super::{
-    ADMIN_ROLE, ANONYMOUS_TENANT, AnonymousLimits, Issuer, PUBLIC_ROLE, Policy, PolicyError, PolicyFile, issuer_tenant,
+    ADMIN_ROLE, ANONYMOUS_TENANT, AnonymousLimits, Issuer, PUBLIC_ROLE, Policy, PolicyError,
+    PolicyFile, issuer_tenant,
 };
 use crate::access::{LimitsChange, TenantLimits};
 use crate::address::KeyspaceName;
@@ -25,9 +26,11 @@ pub(super) fn validate(file: PolicyFile) -> Result<Policy, PolicyError> {
     let json = serde_json::to_string(&file).map_err(|error| PolicyError::new("policy", error))?;
     check_count("policy", json.len(), JSON_BYTES_MAX, "bytes")?;
     check_count("issuer", file.issuer.len(), ISSUERS_COUNT_MAX, "issuers")?;
-    let revoke_within = file.revoke_within.as_deref().map_or(Some(REVOKE_WITHIN), parse_revoke_within);
-    let revoke_within = revoke_within
-        .ok_or_else(|| PolicyError::new("revoke_within", "expected a time from `100ms` to `60m`, such as `10s`"))?;
+    let revoke_within =
+        file.revoke_within.as_deref().map_or(Some(REVOKE_WITHIN), parse_revoke_within);
+    let revoke_within = revoke_within.ok_or_else(|| {
+        PolicyError::new("revoke_within", "expected a time from `100ms` to `60m`, such as `10s`")
+    })?;
 
     let mut grants = ParsedGrants::default();
     let anonymous = grants.add("anonymous", &file.anonymous, PolicySection::Anonymous)?;
@@ -40,21 +43,40 @@ pub(super) fn validate(file: PolicyFile) -> Result<Policy, PolicyError> {
         let setting = format!("issuer.{name}");
         check_name(&setting, name)?;
         check_issuer(&file, name, issuer)?;
-        let templates = grants.add(&format!("{setting}.grants"), &issuer.grants, PolicySection::Issuer(name))?;
+        let templates = grants.add(
+            &format!("{setting}.grants"),
+            &issuer.grants,
+            PolicySection::Issuer(name),
+        )?;
         issuers.insert(name.clone(), templates);
         let Issuer { weight, rate, watches, connections, .. } = *issuer;
-        limits.insert(issuer_tenant(name), limits_of(&setting, LimitsChange { weight, rate, watches, connections })?);
+        limits.insert(
+            issuer_tenant(name),
+            limits_of(&setting, LimitsChange { weight, rate, watches, connections })?,
+        );
     }
     for (kind, written) in &file.group {
         roles.insert(kind.clone(), resolve_roles(kind, written, &mut grants)?);
     }
 
-    let AnonymousLimits { weight, rate, watches, connections } = file.anonymous_limits.unwrap_or_default();
+    let AnonymousLimits { weight, rate, watches, connections } =
+        file.anonymous_limits.unwrap_or_default();
     let watches = watches.or(Some(ANONYMOUS_WATCHES));
-    let anonymous_limits = limits_of("anonymous_limits", LimitsChange { weight, rate, watches, connections })?;
+    let anonymous_limits =
+        limits_of("anonymous_limits", LimitsChange { weight, rate, watches, connections })?;
     let field_sets = field_sets(&file, &grants)?;
     let keyspaces = grants.0.into_iter().map(|(_, _, template)| template.keyspace).collect();
-    let mut policy = Policy { file, json, revoke_within, anonymous, issuers, roles, field_sets, keyspaces, limits };
+    let mut policy = Policy {
+        file,
+        json,
+        revoke_within,
+        anonymous,
+        issuers,
+        roles,
+        field_sets,
+        keyspaces,
+        limits,
+    };
     if policy.admits_anonymous() {
         policy.limits.insert(ANONYMOUS_TENANT.into(), anonymous_limits);
     }
@@ -82,7 +104,9 @@ impl ParsedGrants {
                 } else {
                     continue;
                 };
-                return Err(invalid(format!("it conflicts with `{old_text}` in {old_setting}: {conflict}")));
+                return Err(invalid(format!(
+                    "it conflicts with `{old_text}` in {old_setting}: {conflict}"
+                )));
             }
             self.0.push((setting.into(), text.clone(), new.clone()));
             added.push(new);
@@ -101,7 +125,10 @@ fn resolve_roles(
     check_name(&table, kind)?;
     check_count(&table, written.len(), ROLES_COUNT_MAX, "roles")?;
     if !written.contains_key(ADMIN_ROLE) {
-        return Err(PolicyError::new(&table, "the role `admin` is missing; the creator of a group gets it"));
+        return Err(PolicyError::new(
+            &table,
+            "the role `admin` is missing; the creator of a group gets it",
+        ));
     }
 
     let is_grant = |entry: &&String| entry.contains(':');
@@ -109,10 +136,18 @@ fn resolve_roles(
     for (role, entries) in written {
         let setting = format!("{table}.{role}");
         check_name(&setting, role)?;
-        if let Some(unknown) = entries.iter().find(|entry| !is_grant(entry) && !written.contains_key(*entry)) {
-            return Err(PolicyError::new(&setting, format!("`{unknown}` is neither a grant nor a role of `{kind}`")));
+        if let Some(unknown) =
+            entries.iter().find(|entry| !is_grant(entry) && !written.contains_key(*entry))
+        {
+            return Err(PolicyError::new(
+                &setting,
+                format!("`{unknown}` is neither a grant nor a role of `{kind}`"),
+            ));
         }
-        own.insert(role, grants.add(&setting, entries.iter().filter(is_grant), PolicySection::Group(kind))?);
+        own.insert(
+            role,
+            grants.add(&setting, entries.iter().filter(is_grant), PolicySection::Group(kind))?,
+        );
     }
 
     let mut resolved = BTreeMap::new();
@@ -123,14 +158,18 @@ fn resolve_roles(
         while let Some(next) = unvisited.pop() {
             for other in written[next].iter().filter(|entry| !is_grant(entry)) {
                 if other == role {
-                    return Err(PolicyError::new(&setting, format!("the role includes itself, through `{next}`")));
+                    return Err(PolicyError::new(
+                        &setting,
+                        format!("the role includes itself, through `{next}`"),
+                    ));
                 } else if !included.contains(&other) {
                     included.push(other);
                     unvisited.push(other);
                 }
             }
         }
-        let templates: Vec<Template> = included.iter().flat_map(|role| &own[role]).cloned().collect();
+        let templates: Vec<Template> =
+            included.iter().flat_map(|role| &own[role]).cloned().collect();
         if role == PUBLIC_ROLE {
             check_public(&setting, &templates)?;
         }
@@ -140,10 +179,17 @@ fn resolve_roles(
 }
 
 /// Returns the field sets, and checks that the grants name no others.
-fn field_sets(file: &PolicyFile, grants: &ParsedGrants) -> Result<BTreeMap<String, Arc<FieldSet>>, PolicyError> {
+fn field_sets(
+    file: &PolicyFile,
+    grants: &ParsedGrants,
+) -> Result<BTreeMap<String, Arc<FieldSet>>, PolicyError> {
     for (setting, text, template) in &grants.0 {
-        if let Some(name) = template.fields.as_ref().filter(|name| !file.fields.contains_key(*name)) {
-            return Err(PolicyError::new(setting, format!("`{text}`: there is no `[fields.{name}]`")));
+        if let Some(name) = template.fields.as_ref().filter(|name| !file.fields.contains_key(*name))
+        {
+            return Err(PolicyError::new(
+                setting,
+                format!("`{text}`: there is no `[fields.{name}]`"),
+            ));
         }
     }
 
@@ -155,7 +201,8 @@ fn field_sets(file: &PolicyFile, grants: &ParsedGrants) -> Result<BTreeMap<Strin
         check_name(&table, name)?;
         check_count(&table, written.len(), FIELDS_COUNT_MAX, "fields")?;
         for (path, rule) in written {
-            set.add(path, rule).map_err(|reason| PolicyError::new(&format!("{table}.{path}"), reason))?;
+            set.add(path, rule)
+                .map_err(|reason| PolicyError::new(&format!("{table}.{path}"), reason))?;
         }
         sets.insert(name.clone(), Arc::new(set));
     }
@@ -163,21 +210,40 @@ fn field_sets(file: &PolicyFile, grants: &ParsedGrants) -> Result<BTreeMap<Strin
 }
 
 fn check_issuer(file: &PolicyFile, name: &str, issuer: &Issuer) -> Result<(), PolicyError> {
-    let invalid = |field: &str, reason: &str| Err(PolicyError::new(&format!("issuer.{name}.{field}"), reason));
+    let invalid = |field: &str, reason: &str| {
+        Err(PolicyError::new(&format!("issuer.{name}.{field}"), reason))
+    };
     if !is_issuer_url(&issuer.url) {
-        return invalid("url", "expected an https URL without user, query or fragment; http is for loopback only");
+        return invalid(
+            "url",
+            "expected an https URL without user, query or fragment; http is for loopback only",
+        );
     }
     for (field, url) in [("url", Some(&issuer.url)), ("former_url", issuer.former_url.as_ref())] {
-        let has_it = |other: &Issuer| url.is_some() && [Some(&other.url), other.former_url.as_ref()].contains(&url);
-        if let Some((other, _)) = file.issuer.iter().find(|(other, theirs)| *other != name && has_it(theirs)) {
-            return invalid(field, &format!("the issuer `{other}` has the same URL, so they would share users"));
+        let has_it = |other: &Issuer| {
+            url.is_some() && [Some(&other.url), other.former_url.as_ref()].contains(&url)
+        };
+        if let Some((other, _)) =
+            file.issuer.iter().find(|(other, theirs)| *other != name && has_it(theirs))
+        {
+            return invalid(
+                field,
+                &format!("the issuer `{other}` has the same URL, so they would share users"),
+            );
         }
     }
     if issuer.audience.is_empty() {
         return invalid("audience", "it is empty");
     }
-    if issuer.require.values().any(|value| !(value.is_string() || value.is_boolean() || value.is_number())) {
-        return invalid("require", "a value is a text, a number or a boolean; quote a name that contains dots");
+    if issuer
+        .require
+        .values()
+        .any(|value| !(value.is_string() || value.is_boolean() || value.is_number()))
+    {
+        return invalid(
+            "require",
+            "a value is a text, a number or a boolean; quote a name that contains dots",
+        );
     }
     match issuer.create.keys().find(|kind| !file.group.contains_key(*kind)) {
         Some(kind) => invalid("create", &format!("there is no `[group.{kind}]`")),
@@ -188,26 +254,42 @@ fn check_issuer(file: &PolicyFile, name: &str, issuer: &Issuer) -> Result<(), Po
 fn is_issuer_url(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     let authority = rest.split('/').next().unwrap_or_default();
-    let host =
-        authority.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(authority, |(host, _)| host);
-    let is_loopback =
-        host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    let is_plain = url.chars().all(|c| c.is_ascii_graphic() && !"?#\\".contains(c)) && !authority.contains('@');
+    let host = authority
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok())
+        .map_or(authority, |(host, _)| host);
+    let is_loopback = host == "localhost"
+        || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let is_plain = url.chars().all(|c| c.is_ascii_graphic() && !"?#\\".contains(c))
+        && !authority.contains('@');
     is_plain && !host.is_empty() && (scheme == "https" || (scheme == "http" && is_loopback))
 }
 
 fn check_public(setting: &str, templates: &[Template]) -> Result<(), PolicyError> {
-    let reason = "callers without a token get these grants, so they can only read, and have no `{user}`";
-    if templates.iter().all(Template::suits_anonymous) { Ok(()) } else { Err(PolicyError::new(setting, reason)) }
+    let reason =
+        "callers without a token get these grants, so they can only read, and have no `{user}`";
+    if templates.iter().all(Template::suits_anonymous) {
+        Ok(())
+    } else {
+        Err(PolicyError::new(setting, reason))
+    }
 }
 
 fn check_name(setting: &str, name: &str) -> Result<(), PolicyError> {
     let is_valid = (1..=32).contains(&name.len()) && KeyspaceName::new(name).is_ok();
-    if is_valid { Ok(()) } else { Err(PolicyError::new(setting, "a name must have 1 to 32 of a-z 0-9 _ -")) }
+    if is_valid {
+        Ok(())
+    } else {
+        Err(PolicyError::new(setting, "a name must have 1 to 32 of a-z 0-9 _ -"))
+    }
 }
 
 fn check_count(setting: &str, count: usize, max: usize, unit: &str) -> Result<(), PolicyError> {
-    if count <= max { Ok(()) } else { Err(PolicyError::new(setting, format!("at most {max} {unit} are allowed"))) }
+    if count <= max {
+        Ok(())
+    } else {
+        Err(PolicyError::new(setting, format!("at most {max} {unit} are allowed")))
+    }
 }
 
 fn limits_of(setting: &str, change: LimitsChange) -> Result<TenantLimits, PolicyError> {
@@ -215,7 +297,8 @@ fn limits_of(setting: &str, change: LimitsChange) -> Result<TenantLimits, Policy
 }
 
 fn parse_revoke_within(text: &str) -> Option<Duration> {
-    let in_unit = |(unit, ms): (&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(ms);
+    let in_unit =
+        |(unit, ms): (&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(ms);
     let ms = [("ms", 1), ("s", 1_000), ("m", 60_000)].into_iter().find_map(in_unit)?;
     (100..=3_600_000).contains(&ms).then(|| Duration::from_millis(ms))
 }

@@ -21,17 +21,28 @@ impl Policy {
         for (name, issuer) in &self.file.issuer {
             for (text, template) in issuer.grants.iter().zip(&self.issuers[name]) {
                 warn(&format!("issuer.{name}.grants"), text, self.risk_of_reads(template));
-                warn(&format!("issuer.{name}.grants"), text, void_limit(template, self.issuers[name].iter()));
+                warn(
+                    &format!("issuer.{name}.grants"),
+                    text,
+                    void_limit(template, self.issuers[name].iter()),
+                );
             }
         }
         for (kind, roles) in &self.file.group {
             for (role, entries) in roles {
                 for text in entries {
                     // The other entries name included roles.
-                    let Ok(template) = Template::parse(text, PolicySection::Group(kind)) else { continue };
+                    let Ok(template) = Template::parse(text, PolicySection::Group(kind)) else {
+                        continue;
+                    };
                     let setting = format!("group.{kind}.{role}");
-                    warn(&setting, text, self.risk_of_writes(kind, &template).filter(|_| role != ADMIN_ROLE));
-                    let others = self.roles[kind][role].iter().chain(self.issuers.values().flatten());
+                    warn(
+                        &setting,
+                        text,
+                        self.risk_of_writes(kind, &template).filter(|_| role != ADMIN_ROLE),
+                    );
+                    let others =
+                        self.roles[kind][role].iter().chain(self.issuers.values().flatten());
                     warn(&setting, text, void_limit(&template, others));
                 }
             }
@@ -50,13 +61,17 @@ impl Policy {
     }
 
     fn risk_of_writes(&self, kind: &str, template: &Template) -> Option<&'static str> {
-        let is_erasable = self.roles[kind][ADMIN_ROLE].iter().any(|own| own.deletes_all_of(template));
+        let is_erasable =
+            self.roles[kind][ADMIN_ROLE].iter().any(|own| own.deletes_all_of(template));
         (template.right.is_writing() && !is_erasable)
             .then_some("writes keys that the admins of a group cannot erase; give them `delete`")
     }
 }
 
-fn void_limit<'a>(limited: &Template, mut others: impl Iterator<Item = &'a Template>) -> Option<&'static str> {
+fn void_limit<'a>(
+    limited: &Template,
+    mut others: impl Iterator<Item = &'a Template>,
+) -> Option<&'static str> {
     others
         .any(|other| other.voids_limit_of(limited))
         .then_some("limits nothing, because the same users have a wider grant there")

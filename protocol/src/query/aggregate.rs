@@ -53,7 +53,9 @@ impl Query {
         if self.aggregates.is_empty() {
             return Subtotals::default();
         }
-        self.shown_json(object, conflict, wall).map(|json| self.totals_of_json(json.as_bytes())).unwrap_or_default()
+        self.shown_json(object, conflict, wall)
+            .map(|json| self.totals_of_json(json.as_bytes()))
+            .unwrap_or_default()
     }
 
     /// Does the same for the JSON of a document.
@@ -72,7 +74,11 @@ impl Subtotals {
     /// Reads `Page::aggregates`; `None` if a text is not a scalar of JSON.
     #[must_use]
     pub fn from_json(values: &[String]) -> Option<Self> {
-        values.iter().map(|json| Term::from_json(json).map(Total::Value)).collect::<Option<_>>().map(Self)
+        values
+            .iter()
+            .map(|json| Term::from_json(json).map(Total::Value))
+            .collect::<Option<_>>()
+            .map(Self)
     }
 
     /// Adds the totals of other rows.
@@ -93,14 +99,22 @@ impl Subtotals {
     pub fn into_json(mut self, aggregates: &[Aggregate]) -> Result<Vec<String>, RequestError> {
         self.fill(aggregates);
         let json = |(total, aggregate): (Total, &Aggregate)| match total {
-            Total::Value(Term::Number(number)) if number.width() <= SUM_DIGITS_MAX => Ok(number.to_plain()),
+            Total::Value(Term::Number(number)) if number.width() <= SUM_DIGITS_MAX => {
+                Ok(number.to_plain())
+            }
             Total::Value(term) => Ok(term.to_string()),
             Total::Overflow(actual) => {
                 let (limit, max) = match aggregate.function {
                     AggregateFunction::Sum => ("sum_digits", SUM_DIGITS_MAX),
-                    AggregateFunction::Min | AggregateFunction::Max => ("min_max_bytes", OPERAND_BYTES_MAX),
+                    AggregateFunction::Min | AggregateFunction::Max => {
+                        ("min_max_bytes", OPERAND_BYTES_MAX)
+                    }
                 };
-                Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 })
+                Err(RequestError::Limit {
+                    limit: limit.into(),
+                    actual: actual as u64,
+                    max: max as u64,
+                })
             }
         };
         self.0.into_iter().zip(aggregates).map(json).collect()
@@ -109,7 +123,10 @@ impl Subtotals {
     /// Returns the bytes of all texts and numbers.
     #[must_use]
     pub fn bytes_count(&self) -> usize {
-        self.0.iter().map(|total| if let Total::Value(term) = total { term.bytes_count() } else { 0 }).sum()
+        self.0
+            .iter()
+            .map(|total| if let Total::Value(term) = total { term.bytes_count() } else { 0 })
+            .sum()
     }
 
     fn fill(&mut self, aggregates: &[Aggregate]) {
@@ -120,7 +137,11 @@ impl Subtotals {
 
 impl Total {
     fn empty(function: AggregateFunction) -> Self {
-        Self::Value(if function == AggregateFunction::Sum { Term::Number(Number::ZERO) } else { Term::Null })
+        Self::Value(if function == AggregateFunction::Sum {
+            Term::Number(Number::ZERO)
+        } else {
+            Term::Null
+        })
     }
 
     fn add(&mut self, function: AggregateFunction, term: Term) {
@@ -129,7 +150,11 @@ impl Total {
             if let (Term::Number(sum), Term::Number(number)) = (&*value, term) {
                 let sum = if number.width() > SUM_DIGITS_MAX { number } else { sum.plus(&number) };
                 let width = sum.width();
-                *self = if width > SUM_DIGITS_MAX { Self::Overflow(width) } else { Self::Value(Term::Number(sum)) };
+                *self = if width > SUM_DIGITS_MAX {
+                    Self::Overflow(width)
+                } else {
+                    Self::Value(Term::Number(sum))
+                };
             }
         } else if term.bytes_count() > OPERAND_BYTES_MAX {
             *self = Self::Overflow(term.bytes_count());

@@ -22,15 +22,23 @@ impl Query {
         weight: &mut usize,
     ) -> Option<TermKey> {
         let tested = self.conditions.iter().chain(self.or.iter().flatten()).map(|each| &each.path);
-        let skim = Skim::of_fields(object, first_fields(tested.chain(&self.order)), conflict, wall).ok()?;
+        let skim = Skim::of_fields(object, first_fields(tested.chain(&self.order)), conflict, wall)
+            .ok()?;
         *weight += skim.weight + object.len() * self.passes_count();
         if skim.is_absent() { None } else { self.locate(TermSource::Shown(&skim.into_view())) }
     }
 
     /// Returns an encoded object as a read shows it. Fields that neither `select` nor an aggregate names can be missing.
-    pub(super) fn shown_json(&self, object: &Bytes, conflict: Conflict, wall: WallTime) -> Option<String> {
-        let names = first_fields(self.select.iter().chain(self.aggregates.iter().map(|each| &each.path)));
-        Document::of_skim(&Skim::of_fields(object, names, conflict, wall).ok()?).map(|document| document.json)
+    pub(super) fn shown_json(
+        &self,
+        object: &Bytes,
+        conflict: Conflict,
+        wall: WallTime,
+    ) -> Option<String> {
+        let names =
+            first_fields(self.select.iter().chain(self.aggregates.iter().map(|each| &each.path)));
+        Document::of_skim(&Skim::of_fields(object, names, conflict, wall).ok()?)
+            .map(|document| document.json)
     }
 }
 

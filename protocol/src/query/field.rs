@@ -6,7 +6,9 @@
 
 use std::fmt;
 
-use serde::de::{Deserialize as _, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{
+    Deserialize as _, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
+};
 use serde_json::value::RawValue;
 
 use super::{FieldPath, Term, TermKey};
@@ -62,7 +64,9 @@ impl IndexTerms {
             if combined.len() * keys.len() > INDEX_TERMS_MAX {
                 return Self::Wild;
             }
-            let pairs = combined.iter().flat_map(|head| keys.iter().map(move |key| [&head.0[..], &key.0[..]]));
+            let pairs = combined
+                .iter()
+                .flat_map(|head| keys.iter().map(move |key| [&head.0[..], &key.0[..]]));
             combined = pairs.map(|pair| TermKey(pair.concat().into())).collect();
         }
         Self::Terms(combined)
@@ -92,7 +96,9 @@ impl TermSource<'_> {
             Self::Json(json) => each_json_term(json, path.fields(), visit),
             Self::Shown(view) => {
                 let mut exists = false;
-                view.each_content_at(path.fields(), &mut |content| exists |= each_term(content, visit));
+                view.each_content_at(path.fields(), &mut |content| {
+                    exists |= each_term(content, visit)
+                });
                 exists
             }
         }
@@ -103,11 +109,14 @@ impl TermSource<'_> {
 fn each_term(content: FieldContent<'_>, visit: &mut dyn FnMut(Term)) -> bool {
     match content {
         FieldContent::Value { value, rest } => {
-            let is_found = value.content_type == ContentType::Json && each_json_term(&value.bytes, rest, visit);
+            let is_found = value.content_type == ContentType::Json
+                && each_json_term(&value.bytes, rest, visit);
             return is_found || rest.is_empty();
         }
         FieldContent::Flag => visit(true.into()),
-        FieldContent::Counter(number) | FieldContent::Element(&Element::Int(number)) => visit(number.into()),
+        FieldContent::Counter(number) | FieldContent::Element(&Element::Int(number)) => {
+            visit(number.into())
+        }
         FieldContent::Element(Element::Text(text)) => visit(text.as_str().into()),
         FieldContent::Element(Element::Bytes(_)) | FieldContent::Map => {}
     }
@@ -117,7 +126,10 @@ fn each_term(content: FieldContent<'_>, visit: &mut dyn FnMut(Term)) -> bool {
 /// Does the same for a JSON text. An invalid text has no fields.
 fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> bool {
     let Ok(json) = str::from_utf8(json).map(json::well_formed) else { return false };
-    let Some(found) = values_at(&json, path).or_else(|| values_past_huge_numbers(&json, path)) else { return false };
+    let Some(found) = values_at(&json, path).or_else(|| values_past_huge_numbers(&json, path))
+    else {
+        return false;
+    };
 
     let mut scalar = |json: &str| {
         if let Some(term) = Term::from_valid_json(json) {
@@ -153,14 +165,17 @@ fn values_past_huge_numbers<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'
     let mut in_number = false;
     for c in json.chars() {
         let blank = if in_number { ' ' } else { '0' };
-        in_number = !in_text && matches!(c, '-' | '0'..='9') || in_number && matches!(c, '.' | 'e' | 'E' | '+');
+        in_number = !in_text && matches!(c, '-' | '0'..='9')
+            || in_number && matches!(c, '.' | 'e' | 'E' | '+');
         in_text ^= c == '"' && !is_escaped;
         is_escaped = c == '\\' && !is_escaped;
         copy.push(if in_number { blank } else { c });
     }
     let original = |value: &str| {
         let rest = json.get(value.as_ptr().addr() - copy.as_ptr().addr()..)?;
-        <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest)).ok().map(RawValue::get)
+        <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest))
+            .ok()
+            .map(RawValue::get)
     };
     values_at(&copy, path)?.into_iter().map(original).collect()
 }
@@ -205,7 +220,11 @@ impl<'json> Visitor<'json> for FieldSearch<'_, 'json> {
         while let Some(is_wanted) = members.next_key_seed(IsNamed(&self.path[0]))? {
             if is_wanted {
                 self.found.truncate(count_before);
-                members.next_value_seed(FieldSearch { path: &self.path[1..], is_element: false, found: self.found })?;
+                members.next_value_seed(FieldSearch {
+                    path: &self.path[1..],
+                    is_element: false,
+                    found: self.found,
+                })?;
             } else {
                 members.next_value::<IgnoredAny>()?;
             }
@@ -218,11 +237,19 @@ impl<'json> Visitor<'json> for FieldSearch<'_, 'json> {
         if is_element {
             return IgnoredAny.visit_seq(elements).map(|_| ());
         }
-        while elements.next_element_seed(FieldSearch { path, is_element: true, found })?.is_some() {}
+        while elements.next_element_seed(FieldSearch { path, is_element: true, found })?.is_some() {
+        }
         Ok(())
     }
 
-    without_fields!(visit_unit(), visit_bool(bool), visit_i64(i64), visit_u64(u64), visit_f64(f64), visit_str(&str));
+    without_fields!(
+        visit_unit(),
+        visit_bool(bool),
+        visit_i64(i64),
+        visit_u64(u64),
+        visit_f64(f64),
+        visit_str(&str)
+    );
 }
 
 /// Compares the name of a member without copying it.
@@ -258,9 +285,13 @@ mod tests {
     #[test]
     fn a_number_beyond_the_range_of_doubles_hides_no_other_element() {
         let terms = |number: &str| {
-            let json = format!(r#"["é\"\\",true,{number},{{"a1":{number}}},{{"a1":[{{"b":-12.5}},{{"b":["3",4]}}]}}]"#);
+            let json = format!(
+                r#"["é\"\\",true,{number},{{"a1":{number}}},{{"a1":[{{"b":-12.5}},{{"b":["3",4]}}]}}]"#
+            );
             let mut terms = Vec::new();
-            each_json_term(json.as_bytes(), &["a1".into(), "b".into()], &mut |term| terms.push(term));
+            each_json_term(json.as_bytes(), &["a1".into(), "b".into()], &mut |term| {
+                terms.push(term)
+            });
             terms
         };
         assert_eq!([terms("1").len(), terms("1e+").len()], [3, 0]);

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::DeserializeOwned;
 
 use super::{
-    Aggregate, AggregateFunction, CONDITIONS_MAX, Conjunction, FieldPath, Predicate, Query, QueryError, Term, Test,
+    Aggregate, AggregateFunction, CONDITIONS_MAX, Conjunction, FieldPath, Predicate, Query,
+    QueryError, Term, Test,
 };
 use crate::json;
 
@@ -41,9 +42,14 @@ impl QueryForm {
         let mut seen = BTreeSet::new();
         for (name, json) in members("query", json, r#"{"where": {"done": false}, "limit": 20}"#)? {
             let text = || typed::<Option<String>>(&name, json, "use a string");
-            let flag = || typed::<Option<bool>>(&name, json, "use true or false").map(Option::unwrap_or_default);
+            let flag = || {
+                typed::<Option<bool>>(&name, json, "use true or false")
+                    .map(Option::unwrap_or_default)
+            };
             match name.as_str() {
-                _ if !seen.insert(name.clone()) => return Err(QueryError::new(&name, "given twice; remove one")),
+                _ if !seen.insert(name.clone()) => {
+                    return Err(QueryError::new(&name, "given twice; remove one"));
+                }
                 "where" if json == "null" => {}
                 "where" => {
                     let Query { conditions, or, .. } = Query::parse_where(json)?;
@@ -61,7 +67,8 @@ impl QueryForm {
                 }
                 "reverse" => form.query.reverse = flag()?,
                 "limit" => {
-                    let limit: Option<std::num::NonZeroU32> = typed(&name, json, "use a whole number from 1")?;
+                    let limit: Option<std::num::NonZeroU32> =
+                        typed(&name, json, "use a whole number from 1")?;
                     form.limit = limit.map(Into::into);
                 }
                 "cursor" => form.cursor = text()?,
@@ -80,7 +87,11 @@ impl QueryForm {
         Ok(form)
     }
 
-    fn add_aggregates(&mut self, function: AggregateFunction, json: &str) -> Result<(), QueryError> {
+    fn add_aggregates(
+        &mut self,
+        function: AggregateFunction,
+        json: &str,
+    ) -> Result<(), QueryError> {
         let paths = paths(&function.to_string(), json)?;
         self.query.aggregates.extend(paths.into_iter().map(|path| Aggregate { function, path }));
         self.query.aggregates.sort_by_key(|aggregate| aggregate.function as u8);
@@ -117,8 +128,10 @@ impl Query {
     #[must_use]
     pub fn to_json(&self) -> String {
         let quoted = |path: &FieldPath| json::quoted(&path.to_string());
-        let mut members =
-            vec![("where".to_owned(), self.where_json()), ("reverse".to_owned(), self.reverse.to_string())];
+        let mut members = vec![
+            ("where".to_owned(), self.where_json()),
+            ("reverse".to_owned(), self.reverse.to_string()),
+        ];
         members.extend(self.order.as_ref().map(|order| ("order".to_owned(), quoted(order))));
         members.push(("select".to_owned(), json::array(self.select.iter().map(quoted))));
         for function in AggregateFunction::ALL {
@@ -135,8 +148,13 @@ impl Aggregate {
     pub fn members_json(values: &[(Self, String)]) -> String {
         let member = |function: AggregateFunction| {
             let own = values.iter().filter(|(each, _)| each.function == function);
-            let own: BTreeMap<String, &String> = own.map(|(each, value)| (each.path.to_string(), value)).collect();
-            if own.is_empty() { String::new() } else { format!(r#","{function}":{}"#, json::object(own)) }
+            let own: BTreeMap<String, &String> =
+                own.map(|(each, value)| (each.path.to_string(), value)).collect();
+            if own.is_empty() {
+                String::new()
+            } else {
+                format!(r#","{function}":{}"#, json::object(own))
+            }
         };
         AggregateFunction::ALL.map(member).concat()
     }
@@ -150,7 +168,10 @@ fn is_or(field: &str, json: &str) -> bool {
 fn branches(json: &str) -> Result<Vec<Vec<Predicate>>, QueryError> {
     let mut texts = Vec::new();
     if json::each_element(json, &mut |text| texts.push(text)).is_err() || texts.is_empty() {
-        return Err(QueryError::new("where.or", r#"no branch; list some, as in [{"done": true}, {"due": 5}]"#));
+        return Err(QueryError::new(
+            "where.or",
+            r#"no branch; list some, as in [{"done": true}, {"due": 5}]"#,
+        ));
     }
     let mut branches = Vec::new();
     for (index, text) in texts.into_iter().enumerate() {
@@ -190,7 +211,10 @@ fn conditions(parent: &str, field: &str, json: &str) -> Result<Vec<Predicate>, Q
 fn conditions_json(conditions: &[Predicate]) -> impl Iterator<Item = (String, String)> {
     let all = Conjunction::of(conditions);
     all.paths().map(move |path| {
-        (path.to_string(), json::object(all.tests(path).map(|test| (test.operator(), test.operand()))))
+        (
+            path.to_string(),
+            json::object(all.tests(path).map(|test| (test.operator(), test.operand()))),
+        )
     })
 }
 
@@ -208,16 +232,24 @@ impl Test {
             "le" => Self::Le(term()?),
             "gt" => Self::Gt(term()?),
             "ge" => Self::Ge(term()?),
-            "prefix" => Self::Prefix(serde_json::from_str(&json::well_formed(operand)).map_err(|_| "use a string")?),
-            "exists" => Self::Exists(serde_json::from_str(operand).map_err(|_| "use true or false")?),
+            "prefix" => Self::Prefix(
+                serde_json::from_str(&json::well_formed(operand)).map_err(|_| "use a string")?,
+            ),
+            "exists" => {
+                Self::Exists(serde_json::from_str(operand).map_err(|_| "use true or false")?)
+            }
             "in" => {
                 let mut choices = BTreeSet::new();
-                let read = json::each_element(operand, &mut |choice| _ = choices.insert(Term::from_valid_json(choice)));
+                let read = json::each_element(operand, &mut |choice| {
+                    _ = choices.insert(Term::from_valid_json(choice))
+                });
                 let choices = read.ok().and_then(|()| choices.into_iter().collect());
                 Self::In(choices.ok_or("use an array of strings, numbers, booleans or null")?)
             }
             _ => {
-                return Err(format!("unknown operator; use {OPERATORS}, or name a nested field as in `customer.city`"));
+                return Err(format!(
+                    "unknown operator; use {OPERATORS}, or name a nested field as in `customer.city`"
+                ));
             }
         })
     }
@@ -238,9 +270,12 @@ impl Test {
 
     fn operand(&self) -> String {
         match self {
-            Self::Eq(term) | Self::Ne(term) | Self::Lt(term) | Self::Le(term) | Self::Gt(term) | Self::Ge(term) => {
-                term.to_string()
-            }
+            Self::Eq(term)
+            | Self::Ne(term)
+            | Self::Lt(term)
+            | Self::Le(term)
+            | Self::Gt(term)
+            | Self::Ge(term) => term.to_string(),
             Self::Prefix(prefix) => json::quoted(prefix),
             Self::In(choices) => json::array(choices.iter().map(Term::to_string)),
             Self::Exists(exists) => exists.to_string(),
@@ -248,13 +283,19 @@ impl Test {
     }
 }
 
-fn members<'a>(place: &str, json: &'a str, example: &str) -> Result<Vec<(String, &'a str)>, QueryError> {
+fn members<'a>(
+    place: &str,
+    json: &'a str,
+    example: &str,
+) -> Result<Vec<(String, &'a str)>, QueryError> {
     let reason = if json.len() > QUERY_BYTES_MAX {
         format!("the text has {} bytes; use at most {QUERY_BYTES_MAX}", json.len())
     } else if json.trim_start().starts_with('{') {
         match json::members(json, CONDITIONS_MAX) {
             Ok(members) => return Ok(members),
-            Err(error) if error.is_data() => format!("too many members; use at most {CONDITIONS_MAX}"),
+            Err(error) if error.is_data() => {
+                format!("too many members; use at most {CONDITIONS_MAX}")
+            }
             Err(error) => format!("invalid JSON: {error}; write it like {example}"),
         }
     } else {
@@ -286,7 +327,6 @@ pub const QUERY_BYTES_MAX: usize = 64 << 10;
 
 const WHERE_EXAMPLE: &str = r#"{"done": false, "due": {"lt": 20}}"#;
 const OPERATORS: &str = "eq, ne, lt, le, gt, ge, prefix, in or exists";
-const NOT_A_SCALAR: &str =
-    r#"use a string, a number, a boolean or null; for alternatives, use {"in": [...]} or {"or": [...]}"#;
+const NOT_A_SCALAR: &str = r#"use a string, a number, a boolean or null; for alternatives, use {"in": [...]} or {"or": [...]}"#;
 const UNKNOWN_MEMBER: &str = "unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to, prefix, \
      select, count, sum, min and max";

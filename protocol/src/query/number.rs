@@ -21,12 +21,17 @@ impl Number {
     /// Reads a text that is known to be a number of JSON.
     pub(super) fn from_valid_json(json: &str) -> Self {
         let (mantissa, power) = json.split_once(['e', 'E']).unwrap_or((json, "0"));
-        let power = power.parse::<i32>().unwrap_or(if power.starts_with('-') { i32::MIN } else { i32::MAX });
+        let power = power.parse::<i32>().unwrap_or(if power.starts_with('-') {
+            i32::MIN
+        } else {
+            i32::MAX
+        });
         let fraction_count = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len());
 
         let mut bytes = Vec::with_capacity(HEAD_BYTES + mantissa.len() + 1);
         bytes.extend([0; HEAD_BYTES]);
-        bytes.extend(mantissa.bytes().filter(u8::is_ascii_digit).skip_while(|digit| *digit == b'0'));
+        bytes
+            .extend(mantissa.bytes().filter(u8::is_ascii_digit).skip_while(|digit| *digit == b'0'));
         if bytes.len() == HEAD_BYTES {
             return Self::ZERO;
         }
@@ -49,8 +54,11 @@ impl Number {
 
     /// Takes a double as JSON writes it: with the fewest digits that identify it.
     pub(super) fn of_double(double: f64) -> Self {
-        let json =
-            if double.is_finite() { format!("{double:e}") } else { format!("{}e{EXPONENT_MAX}", double.signum()) };
+        let json = if double.is_finite() {
+            format!("{double:e}")
+        } else {
+            format!("{}e{EXPONENT_MAX}", double.signum())
+        };
         Self::from_valid_json(&json)
     }
 
@@ -67,7 +75,9 @@ impl Number {
         let scale = self.scale().max(other.scale());
         let scaled = |number: &Self| {
             let zeros = "0".repeat(scale - number.scale());
-            (number.to_plain().replace('.', "") + zeros.as_str()).parse::<BigInt>().unwrap_or_default()
+            (number.to_plain().replace('.', "") + zeros.as_str())
+                .parse::<BigInt>()
+                .unwrap_or_default()
         };
         Self::from_valid_json(&format!("{}e-{scale}", scaled(self) + scaled(other)))
     }
@@ -95,7 +105,8 @@ impl Number {
 
     /// Returns the number of digits after the decimal point.
     fn scale(&self) -> usize {
-        usize::try_from(self.0.len().saturating_sub(HEAD_BYTES + 1) as i64 - self.exponent()).unwrap_or(0)
+        usize::try_from(self.0.len().saturating_sub(HEAD_BYTES + 1) as i64 - self.exponent())
+            .unwrap_or(0)
     }
 
     /// Returns the `e` of 0.DIGITS × 10^e; 0 for zero.
@@ -119,7 +130,9 @@ impl fmt::Display for Number {
         let first = char::from(first ^ mask);
         let rest: String = rest.iter().map(|digit| char::from(digit ^ mask)).collect();
         match usize::try_from(power) {
-            Ok(width) if (rest.len()..PLAIN_DIGITS_MAX).contains(&width) => write!(f, "{sign}{first}{rest:0<width$}"),
+            Ok(width) if (rest.len()..PLAIN_DIGITS_MAX).contains(&width) => {
+                write!(f, "{sign}{first}{rest:0<width$}")
+            }
             _ => write!(f, "{sign}{first}.{rest:0<1}e{power}"),
         }
     }

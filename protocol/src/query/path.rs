@@ -34,7 +34,11 @@ impl FieldPath {
                 '.' => fields.push(std::mem::take(&mut field)),
                 '\\' => match characters.next() {
                     Some(escaped @ ('.' | ',' | '\\')) => field.push(escaped),
-                    Some(_) | None => return bad(r"unknown escape; write `\\` for a backslash and `\.` for a dot"),
+                    Some(_) | None => {
+                        return bad(
+                            r"unknown escape; write `\\` for a backslash and `\.` for a dot",
+                        );
+                    }
                 },
                 ',' => return bad(r"name one field; write a comma within a name as `\,`"),
                 _ => field.push(character),
@@ -43,7 +47,9 @@ impl FieldPath {
         fields.push(field);
 
         if fields.iter().any(String::is_empty) {
-            bad(r"a field has no name; write a path as `customer.city`, and a dot within a name as `\.`")
+            bad(
+                r"a field has no name; write a path as `customer.city`, and a dot within a name as `\.`",
+            )
         } else if fields.len() > FIELDS_MAX {
             bad(&format!("the path is too deep; use at most {FIELDS_MAX} fields"))
         } else {
@@ -85,8 +91,9 @@ impl FieldPath {
 
     /// Returns the text of any fields, whatever the limits.
     pub(crate) fn text_of(fields: &[impl AsRef<str>]) -> String {
-        let escaped =
-            fields.iter().map(|field| field.as_ref().replace('\\', r"\\").replace('.', r"\.").replace(',', r"\,"));
+        let escaped = fields.iter().map(|field| {
+            field.as_ref().replace('\\', r"\\").replace('.', r"\.").replace(',', r"\,")
+        });
         escaped.collect::<Vec<_>>().join(".")
     }
 }

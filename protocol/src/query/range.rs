@@ -20,7 +20,8 @@ pub struct TermRange {
 
 impl TermRange {
     /// All terms, without `TermKey::WILD`.
-    pub const ALL: Self = Self { from: Bytes::from_static(&[NULL]), to: Bytes::from_static(&[TEXT + 1]) };
+    pub const ALL: Self =
+        Self { from: Bytes::from_static(&[NULL]), to: Bytes::from_static(&[TEXT + 1]) };
 
     /// Returns the range of one key.
     #[must_use]
@@ -36,7 +37,8 @@ impl TermRange {
 
     fn beginning_with(from: Bytes) -> Self {
         let last = from.iter().rposition(|byte| *byte < u8::MAX);
-        let to = last.map_or(Self::ALL.to, |last| [&from[..last], &[from[last] + 1]].concat().into());
+        let to =
+            last.map_or(Self::ALL.to, |last| [&from[..last], &[from[last] + 1]].concat().into());
         Self { from, to }
     }
 
@@ -73,8 +75,13 @@ impl Query {
         if range.from < range.to { vec![range] } else { Vec::new() }
     }
 
-    fn points<'a>(&self, path: &FieldPath, ascending: impl IntoIterator<Item = &'a Term>) -> Vec<TermRange> {
-        let admitted = ascending.into_iter().filter(|term| self.tests(path).all(|test| test.admits(term)));
+    fn points<'a>(
+        &self,
+        path: &FieldPath,
+        ascending: impl IntoIterator<Item = &'a Term>,
+    ) -> Vec<TermRange> {
+        let admitted =
+            ascending.into_iter().filter(|term| self.tests(path).all(|test| test.admits(term)));
         let mut ranges: Vec<_> = admitted.map(|term| TermRange::of(&term.key())).collect();
         ranges.dedup();
         ranges

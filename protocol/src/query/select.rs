@@ -36,7 +36,8 @@ fn project(json: &str, paths: &[&[String]]) -> Option<String> {
     }
     if json.starts_with('[') {
         let mut objects = Vec::new();
-        json::each_element(json, &mut |element| objects.extend(project_object(element, paths))).ok()?;
+        json::each_element(json, &mut |element| objects.extend(project_object(element, paths)))
+            .ok()?;
         return Some(json::array(objects));
     }
     project_object(json, paths)
@@ -50,8 +51,11 @@ fn project_object(json: &str, paths: &[&[String]]) -> Option<String> {
     let formed = json::well_formed(json);
     let mut members = BTreeMap::new();
     for (name, value) in json::members(&formed, usize::MAX).ok()? {
-        let below: Vec<&[String]> =
-            paths.iter().filter(|path| path.first() == Some(&name)).map(|path| &path[1..]).collect();
+        let below: Vec<&[String]> = paths
+            .iter()
+            .filter(|path| path.first() == Some(&name))
+            .map(|path| &path[1..])
+            .collect();
         if !below.is_empty() {
             let start = value.as_ptr().addr() - formed.as_ptr().addr();
             members.insert(name, project(json.get(start..start + value.len())?, &below));

@@ -35,7 +35,9 @@ impl Term {
     /// Reads a JSON text; `None` if it is an array, an object or invalid. A lone surrogate becomes U+FFFD.
     #[must_use]
     pub fn from_json(json: &str) -> Option<Self> {
-        Self::from_valid_json(serde_json::from_str::<&serde_json::value::RawValue>(json).ok()?.get())
+        Self::from_valid_json(
+            serde_json::from_str::<&serde_json::value::RawValue>(json).ok()?.get(),
+        )
     }
 
     /// Does the same for a text that is known to be JSON, and has no white space around it.

@@ -9,7 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, PreparedKey, RecordState, UnmetAction};
+use super::{
+    ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, PreparedKey, RecordState,
+    UnmetAction,
+};
 use crate::address::Place;
 use crate::conditional::{Stamp, Unmet, Version};
 use crate::distance::Distance;
@@ -107,7 +110,11 @@ impl TransactionStep {
     #[must_use]
     pub fn written_bytes(&self) -> usize {
         if let Self::Commit { keys, .. } = self {
-            keys.iter().map(|key| size_of::<PreparedKey>() + key.place.collection.len() + key.place.key.len()).sum()
+            keys.iter()
+                .map(|key| {
+                    size_of::<PreparedKey>() + key.place.collection.len() + key.place.key.len()
+                })
+                .sum()
         } else {
             self.action().map_or(0, ActionKind::written_bytes)
         }
@@ -119,7 +126,9 @@ impl StepResult {
     #[must_use]
     pub fn shown_bytes(&self) -> usize {
         match self {
-            Self::Prepared { result, .. } => result.value.as_ref().map_or(0, |value| value.bytes.len()),
+            Self::Prepared { result, .. } => {
+                result.value.as_ref().map_or(0, |value| value.bytes.len())
+            }
             Self::Blocked { object, .. } => object.as_ref().map_or(0, Bytes::len),
             Self::Record(_) | Self::Unmet(_) | Self::Resolved => 0,
         }

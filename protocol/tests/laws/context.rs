@@ -12,7 +12,10 @@ use super::history::config;
 type Ranges = Vec<(u64, u64, u64)>;
 
 fn ranges() -> impl Strategy<Value = Ranges> {
-    vec((0..3_u64, 0..20_u64, 0..6_u64).prop_map(|(actor, lo, count)| (actor, lo, lo + count)), 0..12)
+    vec(
+        (0..3_u64, 0..20_u64, 0..6_u64).prop_map(|(actor, lo, count)| (actor, lo, lo + count)),
+        0..12,
+    )
 }
 
 fn context(ranges: &Ranges) -> Context {
@@ -24,7 +27,10 @@ fn context(ranges: &Ranges) -> Context {
 }
 
 fn naive(ranges: &Ranges) -> BTreeSet<Dot> {
-    ranges.iter().flat_map(|(actor, lo, hi)| (lo + 1..=*hi).map(|n| Dot { actor: Actor(*actor), n })).collect()
+    ranges
+        .iter()
+        .flat_map(|(actor, lo, hi)| (lo + 1..=*hi).map(|n| Dot { actor: Actor(*actor), n }))
+        .collect()
 }
 
 fn dots(context: &Context) -> BTreeSet<Dot> {

@@ -27,9 +27,9 @@ impl Replicas {
         let object = &mut self.objects[at];
         let prev = self.minted[at];
         self.minted[at] += 1;
-        let total = operation
-            .counter_path()
-            .and_then(|path| own_total(object, actor, &path).plus(operation.counter_by().unwrap_or_default()));
+        let total = operation.counter_path().and_then(|path| {
+            own_total(object, actor, &path).plus(operation.counter_by().unwrap_or_default())
+        });
         let mint = Mint { dot: Dot { actor, n: prev + 1 }, prev, hlc: Hlc(0), total };
         let delta = bind(operation, &mint, object).expect("it binds");
         object.merge_into(&delta);

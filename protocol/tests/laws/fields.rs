@@ -35,7 +35,8 @@ fn documents_agree_with_the_model_under_siblings() {
 }
 
 #[test]
-fn offline_additions_outlive_an_expired_value_beside_a_newer_sibling() -> Result<(), TestCaseError> {
+fn offline_additions_outlive_an_expired_value_beside_a_newer_sibling() -> Result<(), TestCaseError>
+{
     let patch = |change| Request::Patch(vec![(path("n"), change)]);
     let cluster = &mut Cluster::new(Mode::Siblings);
     // The clock of the first client is fast, and that of the second slow.
@@ -69,7 +70,8 @@ fn tombstone_gc_drops_the_expired_mark_of_a_live_session() -> Result<(), TestCas
 }
 
 #[test]
-fn an_addition_at_a_crowded_key_resets_the_expired_total_of_its_session() -> Result<(), TestCaseError> {
+fn an_addition_at_a_crowded_key_resets_the_expired_total_of_its_session()
+-> Result<(), TestCaseError> {
     let patch = |change| Request::Patch(vec![(path("n"), change)]);
     let cluster = &mut Cluster::new(Mode::Siblings);
     let mut writer = Device::new(0, None);
@@ -85,14 +87,18 @@ fn an_addition_at_a_crowded_key_resets_the_expired_total_of_its_session() -> Res
 }
 
 #[test]
-fn what_an_offline_write_changes_does_not_depend_on_the_delivery_of_earlier_ones() -> Result<(), TestCaseError> {
-    let write = |name, number| Request::Patch(vec![(path(name), Change::Write(Json::Number(number)))]);
+fn what_an_offline_write_changes_does_not_depend_on_the_delivery_of_earlier_ones()
+-> Result<(), TestCaseError> {
+    let write =
+        |name, number| Request::Patch(vec![(path(name), Change::Write(Json::Number(number)))]);
     let edit = |change| Request::Patch(vec![(path("a"), change)]);
     let cluster = &mut Cluster::new(Mode::Lww);
     let mut phone = Device::new(0, Some(cluster.replicas[0].clone()));
     let mut other = Device::new(4, Some(cluster.replicas[0].clone()));
     other.write(cluster, write("n", 50), None);
-    for request in [edit(Change::Append("a".into())), write("n", 10), edit(Change::Append("b".into()))] {
+    for request in
+        [edit(Change::Append("a".into())), write("n", 10), edit(Change::Append("b".into()))]
+    {
         phone.write(cluster, request, None);
     }
     cluster.now.0 += 100;
@@ -116,7 +122,11 @@ fn compare(mode: Mode) {
 fn play(cluster: &mut Cluster, steps: &[u64]) -> Result<(), TestCaseError> {
     cluster.create()?;
     let first = &cluster.replicas[0];
-    let mut devices = [Device::new(3, Some(first.clone())), Device::new(4, Some(first.clone())), Device::new(5, None)];
+    let mut devices = [
+        Device::new(3, Some(first.clone())),
+        Device::new(4, Some(first.clone())),
+        Device::new(5, None),
+    ];
 
     for step in steps {
         let dice = &mut Dice::new(step ^ cluster.conflict as u64, steps[0]);
@@ -128,7 +138,8 @@ fn play(cluster: &mut Cluster, steps: &[u64]) -> Result<(), TestCaseError> {
             34..50 => device.write(cluster, dice.request(), dice.lifetime_ms()),
             50..62 => {
                 // The model would reset a total that has expired only in the copy. A device does not know that of a store.
-                let is_crowded = dice.below(3) == 0 && (device.copy.is_none() || !dice.has_lifetimes);
+                let is_crowded =
+                    dice.below(3) == 0 && (device.copy.is_none() || !dice.has_lifetimes);
                 device.reconnect(cluster, at, is_crowded)?;
             }
             62..76 => cluster.deliver(at, dice)?,

@@ -5,7 +5,9 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{BindError, Conflict, Element, Mint, Object, Operation, Patch, Value, View, bind};
+use shoal_protocol::object::{
+    BindError, Conflict, Element, Mint, Object, Operation, Patch, Value, View, bind,
+};
 use shoal_protocol::time::{Hlc, WallTime};
 use shoal_testkit::tier;
 
@@ -36,7 +38,8 @@ pub(crate) struct Made {
 }
 
 /// The minters: two sessions and a store incarnation.
-pub(crate) const MINTERS: [Actor; 3] = [Actor::session(20_000, 1), Actor::session(20_000, 2), Actor::incarnation(3)];
+pub(crate) const MINTERS: [Actor; 3] =
+    [Actor::session(20_000, 1), Actor::session(20_000, 2), Actor::incarnation(3)];
 
 /// Returns the configuration of all laws: the same cases in every run, unless the environment asks for others.
 pub(crate) fn config() -> ProptestConfig {
@@ -70,7 +73,8 @@ pub(crate) fn history_and_parts(parts: usize) -> impl Strategy<Value = (History,
 }
 
 pub(crate) fn run(steps: &[Step]) -> History {
-    let mut history = History { deltas: Vec::new(), states: vec![Object::default(); MINTERS.len()] };
+    let mut history =
+        History { deltas: Vec::new(), states: vec![Object::default(); MINTERS.len()] };
     let mut last = [0; MINTERS.len()];
 
     for (at, step) in steps.iter().enumerate() {
@@ -124,8 +128,8 @@ pub(crate) fn operation() -> impl Strategy<Value = Operation> {
         Just(Operation::CounterReset),
         field().prop_map(|field| Operation::MapRemove { field }),
     ];
-    let patch =
-        (vec((vec(field(), 1..3), leaf.clone()), 0..6), prop::bool::weighted(0.3)).prop_map(|(drawn, is_whole)| {
+    let patch = (vec((vec(field(), 1..3), leaf.clone()), 0..6), prop::bool::weighted(0.3))
+        .prop_map(|(drawn, is_whole)| {
             let mut parts = Vec::new();
             for part in drawn {
                 parts.push(part);
@@ -134,23 +138,31 @@ pub(crate) fn operation() -> impl Strategy<Value = Operation> {
                 }
             }
             Operation::Patch(
-                if is_whole { Patch::whole(parts) } else { Patch::new(parts) }.expect("the parts fit together"),
+                if is_whole { Patch::whole(parts) } else { Patch::new(parts) }
+                    .expect("the parts fit together"),
             )
         });
     let single = leaf.prop_recursive(2, 4, 1, |inner| {
-        (field(), inner).prop_map(|(field, operation)| Operation::MapUpdate { field, operation: Box::new(operation) })
+        (field(), inner).prop_map(|(field, operation)| Operation::MapUpdate {
+            field,
+            operation: Box::new(operation),
+        })
     });
     prop_oneof![3 => single, 1 => patch]
 }
 
 /// Returns the views under all ways to treat conflicts.
 pub(crate) fn shown(object: &Object) -> [View; 3] {
-    [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins].map(|conflict| object.view(conflict, WallTime(5)))
+    [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins]
+        .map(|conflict| object.view(conflict, WallTime(5)))
 }
 
 fn value() -> impl Strategy<Value = Value> {
     // Two of the values are bases.
-    (prop::sample::select(&["null", "true", "7", "[0,1]"][..]), prop::option::weighted(0.2, 0..10_u64))
+    (
+        prop::sample::select(&["null", "true", "7", "[0,1]"][..]),
+        prop::option::weighted(0.2, 0..10_u64),
+    )
         .prop_map(|(json, end)| Value { expires_at: end.map(WallTime), ..Value::json(json) })
 }
 

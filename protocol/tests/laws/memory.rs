@@ -9,12 +9,18 @@ use shoal_protocol::time::Hlc;
 fn with_memory<T>(make: impl FnOnce() -> T) -> (T, usize) {
     let mut made = None;
     let bytes = allocation_counter::measure(|| made = Some(make())).bytes_current;
-    (made.expect("`measure` calls its argument"), bytes.try_into().expect("the result takes memory"))
+    (
+        made.expect("`measure` calls its argument"),
+        bytes.try_into().expect("the result takes memory"),
+    )
 }
 
 /// Returns `operation` on the field to which `path` leads.
 fn within<'a>(path: impl DoubleEndedIterator<Item = &'a str>, operation: Operation) -> Operation {
-    path.rev().fold(operation, |inner, field| Operation::MapUpdate { field: field.into(), operation: Box::new(inner) })
+    path.rev().fold(operation, |inner, field| Operation::MapUpdate {
+        field: field.into(),
+        operation: Box::new(inner),
+    })
 }
 
 /// Makes the operation with a given number.
@@ -26,7 +32,9 @@ fn object(operation: impl Fn(u64) -> Operation) -> Object {
     for n in 1..=COUNT {
         let dot = Dot { actor: Actor::session(20_000, 7), n };
         let mint = Mint { dot, prev: n - 1, hlc: Hlc(n), total: Some(Totals { p: n, n: 0 }) };
-        object.merge_into(&bind(&operation(n), &mint, &Object::default()).expect("the operations are valid"));
+        object.merge_into(
+            &bind(&operation(n), &mint, &Object::default()).expect("the operations are valid"),
+        );
     }
     object
 }
@@ -37,16 +45,30 @@ fn no_object_takes_much_more_memory_than_it_weighs() {
     let deep = ["a"; 8];
     let shapes: [(&str, Shape<'_>); 10] = [
         ("numbers in a set", Box::new(|n| Operation::SetAdd { element: Element::Int(n as i64) })),
-        ("texts in a set", Box::new(|n| Operation::SetAdd { element: Element::Text(format!("element {n}")) })),
-        ("writes of one element", Box::new(|_| Operation::SetAdd { element: Element::Text("e".repeat(100)) })),
+        (
+            "texts in a set",
+            Box::new(|n| Operation::SetAdd { element: Element::Text(format!("element {n}")) }),
+        ),
+        (
+            "writes of one element",
+            Box::new(|_| Operation::SetAdd { element: Element::Text("e".repeat(100)) }),
+        ),
         ("a flag", Box::new(|_| Operation::Enable)),
         ("a flag below 8 maps", Box::new(|_| within(deep.into_iter(), Operation::Enable))),
-        ("a flag below 8 long names", Box::new(|_| within([name.as_str(); 8].into_iter(), Operation::Enable))),
+        (
+            "a flag below 8 long names",
+            Box::new(|_| within([name.as_str(); 8].into_iter(), Operation::Enable)),
+        ),
         (
             "flags by turns below 8 maps",
-            Box::new(|n| within((0..8).map(|at| if n >> at & 1 == 0 { "a" } else { "b" }), Operation::Enable)),
+            Box::new(|n| {
+                within((0..8).map(|at| if n >> at & 1 == 0 { "a" } else { "b" }), Operation::Enable)
+            }),
         ),
-        ("fields", Box::new(|n| within([format!("field {n}").as_str()].into_iter(), Operation::Enable))),
+        (
+            "fields",
+            Box::new(|n| within([format!("field {n}").as_str()].into_iter(), Operation::Enable)),
+        ),
         (
             "values in fields",
             Box::new(|n| {

@@ -4,7 +4,9 @@
 use proptest::prelude::*;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Limits, Mint, Object, Totals, bind, bind_seen, floors_known, merge, validate};
+use shoal_protocol::object::{
+    Limits, Mint, Object, Totals, bind, bind_seen, floors_known, merge, validate,
+};
 use shoal_protocol::time::{Day, Hlc, WallTime};
 
 use super::history::{config, history, history_and_parts, shown};

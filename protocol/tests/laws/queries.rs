@@ -13,7 +13,8 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::json::compact;
 use shoal_protocol::object::{Conflict, Object, Operation, Value, merge};
 use shoal_protocol::query::{
-    Aggregate, FieldPath, INDEX_TERMS_MAX, IndexTerms, Predicate, Query, QueryForm, Subtotals, Term, TermKey, Test,
+    Aggregate, FieldPath, INDEX_TERMS_MAX, IndexTerms, Predicate, Query, QueryForm, Subtotals,
+    Term, TermKey, Test,
 };
 use shoal_protocol::time::WallTime;
 
@@ -80,13 +81,19 @@ fn each_shared_case_gives_its_keys_in_order_for_plain_values_and_documents() {
         assert_eq!(QueryForm::parse(&query.to_json()).unwrap().query, query, "{name}");
         let position = |json: &RawValue| {
             let objects = [plain(json.get()), written(whole_write(json.get()).unwrap())];
-            let [of_plain, of_document] = objects.map(|object| query.position(&object, Conflict::Lww, WallTime(0)));
+            let [of_plain, of_document] =
+                objects.map(|object| query.position(&object, Conflict::Lww, WallTime(0)));
             assert_eq!(of_plain, of_document, "{name}: {json}");
             of_plain
         };
-        let mut found: Vec<_> = documents.iter().filter_map(|(key, json)| Some((position(json)?, key))).collect();
+        let mut found: Vec<_> =
+            documents.iter().filter_map(|(key, json)| Some((position(json)?, key))).collect();
         found.sort_by(|a, b| if query.reverse { b.cmp(a) } else { a.cmp(b) });
-        assert_eq!(found.into_iter().map(|(_, key)| key.clone()).collect::<Vec<_>>(), keys, "{name}");
+        assert_eq!(
+            found.into_iter().map(|(_, key)| key.clone()).collect::<Vec<_>>(),
+            keys,
+            "{name}"
+        );
     }
 }
 
@@ -94,22 +101,37 @@ fn each_shared_case_gives_its_keys_in_order_for_plain_values_and_documents() {
 fn each_shared_case_selects_its_fields() {
     for SelectCase { select, document, fields } in cases().select {
         let query = Query { select, ..Query::default() };
-        for object in whole_write(document.get()).map(written).into_iter().chain([plain(document.get())]) {
-            assert_eq!(query.project(&object.encode(), Conflict::Lww, WallTime(0)), compact(fields.get()).ok());
+        for object in
+            whole_write(document.get()).map(written).into_iter().chain([plain(document.get())])
+        {
+            assert_eq!(
+                query.project(&object.encode(), Conflict::Lww, WallTime(0)),
+                compact(fields.get()).ok()
+            );
         }
     }
 }
 
 /// Returns the aggregates of documents, as a client combines them from pages of this size.
-fn aggregated(query: &Query, documents: &[&str], page_rows: usize) -> Result<Vec<String>, RequestError> {
+fn aggregated(
+    query: &Query,
+    documents: &[&str],
+    page_rows: usize,
+) -> Result<Vec<String>, RequestError> {
     let mut all = Subtotals::default();
     for documents in documents.chunks(page_rows) {
         let mut page = Subtotals::default();
         for json in documents {
-            page.merge(&query.aggregates, query.totals(&plain(json).encode(), Conflict::Lww, WallTime(0)));
+            page.merge(
+                &query.aggregates,
+                query.totals(&plain(json).encode(), Conflict::Lww, WallTime(0)),
+            );
         }
         let values = page.into_json(&query.aggregates)?;
-        all.merge(&query.aggregates, Subtotals::from_json(&values).expect("the values are scalars"));
+        all.merge(
+            &query.aggregates,
+            Subtotals::from_json(&values).expect("the values are scalars"),
+        );
     }
     all.into_json(&query.aggregates)
 }
@@ -118,8 +140,11 @@ fn aggregated(query: &Query, documents: &[&str], page_rows: usize) -> Result<Vec
 fn each_shared_case_gives_its_aggregates_with_pages_of_any_size() {
     for AggregateCase { query, documents, result, limit } in cases().aggregates {
         let query = QueryForm::parse(query.get()).unwrap().query;
-        let rows: Vec<&str> =
-            documents.iter().map(|json| json.get()).filter(|json| query.matches_json(json.as_bytes())).collect();
+        let rows: Vec<&str> = documents
+            .iter()
+            .map(|json| json.get())
+            .filter(|json| query.matches_json(json.as_bytes()))
+            .collect();
         for page_rows in [1, 2, 100] {
             let values = aggregated(&query, &rows, page_rows);
             let Some(result) = &result else {
@@ -142,17 +167,22 @@ fn a_sum_counts_one_of_two_siblings() {
         Step::Do { minter: 0, operation, skip: 0, forgot: false }
     });
     let object = run(&steps).states.remove(0);
-    let query = QueryForm::parse(r#"{"where": {"a": 1, "or": [{"a": 2}]}, "sum": "a"}"#).unwrap().query;
+    let query =
+        QueryForm::parse(r#"{"where": {"a": 1, "or": [{"a": 2}]}, "sum": "a"}"#).unwrap().query;
     assert!(query.position(&object, Conflict::Siblings, WallTime(0)).is_some());
 
-    let sum = query.totals(&object.encode(), Conflict::Siblings, WallTime(0)).into_json(&query.aggregates).unwrap();
+    let sum = query
+        .totals(&object.encode(), Conflict::Siblings, WallTime(0))
+        .into_json(&query.aggregates)
+        .unwrap();
     let shown = Document::of(&object.view(Conflict::Siblings, WallTime(0))).unwrap();
     assert_eq!(format!(r#"{{"a":{}}}"#, sum[0]), shown.json);
 }
 
 #[test]
 fn the_best_index_has_the_equal_fields_and_then_the_order() {
-    let json = r#"{"where": {"at": {"gt": 1}, "a\\,b": 1, "__key__": "k", "c": {"ne": 1}, "d\\\\": 2}}"#;
+    let json =
+        r#"{"where": {"at": {"gt": 1}, "a\\,b": 1, "__key__": "k", "c": {"ne": 1}, "d\\\\": 2}}"#;
     let paths = QueryForm::parse(json).unwrap().query.index_paths();
     assert_eq!(FieldPath::join(&paths), r"a\,b,d\\,at");
     assert_eq!(FieldPath::parse_list(&FieldPath::join(&paths)), Ok(paths));
@@ -161,7 +191,11 @@ fn the_best_index_has_the_equal_fields_and_then_the_order() {
 #[test]
 fn each_invalid_query_is_refused_with_its_place() {
     for InvalidCase { query, place } in cases().invalid {
-        assert_eq!(QueryForm::parse(query.get()).map_err(|error| error.place), Err(place), "{query}");
+        assert_eq!(
+            QueryForm::parse(query.get()).map_err(|error| error.place),
+            Err(place),
+            "{query}"
+        );
     }
     let long = format!(r#"{{"a": "{}"}}"#, "x".repeat(4_097));
     assert_eq!(Query::parse_where(&long).unwrap_err().place, "where.a.eq");
@@ -169,8 +203,13 @@ fn each_invalid_query_is_refused_with_its_place() {
 
 #[test]
 fn a_row_is_wild_beyond_its_limit_of_distinct_terms() {
-    let terms = |numbers: Vec<usize>| IndexTerms::of(&plain(&format!(r#"{{"a":{numbers:?}}}"#)), &path("a"));
-    assert_eq!(terms((0..1_000).map(|n| n % INDEX_TERMS_MAX).collect()).into_keys().len(), INDEX_TERMS_MAX);
+    let terms = |numbers: Vec<usize>| {
+        IndexTerms::of(&plain(&format!(r#"{{"a":{numbers:?}}}"#)), &path("a"))
+    };
+    assert_eq!(
+        terms((0..1_000).map(|n| n % INDEX_TERMS_MAX).collect()).into_keys().len(),
+        INDEX_TERMS_MAX
+    );
     assert_eq!(terms((0..=INDEX_TERMS_MAX).collect()), IndexTerms::Wild);
 }
 
@@ -183,7 +222,9 @@ fn hostile_values_take_little_memory_and_invalid_ones_have_no_fields() {
         (format!(r#"{{"a":[{}{},{{"b":1}}]}}"#, "[".repeat(50_000), "]".repeat(50_000)), true),
         (format!(r#"{{"a":{{"b":1}},"c":"{}"#, "x".repeat(1_000)), false),
     ] {
-        let used = allocation_counter::measure(|| assert_eq!(query.matches_json(json.as_bytes()), matches));
+        let used = allocation_counter::measure(|| {
+            assert_eq!(query.matches_json(json.as_bytes()), matches)
+        });
         assert!(used.bytes_max < 2 * json.len() as u64, "{used:?} for {json:.30}");
     }
 }
@@ -214,18 +255,21 @@ fn comparison() -> impl Strategy<Value = Test> {
 
 /// Returns operations of all types, most of them in the field `f`, and many with JSON values.
 fn field_operation() -> impl Strategy<Value = Operation> {
-    let texts = select(vec!["1", "2", "[0,3]", r#"{"f":4,"g":5}"#, r#"[{"g":"a"},{"f":{"g":null}}]"#]);
+    let texts =
+        select(vec!["1", "2", "[0,3]", r#"{"f":4,"g":5}"#, r#"[{"g":"a"},{"f":{"g":null}}]"#]);
     let json = (texts, prop::option::of(0..10_u64)).prop_map(|(json, end)| Operation::AddSibling {
         value: Value { expires_at: end.map(WallTime), ..Value::json(json) },
     });
     let add = (1..9_i64).prop_map(|by| Operation::CounterAdd { by });
-    (prop_oneof![3 => operation(), 3 => json, 1 => add], prop::bool::weighted(0.8)).prop_map(|(operation, is_field)| {
-        if is_field && !matches!(operation, Operation::Patch(_)) {
-            Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) }
-        } else {
-            operation
-        }
-    })
+    (prop_oneof![3 => operation(), 3 => json, 1 => add], prop::bool::weighted(0.8)).prop_map(
+        |(operation, is_field)| {
+            if is_field && !matches!(operation, Operation::Patch(_)) {
+                Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) }
+            } else {
+                operation
+            }
+        },
+    )
 }
 
 proptest! {

@@ -16,8 +16,9 @@ fn removes(operation: &Operation, path: &[&str], content: &Content<'_>) -> bool 
         (Operation::Patch(patch), _) => {
             patch.is_whole()
                 || patch.parts().any(|(own, part)| {
-                    path.split_at_checked(own.len())
-                        .is_some_and(|(start, rest)| start == own.as_slice() && removes(part, rest, content))
+                    path.split_at_checked(own.len()).is_some_and(|(start, rest)| {
+                        start == own.as_slice() && removes(part, rest, content)
+                    })
                 })
         }
         (Operation::Delete, _) => true,

@@ -7,7 +7,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use shoal_protocol::document::{Document, whole_write};
-use shoal_protocol::object::{Conflict, ContentType, Element, Object, Operation, Skim, Value, View};
+use shoal_protocol::object::{
+    Conflict, ContentType, Element, Object, Operation, Skim, Value, View,
+};
 use shoal_protocol::query::{Query, QueryForm};
 use shoal_protocol::time::WallTime;
 
@@ -43,7 +45,8 @@ fn check(bytes: &Bytes, conflict: Conflict, wall: WallTime) -> Result<(), TestCa
     });
     let Ok(object) = Object::decode(bytes) else {
         _ = Object::has_siblings_in(bytes);
-        _ = Skim::of(bytes, conflict, wall).map(|skim| (Document::of_skim(&skim), skim.into_view()));
+        _ = Skim::of(bytes, conflict, wall)
+            .map(|skim| (Document::of_skim(&skim), skim.into_view()));
         return Ok(());
     };
 
@@ -51,7 +54,10 @@ fn check(bytes: &Bytes, conflict: Conflict, wall: WallTime) -> Result<(), TestCa
     for (query, (position, fields, totals)) in QUERIES.iter().zip(results) {
         prop_assert_eq!(position, query.position(&object, conflict, wall));
         prop_assert_eq!(fields, json.as_ref().map(|json| query.project_json(json)));
-        prop_assert_eq!(totals, json.as_ref().map(|json| query.totals_of_json(json.as_bytes())).unwrap_or_default());
+        prop_assert_eq!(
+            totals,
+            json.as_ref().map(|json| query.totals_of_json(json.as_bytes())).unwrap_or_default()
+        );
     }
     check_skim(bytes, &object, conflict, wall)
 }
@@ -66,19 +72,34 @@ fn written(operation: Operation) -> Bytes {
 
 /// Returns values that are JSON, almost JSON, or of another type.
 fn value() -> impl Strategy<Value = Value> {
-    let texts = vec!["7", "[0,1]", "-1.50e3", "01", "", " [1, 2]", "\u{feff}1", r#"1,"x":2"#, r#"{"f":7,"g":"a b"}"#];
+    let texts = vec![
+        "7",
+        "[0,1]",
+        "-1.50e3",
+        "01",
+        "",
+        " [1, 2]",
+        "\u{feff}1",
+        r#"1,"x":2"#,
+        r#"{"f":7,"g":"a b"}"#,
+    ];
     let text = prop_oneof![
         6 => select(texts).prop_map(str::to_owned),
         3 => r#""[né \\"\n]{0,3}"?"#,
         1 => (127..131_usize).prop_map(|depth| "[".repeat(depth) + &"]".repeat(depth)),
     ];
     let other = ContentType::new("text/plain").expect("the name is short");
-    let content_type = prop::option::weighted(0.15, select(vec![ContentType::Bytes, ContentType::MessagePack, other]));
-    (text, content_type, prop::option::weighted(0.3, 0..10_u64)).prop_map(|(text, content_type, end)| Value {
-        content_type: content_type.unwrap_or_default(),
-        bytes: text.into(),
-        expires_at: end.map(WallTime),
-    })
+    let content_type = prop::option::weighted(
+        0.15,
+        select(vec![ContentType::Bytes, ContentType::MessagePack, other]),
+    );
+    (text, content_type, prop::option::weighted(0.3, 0..10_u64)).prop_map(
+        |(text, content_type, end)| Value {
+            content_type: content_type.unwrap_or_default(),
+            bytes: text.into(),
+            expires_at: end.map(WallTime),
+        },
+    )
 }
 
 /// Returns objects that are mostly documents, with names on both sides of the marker and of the queried fields.
@@ -91,10 +112,14 @@ fn object() -> impl Strategy<Value = Object> {
     ];
     let path = vec(select(vec!["", "\0", "a\"\n", "f", "f", "ff", "g", "é"]), 1..3);
     let in_field = (path, change).prop_map(|(path, change)| {
-        let within = |inner, field: &str| Operation::MapUpdate { field: field.into(), operation: Box::new(inner) };
+        let within = |inner, field: &str| Operation::MapUpdate {
+            field: field.into(),
+            operation: Box::new(inner),
+        };
         path.into_iter().fold(change, within)
     });
-    let whole = whole_write(r#"{"a":1,"f":7,"g":{"f":[0,1]},"h":"x"}"#).expect("the text is an object");
+    let whole =
+        whole_write(r#"{"a":1,"f":7,"g":{"f":[0,1]},"h":"x"}"#).expect("the text is an object");
     let operation = prop_oneof![10 => in_field, 2 => Just(whole), 1 => operation()];
     vec(step(operation), 1..12).prop_map(|steps| {
         let mut merged = Object::default();
@@ -127,8 +152,13 @@ proptest! {
 
 #[test]
 fn endless_nesting_is_an_error() {
-    let bytes = Bytes::from([vec![1_u8, 0x93, 0x90, 0x90], [0x81_u8, 5, 0x81, 0xa0].repeat(100_000)].concat());
-    assert!(Skim::of(&bytes, Conflict::Lww, WallTime(0)).is_err() && Object::has_siblings_in(&bytes).is_err());
+    let bytes = Bytes::from(
+        [vec![1_u8, 0x93, 0x90, 0x90], [0x81_u8, 5, 0x81, 0xa0].repeat(100_000)].concat(),
+    );
+    assert!(
+        Skim::of(&bytes, Conflict::Lww, WallTime(0)).is_err()
+            && Object::has_siblings_in(&bytes).is_err()
+    );
 }
 
 #[test]

@@ -16,8 +16,14 @@ use shoal_sim::cluster::stage::USUAL;
 use tokio::runtime::Builder;
 
 fn main() -> Outcome<()> {
-    println!("{:<16}{:>10}{:>10}{:>10}{:>12}", "RUNTIME", "ADDS/s", "P50 us", "P99 us", "LONGEST us");
-    let runtimes = [("current_thread", Builder::new_current_thread()), ("multi_thread", Builder::new_multi_thread())];
+    println!(
+        "{:<16}{:>10}{:>10}{:>10}{:>12}",
+        "RUNTIME", "ADDS/s", "P50 us", "P99 us", "LONGEST us"
+    );
+    let runtimes = [
+        ("current_thread", Builder::new_current_thread()),
+        ("multi_thread", Builder::new_multi_thread()),
+    ];
     for (name, mut runtime) in runtimes {
         runtime.enable_all().build()?.block_on(measure(name))?;
     }
@@ -31,7 +37,9 @@ async fn measure(name: &str) -> Outcome<()> {
     let counter = client.keyspace("bench").await?.collection("stats")?.counter("hits")?;
 
     let began = Instant::now();
-    let tasks: Vec<_> = (0..TASKS_COUNT).map(|_| tokio::spawn(add_until(counter.clone(), began + DURATION))).collect();
+    let tasks: Vec<_> = (0..TASKS_COUNT)
+        .map(|_| tokio::spawn(add_until(counter.clone(), began + DURATION)))
+        .collect();
     let mut waits = Vec::new();
     for task in tasks {
         waits.extend(task.await??);

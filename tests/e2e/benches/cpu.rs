@@ -11,7 +11,10 @@ use shoal_e2e::requests::{Requests, Workload, median};
 /// Parses a table into the name and the numbers of each row.
 fn figures(table: &str) -> Vec<(&str, Vec<f64>)> {
     let rows = table.lines().skip(1).map(|line| line.split_at(20));
-    rows.map(|(name, cells)| (name, cells.split_whitespace().map(|cell| cell.parse().unwrap()).collect())).collect()
+    rows.map(|(name, cells)| {
+        (name, cells.split_whitespace().map(|cell| cell.parse().unwrap()).collect())
+    })
+    .collect()
 }
 
 /// CPU time depends on the machine, but so does that of an echo over plain QUIC, which is measured for
@@ -25,7 +28,9 @@ async fn main() {
     let mut rounds = Vec::new();
     for _ in 0..ROUNDS_COUNT {
         let mut cpu_us = Vec::new();
-        for (workload, count) in [(Workload::Echo, 1_500), (Workload::Put, 150), (Workload::Get, 400)] {
+        for (workload, count) in
+            [(Workload::Echo, 1_500), (Workload::Put, 150), (Workload::Get, 400)]
+        {
             cpu_us.push(requests.take(workload, IN_FLIGHT, count).await.unwrap().cpu_us());
         }
         rounds.push(cpu_us);
@@ -43,7 +48,8 @@ async fn main() {
     let known = figures(&known);
     let counted = figures(&table);
     let mut both = known.iter().zip(&counted);
-    let is_no_more = both.all(|((name, known), (same, now))| name == same && now[0] <= known[0] * 1.3);
+    let is_no_more =
+        both.all(|((name, known), (same, now))| name == same && now[0] <= known[0] * 1.3);
     assert!(
         known.len() == counted.len() && is_no_more,
         "the costs exceed tests/cpu.txt by more than 30 %; ACCEPT_COSTS=1 replaces the file"

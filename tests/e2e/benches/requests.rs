@@ -14,7 +14,10 @@ fn main() -> Outcome<()> {
 async fn run() -> Outcome<()> {
     let mut requests = Requests::start(KEYS_COUNT).await?;
     println!("{KEYS_COUNT} keys, {ROUNDS_COUNT} rounds");
-    println!("{:<20}{:>8}{:>10}{:>10}{:>14}{:>16}", "", "CLIENTS", "OPS/S", "CPU us", "RATIO OF OPS", "CPU OF AN ECHO");
+    println!(
+        "{:<20}{:>8}{:>10}{:>10}{:>14}{:>16}",
+        "", "CLIENTS", "OPS/S", "CPU us", "RATIO OF OPS", "CPU OF AN ECHO"
+    );
 
     for in_flight in [64, 256] {
         let mut rounds = Vec::new();
@@ -33,8 +36,10 @@ async fn run() -> Outcome<()> {
             (PUT, "put / WAL alone", SYNC),
         ];
         for (at, name, limit) in lines {
-            let of = |figure: fn(&Spent) -> f64| median(rounds.iter().map(|round| figure(&round[at])));
-            let rates = rounds.iter().map(|round| round[at].per_second() / round[limit].per_second());
+            let of =
+                |figure: fn(&Spent) -> f64| median(rounds.iter().map(|round| figure(&round[at])));
+            let rates =
+                rounds.iter().map(|round| round[at].per_second() / round[limit].per_second());
             let cpu = rounds.iter().map(|round| round[at].cpu_us() / round[ECHO].cpu_us());
             println!(
                 "{name:<20}{in_flight:>8}{:>10.0}{:>10.1}{:>14.2}{:>16.1}",
@@ -53,7 +58,11 @@ const ECHO: usize = 0;
 const GET: usize = 1;
 const SYNC: usize = 2;
 const PUT: usize = 3;
-const WORKLOADS: [(Workload, u64); 4] =
-    [(Workload::Echo, 500_000), (Workload::Get, 50_000), (Workload::Sync, 100_000), (Workload::Put, 25_000)];
+const WORKLOADS: [(Workload, u64); 4] = [
+    (Workload::Echo, 500_000),
+    (Workload::Get, 50_000),
+    (Workload::Sync, 100_000),
+    (Workload::Put, 25_000),
+];
 const KEYS_COUNT: u64 = 10_000;
 const ROUNDS_COUNT: usize = 5;

@@ -8,7 +8,11 @@
 //! Invariants: the test needs no privileges. It waits for conditions, never for a time. If a condition never holds,
 //! the test runner ends the test and prints the last state. A seed gives the same faults and the same random
 //! choices. But processes run at their own pace, so no two histories are equal.
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "nodes are real processes with files")]
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "nodes are real processes with files"
+)]
 
 mod bank;
 mod callers;
@@ -122,10 +126,18 @@ async fn live_through(
         work.end();
     };
     let shared = SharedCalls::new();
-    let transfer =
-        callers.clone().into_iter().map(|(client, seed)| bank.call_randomly(client, !seed, &work, bank_interval));
+    let transfer = callers
+        .clone()
+        .into_iter()
+        .map(|(client, seed)| bank.call_randomly(client, !seed, &work, bank_interval));
     let call = callers.into_iter().map(|(client, seed)| shared.call_randomly(client, seed, &work));
-    join4(happen, join_all(workers.into_iter().map(Worker::run)), join_all(call), join_all(transfer)).await;
+    join4(
+        happen,
+        join_all(workers.into_iter().map(Worker::run)),
+        join_all(call),
+        join_all(transfer),
+    )
+    .await;
     let bank_findings = bank.close(&first).await;
     shared.read_all(&first).await;
 
@@ -133,7 +145,9 @@ async fn live_through(
     join_all(probes.iter().enumerate().map(async |(node, probe)| {
         let keyspace = probe.keyspace(KEYSPACE).await.unwrap();
         for place in &places {
-            while let seen @ (Err(_) | Ok(false)) = read(&keyspace, *place, &work, &format!("node{node}")).await {
+            while let seen @ (Err(_) | Ok(false)) =
+                read(&keyspace, *place, &work, &format!("node{node}")).await
+            {
                 println!("node{node} does not show {place}: {seen:?}");
             }
         }

@@ -10,7 +10,12 @@ use std::path::{Path, PathBuf};
 #[must_use]
 pub fn beside(name: &str) -> PathBuf {
     let own = std::env::current_exe().unwrap();
-    let found = own.ancestors().skip(1).take(2).map(|folder: &Path| folder.join(name)).find(|program| program.exists());
+    let found = own
+        .ancestors()
+        .skip(1)
+        .take(2)
+        .map(|folder: &Path| folder.join(name))
+        .find(|program| program.exists());
     found.unwrap_or_else(|| {
         panic!(
             "no {name} beside {}: build the workspace first (cargo build --workspace --bins --examples)",

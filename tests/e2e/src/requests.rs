@@ -81,8 +81,11 @@ impl Requests {
         let client = cluster.client().await?;
         client.create_keyspace("requests", KEYSPACE).await?;
         let keyspace = client.keyspace("requests").await?;
-        let keys = (0..keys_count).map(|number| keyspace.key(format!("key-{number:08}"))).collect::<Result<_, _>>()?;
-        let mut requests = Self { keys, echo: Echo::start().await?, wal: Syncing::open()?, _cluster: cluster };
+        let keys = (0..keys_count)
+            .map(|number| keyspace.key(format!("key-{number:08}")))
+            .collect::<Result<_, _>>()?;
+        let mut requests =
+            Self { keys, echo: Echo::start().await?, wal: Syncing::open()?, _cluster: cluster };
         requests.take(Workload::Put, 64, keys_count).await?;
         Ok(requests)
     }
@@ -102,12 +105,18 @@ impl Requests {
         Ok(Spent { count, time: start.elapsed(), cpu: process_cpu() - cpu })
     }
 
-    async fn request(&self, workload: Workload, in_flight: u64, count: u64) -> Result<(), shoal_client::Error> {
+    async fn request(
+        &self,
+        workload: Workload,
+        in_flight: u64,
+        count: u64,
+    ) -> Result<(), shoal_client::Error> {
         let one_after_the_other = async |first: u64| {
             for number in (first..count).step_by(in_flight as usize) {
                 let key = &self.keys[number as usize % self.keys.len()];
                 if workload == Workload::Put {
-                    key.operate(Operation::Put { value: value::bytes(vec![0; VALUE_BYTES]) }).await?;
+                    key.operate(Operation::Put { value: value::bytes(vec![0; VALUE_BYTES]) })
+                        .await?;
                 } else {
                     key.read().await?;
                 }
@@ -120,7 +129,8 @@ impl Requests {
 
 fn process_cpu() -> Duration {
     let used = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::from_secs(used.tv_sec.unsigned_abs()) + Duration::from_nanos(used.tv_nsec.unsigned_abs())
+    Duration::from_secs(used.tv_sec.unsigned_abs())
+        + Duration::from_nanos(used.tv_nsec.unsigned_abs())
 }
 
 /// Returns the middle of an odd number of values.

@@ -26,7 +26,13 @@ impl Stepped {
         let relay = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         relay.set_read_timeout(Some(SILENCE)).unwrap();
         command.args(["--timeout", "3600", "--via", &relay.local_addr().unwrap().to_string()]);
-        Self { process: command.spawn().unwrap(), forwarded_bytes: 0, relay, node: node.parse().unwrap(), client: None }
+        Self {
+            process: command.spawn().unwrap(),
+            forwarded_bytes: 0,
+            relay,
+            node: node.parse().unwrap(),
+            client: None,
+        }
     }
 
     /// Forwards a few packets. Returns whether the command still runs.

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use shoal_core::coordinator::{rewrite_scan_cursor, rewrite_watch_cursor};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, EncodedContext};
-use shoal_protocol::client::{Cursor, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Scan, decode_seen};
+use shoal_protocol::client::{
+    Cursor, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Scan, decode_seen,
+};
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, Lsn, NodeId};
 use shoal_protocol::object::Conflict;
@@ -17,7 +19,10 @@ use crate::{CLASS, PLACE, joined, objects, parts};
 
 pub fn check(input: &[u8]) -> bool {
     if let [first, second] = parts(input)[..] {
-        return context(first).zip(context(second)).inspect(|(first, second)| combine(first, second)).is_some();
+        return context(first)
+            .zip(context(second))
+            .inspect(|(first, second)| combine(first, second))
+            .is_some();
     }
 
     let text = String::from_utf8_lossy(input);
@@ -30,7 +35,10 @@ pub fn check(input: &[u8]) -> bool {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let marks = std::collections::BTreeMap::from([(NodeId(1), (Mark { store: Actor(2), lsn: Lsn(3) }, true))]);
+    let marks = std::collections::BTreeMap::from([(
+        NodeId(1),
+        (Mark { store: Actor(2), lsn: Lsn(3) }, true),
+    )]);
     let watch = codec::encode(&(1_u8, PLACE_HASH, marks)).to_vec();
     let mut seeds = vec![
         [&[RECEIPT_TAG; RECEIPT_BYTES], &watch[..]].concat(),
@@ -64,18 +72,25 @@ fn combine(first: &Context, second: &Context) {
     assert!(first.covers_all(&difference));
     for context in [both, difference] {
         assert!(context.gaps().all(|(_, lo, hi)| lo <= hi));
-        assert_eq!(EncodedContext::seal(&keys(), &PLACE, &context).open(&keys(), &PLACE), Ok(context));
+        assert_eq!(
+            EncodedContext::seal(&keys(), &PLACE, &context).open(&keys(), &PLACE),
+            Ok(context)
+        );
     }
 }
 
 fn sealed(encoded: &EncodedContext) -> bool {
-    let is_genuine = encoded.claim().is_ok_and(|claim| EncodedContext::seal(&keys(), &PLACE, &claim) == *encoded);
+    let is_genuine = encoded
+        .claim()
+        .is_ok_and(|claim| EncodedContext::seal(&keys(), &PLACE, &claim) == *encoded);
     assert_eq!(encoded.open(&keys(), &PLACE).is_ok(), is_genuine);
     is_genuine
 }
 
 fn cursor(bytes: &Bytes, rewrite: fn(&Bytes) -> Option<Bytes>) -> bool {
-    rewrite(bytes).inspect(|own| assert_eq!(rewrite(own).as_ref(), Some(own), "a node misreads its cursor")).is_some()
+    rewrite(bytes)
+        .inspect(|own| assert_eq!(rewrite(own).as_ref(), Some(own), "a node misreads its cursor"))
+        .is_some()
 }
 
 fn scan_cursor(bytes: &[u8], order: Option<&str>) -> Option<Bytes> {
@@ -83,8 +98,13 @@ fn scan_cursor(bytes: &[u8], order: Option<&str>) -> Option<Bytes> {
         class: CLASS,
         ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Lww))
     };
-    let info = KeyspaceInfo { id: PLACE.keyspace, name: KeyspaceName::new("app").ok()?, spec, area: None };
-    rewrite_scan_cursor(bytes, info, Query { order: order.and_then(|path| path.parse().ok()), ..Query::default() })
+    let info =
+        KeyspaceInfo { id: PLACE.keyspace, name: KeyspaceName::new("app").ok()?, spec, area: None };
+    rewrite_scan_cursor(
+        bytes,
+        info,
+        Query { order: order.and_then(|path| path.parse().ok()), ..Query::default() },
+    )
 }
 
 fn keys() -> ContextKeys {

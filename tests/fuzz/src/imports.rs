@@ -16,7 +16,11 @@ pub fn check(input: &[u8]) -> bool {
 
     let [letter, file @ ..] = input else { return false };
     let Some(reader) = READERS.get(usize::from(letter.wrapping_sub(b'a'))) else { return false };
-    let read = |at| reader.records(Box::new(Cursor::new(file[..at].to_vec()).chain(Cursor::new(file[at..].to_vec()))));
+    let read = |at| {
+        reader.records(Box::new(
+            Cursor::new(file[..at].to_vec()).chain(Cursor::new(file[at..].to_vec())),
+        ))
+    };
     let Some(records) = read(0).filter(|records| !records.is_empty()) else { return false };
     if let Some(again) = read(file.len() / 2) {
         assert_eq!(records, again, "records depend on how their bytes arrive");
@@ -24,8 +28,8 @@ pub fn check(input: &[u8]) -> bool {
 
     for record in records {
         let collection = record.collection.unwrap_or_default();
-        let exported =
-            saved_lines(&collection, &record.key, &record.view, record.lifetime).expect("a record can be printed");
+        let exported = saved_lines(&collection, &record.key, &record.view, record.lifetime)
+            .expect("a record can be printed");
         let imported = JsonRecord::parse(&exported[0]).map(|again| (again.key, again.view));
         assert_eq!(imported, Ok((record.key, record.view)), "an export changes the record");
     }
@@ -37,9 +41,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let utf16 = format!("\u{feff}{table}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let zstd = zstd::encode_all(table.as_bytes(), 1).expect("memory does not fail");
     let mut gzip = Vec::new();
-    GzEncoder::new(table.as_bytes(), Compression::fast()).read_to_end(&mut gzip).expect("memory does not fail");
+    GzEncoder::new(table.as_bytes(), Compression::fast())
+        .read_to_end(&mut gzip)
+        .expect("memory does not fail");
 
-    let plain = (b'a'..).zip(EXAMPLES).map(|(letter, (_, file))| (letter, file.as_bytes().to_vec()));
+    let plain =
+        (b'a'..).zip(EXAMPLES).map(|(letter, (_, file))| (letter, file.as_bytes().to_vec()));
     let encoded = [utf16, zstd, gzip].map(|file| (b'a', file));
     plain.chain(encoded).map(|(letter, file)| [vec![letter], file].concat()).collect()
 }
@@ -59,12 +66,18 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     ("--key user.id", "{\"user\":{\"id\":1},\"a\":[null]}\n{\"user\":{\"id\":\"\\u00e9\"}}\n"),
     ("--key id --rows data.items", r#"{"n":1,"data":[{"items":[{"id":1},{"id":"b"}]}]}"#),
-    ("--key id", r#"{"Items":[{"id":{"S":"a"},"m":{"M":{"l":{"L":[{"N":"1"},{"NULL":true}]}}},"s":{"NS":["1"]}}]}"#),
+    (
+        "--key id",
+        r#"{"Items":[{"id":{"S":"a"},"m":{"M":{"l":{"L":[{"N":"1"},{"NULL":true}]}}},"s":{"NS":["1"]}}]}"#,
+    ),
     (
         "--key _id",
         r#"{"total_rows":1,"offset":0,"rows":[{"id":"a","key":"a","value":{"rev":"1-a"},"doc":{"_id":"a","_rev":"1-a"}}]}"#,
     ),
-    ("--key _id --format couchdb", r#"[{"_id":"a","_rev":"2-b"},{"_id":"a","_rev":"1-a","_deleted":true}]"#),
+    (
+        "--key _id --format couchdb",
+        r#"[{"_id":"a","_rev":"2-b"},{"_id":"a","_rev":"1-a","_deleted":true}]"#,
+    ),
     (
         "",
         r#"{"collection":"c","key":{"base64":"/w=="},"values":[{"json":1,"expires_at":1800000000000},{"base64":"AA==","content_type":"a/b"}]}"#,
@@ -74,5 +87,8 @@ const EXAMPLES: &[(&str, &str)] = &[
         r#"{"key":"k","type":"map","value":{"n":[{"type":"counter","value":-3}]},"document":{"expires_at":1800000000000}}"#,
     ),
     ("", r#"{"key":"k","type":"set","value":{"json":["a",1,{"base64":"AA=="}]}}"#),
-    ("--key _id", r#"{"_id":{"$oid":"ab"},"a":[{"$numberInt":"1"},{"$date":"2023-11-14T22:13:20.5+01:00"}]}"#),
+    (
+        "--key _id",
+        r#"{"_id":{"$oid":"ab"},"a":[{"$numberInt":"1"},{"$date":"2023-11-14T22:13:20.5+01:00"}]}"#,
+    ),
 ];

@@ -26,7 +26,8 @@ use shoal_protocol::time::WallTime;
 pub fn write_seeds(seeds: &[Vec<u8>]) {
     let Some(corpus) = env::var_os("SHOAL_FUZZ_CORPUS") else { return };
     for (index, seed) in seeds.iter().enumerate() {
-        fs::write(Path::new(&corpus).join(format!("seed-{index}")), seed).expect("scripts/fuzz has made the directory");
+        fs::write(Path::new(&corpus).join(format!("seed-{index}")), seed)
+            .expect("scripts/fuzz has made the directory");
     }
 }
 
@@ -54,8 +55,11 @@ fn joined(parts: &[impl AsRef<[u8]>]) -> Vec<u8> {
 const SEPARATOR: &[u8] = b"\n--\n";
 const NOW: WallTime = WallTime(1_800_000_000_000);
 const CLASS: ReplicationClass = ReplicationClass::new(3, 2, 2);
-static PLACE: Place =
-    Place { keyspace: KeyspaceId(1), collection: Bytes::from_static(b"c"), key: Bytes::from_static(b"k") };
+static PLACE: Place = Place {
+    keyspace: KeyspaceId(1),
+    collection: Bytes::from_static(b"c"),
+    key: Bytes::from_static(b"k"),
+};
 
 #[cfg(test)]
 mod tests {

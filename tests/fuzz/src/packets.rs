@@ -26,7 +26,9 @@ pub fn check(input: &[u8]) -> bool {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let packet = |header: u8, number: u64, frames: &[u8]| [&[header][..], &number.to_be_bytes(), frames].concat();
+    let packet = |header: u8, number: u64, frames: &[u8]| {
+        [&[header][..], &number.to_be_bytes(), frames].concat()
+    };
     let packets = [
         packet(LONG_HEADER, 0, b"\x06\x00\x02hi\x00\x00"), // CRYPTO, PADDING
         packet(0, 1, b"\x02\x09\x00\x01\x00\x00\x00\x0e\x00\x05\x02hi"), // ACK, STREAM
@@ -66,7 +68,10 @@ fn quic(packets: &[&[u8]]) -> Option<()> {
         let mut packet = BytesMut::from(frames);
         check.apply(number, &[header], &mut packet).ok().filter(|()| !packet.is_empty())?;
         assert_eq!(packet.len(), frames.len());
-        assert!(!is_late || check.apply(number, &[header], &mut packet).is_err(), "a packet counts twice");
+        assert!(
+            !is_late || check.apply(number, &[header], &mut packet).is_err(),
+            "a packet counts twice"
+        );
         check.count_read(header.into());
         check.count_sent(sent_count, &[header], frames);
     }
@@ -87,14 +92,19 @@ fn gossip(datagrams: &[&[u8]]) -> bool {
             sent(&mut neighbor, now, Input::Packet { from: NodeId(1), bytes });
         }
     }
-    assert_eq!(neighbor.dropped().malformed, 0, "a datagram makes its receiver send malformed ones");
+    assert_eq!(
+        neighbor.dropped().malformed,
+        0,
+        "a datagram makes its receiver send malformed ones"
+    );
     receiver.dropped().malformed + receiver.dropped().foreign_version == 0
 }
 
 /// Corrects the digest of a description that ends the datagram, so that it is parsed (docs/formats/gossip.md).
 fn with_digest(datagram: &[u8]) -> Bytes {
     let mut bytes = datagram.to_vec();
-    let follows_length = |at: &usize| usize::from((&datagram[at - 2..]).get_u16()) == datagram.len() - at;
+    let follows_length =
+        |at: &usize| usize::from((&datagram[at - 2..]).get_u16()) == datagram.len() - at;
     if let Some(at) = (10..datagram.len()).find(follows_length) {
         bytes[at - 10..at - 2].copy_from_slice(&blake3::hash(&datagram[at..]).as_bytes()[..8]);
     }
@@ -106,7 +116,9 @@ fn sent(node: &mut Gossip, now: Instant, input: Input) -> Vec<Bytes> {
     let mut outputs = Vec::new();
     node.handle(now, input, &mut outputs);
     let bytes = |output| {
-        let (Output::Packet { bytes, .. } | Output::Message { bytes, .. }) = output else { return None };
+        let (Output::Packet { bytes, .. } | Output::Message { bytes, .. }) = output else {
+            return None;
+        };
         Some(bytes)
     };
     outputs.into_iter().filter_map(bytes).collect()
@@ -119,8 +131,9 @@ fn node(own: u64, known: u64) -> Gossip {
 }
 
 fn member(node: u64) -> Member {
-    static HELLO: LazyLock<PeerHello> =
-        LazyLock::new(|| recorded(FrameKind::Hello).find_map(|body| message(&body)).expect("a node was recorded"));
+    static HELLO: LazyLock<PeerHello> = LazyLock::new(|| {
+        recorded(FrameKind::Hello).find_map(|body| message(&body)).expect("a node was recorded")
+    });
     Member { node: NodeId(node), ..HELLO.member.clone() }
 }
 

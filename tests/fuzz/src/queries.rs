@@ -16,7 +16,9 @@ use crate::{NOW, joined, parts};
 pub fn check(input: &[u8]) -> bool {
     let [document, request] = parts(input)[..] else { return false };
     let write = whole_write(&String::from_utf8_lossy(document)).ok();
-    let object = write.and_then(|write| bound(&write, Actor::incarnation(1), &Object::default())).unwrap_or_default();
+    let object = write
+        .and_then(|write| bound(&write, Actor::incarnation(1), &Object::default()))
+        .unwrap_or_default();
     let text = str::from_utf8(request).unwrap_or_default();
 
     let query = QueryForm::parse(text).ok().map(|form| form.query).or_else(|| message(request));
@@ -27,11 +29,22 @@ pub fn check(input: &[u8]) -> bool {
 
     if let Ok(patched) = apply_merge_patch(document, text) {
         serde_json::from_str::<IgnoredAny>(&patched).expect("a patched value is JSON");
-        assert_eq!(apply_merge_patch(patched.as_bytes(), text).as_ref(), Ok(&patched), "a patch is not idempotent");
+        assert_eq!(
+            apply_merge_patch(patched.as_bytes(), text).as_ref(),
+            Ok(&patched),
+            "a patch is not idempotent"
+        );
     }
-    let Some(operation): Option<Operation> = merge_patch(text).ok().or_else(|| message(request)) else { return false };
+    let Some(operation): Option<Operation> = merge_patch(text).ok().or_else(|| message(request))
+    else {
+        return false;
+    };
     if let Some(delta) = bound(&operation, Actor::incarnation(2), &object) {
-        assert_eq!(Object::decode(&delta.encode()).as_ref(), Ok(&delta), "replicas cannot read the delta");
+        assert_eq!(
+            Object::decode(&delta.encode()).as_ref(),
+            Ok(&delta),
+            "replicas cannot read the delta"
+        );
         apply(&object, &delta);
     }
     true
@@ -39,7 +52,8 @@ pub fn check(input: &[u8]) -> bool {
 
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut requests = vec![br#"{"a":{"b":null,"c":{"d":[1]}},"due":"\u00e9"}"#.to_vec()];
-    requests.extend(operations().concat().iter().map(|operation| codec::encode(operation).to_vec()));
+    requests
+        .extend(operations().concat().iter().map(|operation| codec::encode(operation).to_vec()));
     for text in QUERIES {
         let query = QueryForm::parse(text).expect("the queries are valid").query;
         requests.extend([text.into(), codec::encode(&query).to_vec()]);
@@ -52,7 +66,11 @@ fn find(query: &Query, object: &Object, document: &[u8]) {
     let position = query.position(object, Conflict::Lww, NOW);
     assert_eq!(query.position_in(&object.encode(), Conflict::Lww, NOW, &mut 0), position);
     let printed = QueryForm::parse(&query.to_json()).expect("a printed query is valid").query;
-    assert_eq!(printed.position(object, Conflict::Lww, NOW), position, "a printed query has another meaning");
+    assert_eq!(
+        printed.position(object, Conflict::Lww, NOW),
+        position,
+        "a printed query has another meaning"
+    );
     _ = query.matches_json(document);
     if let Some(fields) = query.project(&object.encode(), Conflict::Lww, NOW) {
         assert_eq!(query.project_json(&fields), fields, "a projection is not idempotent");
@@ -64,8 +82,14 @@ fn find(query: &Query, object: &Object, document: &[u8]) {
 
     if let (Some(position), Some(path)) = (position, query.order_path()) {
         let listed = IndexTerms::of(object, path).into_keys();
-        assert!(listed.contains(&position) || listed.contains(&TermKey::WILD), "the index lacks the row");
-        assert!(query.ranges(path).iter().any(|range| range.contains(&position.0)), "the lookup misses the row");
+        assert!(
+            listed.contains(&position) || listed.contains(&TermKey::WILD),
+            "the index lacks the row"
+        );
+        assert!(
+            query.ranges(path).iter().any(|range| range.contains(&position.0)),
+            "the lookup misses the row"
+        );
     }
 }
 

@@ -17,7 +17,9 @@ use shoal_server::auth::{jwks, principal_of};
 use crate::{NOW, joined, parts};
 
 pub fn check(input: &[u8]) -> bool {
-    let [header, claims, key_set] = parts(input)[..] else { return registered(&String::from_utf8_lossy(input)) };
+    let [header, claims, key_set] = parts(input)[..] else {
+        return registered(&String::from_utf8_lossy(input));
+    };
     let keys = IssuerKeys::fetched(ISSUER, jwks::parse(key_set).unwrap_or_default(), NOW);
     let backend = backend();
     let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
@@ -28,9 +30,15 @@ pub fn check(input: &[u8]) -> bool {
 
     let Ok(user) = with_signature_of(&message) else { return false };
     assert!(with_signature_of("another message").is_err(), "a wrong signature is accepted");
-    assert!(user.expires_at.is_some_and(|end| end > NOW), "an expired or endless token is accepted");
+    assert!(
+        user.expires_at.is_some_and(|end| end > NOW),
+        "an expired or endless token is accepted"
+    );
     assert!(!user.name.contains(is_formatting), "the name can forge a line of the log");
-    assert!(Rights::of(&backend.grants).cover(&user.rights.describe().grants), "the user has too many rights");
+    assert!(
+        Rights::of(&backend.grants).cover(&user.rights.describe().grants),
+        "the user has too many rights"
+    );
     true
 }
 
@@ -54,7 +62,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     };
     let rsa = json!({ "kid": "2", "kty": "RSA", "alg": "RS256", "n": URL_SAFE_NO_PAD.encode([255; 256]), "e": "AQAB" });
     let p256 = json!({ "kid": "1", "kty": "EC", "crv": "P-256", "x": x, "y": x, "use": "sig", "key_ops": ["verify"] });
-    let tokens = [signed, issued(rsa), issued(p256)].map(|parts| joined(&parts.map(|part| part.to_string())));
+    let tokens = [signed, issued(rsa), issued(p256)]
+        .map(|parts| joined(&parts.map(|part| part.to_string())));
     tokens.into_iter().chain([token(&SECRET).into_bytes()]).collect()
 }
 
@@ -67,7 +76,8 @@ fn registered(text: &str) -> bool {
 
 /// Returns a backend whose grant also covers all that the policy can give.
 fn backend() -> Credential {
-    let proof = Proof::SigningKey(KEY.public_key().as_ref().try_into().expect("a key has 32 bytes"));
+    let proof =
+        Proof::SigningKey(KEY.public_key().as_ref().try_into().expect("a key has 32 bytes"));
     let grants = vec!["write:app/user".parse().expect("the grant is valid")];
     Credential { name: "backend".into(), proof, grants, expires_at: None }
 }
@@ -76,7 +86,8 @@ static KEY: LazyLock<Ed25519KeyPair> =
     LazyLock::new(|| Ed25519KeyPair::from_seed_unchecked(&SECRET).expect("any 32 bytes are a key"));
 static POLICY: LazyLock<Arc<Policy>> = LazyLock::new(|| {
     let grants = ["write:app/user:own:{user}", "read:app/user:org:{claim.org}"];
-    let file = json!({ "issuer": { "main": { "url": ISSUER, "audience": "app", "grants": grants } } });
+    let file =
+        json!({ "issuer": { "main": { "url": ISSUER, "audience": "app", "grants": grants } } });
     Arc::new(Policy::from_json(&file.to_string()).expect("the policy is valid"))
 });
 const ISSUER: &str = "https://id.example.com/";

@@ -24,13 +24,18 @@ pub fn check(input: &[u8]) -> bool {
     let Ok((mut wal, replayed)) = opened else { return false };
     for record in &records {
         assert!(FLUSHED < record.lsn && record.lsn <= replayed.last);
-        assert_eq!(RowKey::new(record.key.partition(), &record.key.place()), record.key, "a key has two encodings");
+        assert_eq!(
+            RowKey::new(record.key.partition(), &record.key.place()),
+            record.key,
+            "a key has two encodings"
+        );
     }
 
     let appended = [record(replayed.last.max(FLUSHED).0 + 1)];
     wal.append(&disk, &appended).and_then(|()| wal.seal(&disk)).expect("memory does not fail");
     let mut found = Vec::new();
-    inspect(&disk, STORE_ID, FLUSHED, &mut |record| found.push(record)).expect("the WAL was readable before");
+    inspect(&disk, STORE_ID, FLUSHED, &mut |record| found.push(record))
+        .expect("the WAL was readable before");
     // Nothing holds for the old records, because a forged header can claim that they are in the rows.
     // Forged records can follow the new one, because the fuzzer knows the next epoch, which a node keeps secret.
     assert!(found.contains(&appended[0]), "a restart loses the new record");
@@ -39,7 +44,8 @@ pub fn check(input: &[u8]) -> bool {
 
 pub fn seeds() -> Vec<Vec<u8>> {
     let disk = MemoryDisk::default();
-    let (mut wal, _) = Wal::open(&disk, STORE_ID, Lsn(0), OPTIONS, &mut drop).expect("the disk is empty");
+    let (mut wal, _) =
+        Wal::open(&disk, STORE_ID, Lsn(0), OPTIONS, &mut drop).expect("the disk is empty");
     let bare = |block: &[u8]| {
         let fields = &block[CHECKSUM_BYTES..];
         fields[..fields.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)].to_vec()
@@ -62,7 +68,9 @@ fn segment(blocks: &[&[u8]]) -> Vec<u8> {
 
         let mut hasher = blake3::Hasher::new();
         if index > 0 {
-            hasher.update(&STORE_ID.to_be_bytes()).update(&((index * BLOCK_BYTES) as u64).to_be_bytes());
+            hasher
+                .update(&STORE_ID.to_be_bytes())
+                .update(&((index * BLOCK_BYTES) as u64).to_be_bytes());
         }
         hasher.update(fields).finalize_xof().fill(checksum);
     }
@@ -71,7 +79,13 @@ fn segment(blocks: &[&[u8]]) -> Vec<u8> {
 
 fn record(lsn: u64) -> WalRecord {
     let key = RowKey::new(PLACE.partition(CLASS), &PLACE);
-    WalRecord { lsn: Lsn(lsn), key, delta: Bytes::from_static(b"delta"), heals: false, index_bytes: 0 }
+    WalRecord {
+        lsn: Lsn(lsn),
+        key,
+        delta: Bytes::from_static(b"delta"),
+        heals: false,
+        index_bytes: 0,
+    }
 }
 
 const STORE_ID: u64 = 7;
@@ -81,4 +95,5 @@ const CHECKSUM_BYTES: usize = 16;
 const SEGMENT_BLOCKS: usize = 4;
 /// More files would only slow the fuzzer down.
 const SEGMENTS_COUNT_MAX: usize = 4;
-const OPTIONS: WalOptions = WalOptions { segment_bytes: (SEGMENT_BLOCKS * BLOCK_BYTES) as u64, secret: 0 };
+const OPTIONS: WalOptions =
+    WalOptions { segment_bytes: (SEGMENT_BLOCKS * BLOCK_BYTES) as u64, secret: 0 };

@@ -47,7 +47,13 @@ impl Mode {
 
 impl History {
     pub fn new(mode: Mode) -> Self {
-        Self { mode, known: Events::new(), replaced: BTreeSet::new(), ended: BTreeSet::new(), sums: BTreeMap::new() }
+        Self {
+            mode,
+            known: Events::new(),
+            replaced: BTreeSet::new(),
+            ended: BTreeSet::new(),
+            sums: BTreeMap::new(),
+        }
     }
 
     pub fn merge(&mut self, other: &Self) {
@@ -66,7 +72,9 @@ impl History {
 
     /// Drops the values that lose to a later one, as a replica may (docs/decisions/0001-lww-prune.md).
     pub fn prune(&mut self) {
-        let loses = |event: &&Event| event.value().is_some() && !self.field(&event.path).values.contains(event);
+        let loses = |event: &&Event| {
+            event.value().is_some() && !self.field(&event.path).values.contains(event)
+        };
         let losers = Vec::from_iter(self.live().filter(loses).map(|event| event.id));
         self.replaced.extend(losers);
     }
@@ -83,7 +91,9 @@ impl History {
         self.ended.extend(&ended);
         let has_expired = |event: &&Event| match event.change {
             Change::Write(_) => event.expires_at <= time && self.ended.contains(&event.id.actor),
-            Change::Add(_) | Change::Append(_) | Change::Remove(_) => self.field(&event.path).has_expired(event, time),
+            Change::Add(_) | Change::Append(_) | Change::Remove(_) => {
+                self.field(&event.path).has_expired(event, time)
+            }
             Change::Unset => false,
         };
         let expired = Vec::from_iter(self.live().filter(has_expired).map(|event| event.id));
@@ -97,7 +107,8 @@ impl History {
         let is_idle = |mark: &&Event| {
             let Change::Remove(element) = &mark.change else { return false };
             let holds = |event: &&Event| {
-                event.expires_at > now && matches!(event.value(), Some(Json::Array(array)) if array.contains(element))
+                event.expires_at > now
+                    && matches!(event.value(), Some(Json::Array(array)) if array.contains(element))
             };
             self.ended.contains(&mark.id.actor) && !self.field(&mark.path).events.iter().any(holds)
         };
@@ -116,7 +127,13 @@ impl History {
 
     fn field_of<'a>(&'a self, events: Vec<&'a Event>) -> Field<'a> {
         let count = if self.mode == Mode::Siblings { usize::MAX } else { 1 };
-        let values = events.iter().rev().copied().filter(|event| event.value().is_some()).take(count).collect();
+        let values = events
+            .iter()
+            .rev()
+            .copied()
+            .filter(|event| event.value().is_some())
+            .take(count)
+            .collect();
         Field { events, values, history: self }
     }
 }
@@ -133,13 +150,21 @@ struct Field<'a> {
 impl Field<'_> {
     /// Returns when the last shown value expired, or without values the last expiry mark, if it has (rule 5).
     fn cutoff(&self, now: u64) -> Option<u64> {
-        let marks = self.events.iter().filter(|event| event.is_expiry_mark() && self.values.is_empty());
-        self.values.iter().chain(marks).map(|value| value.expires_at).max().filter(|end| *end <= now)
+        let marks =
+            self.events.iter().filter(|event| event.is_expiry_mark() && self.values.is_empty());
+        self.values
+            .iter()
+            .chain(marks)
+            .map(|value| value.expires_at)
+            .max()
+            .filter(|end| *end <= now)
     }
 
     /// Checks that `event` is older than an offline write, for which all ended actors have one total (rule 3).
     fn is_older(&self, event: &Event, date: u64) -> bool {
-        self.is_before(event, date, |actor| Some(actor).filter(|actor| !self.history.ended.contains(actor)))
+        self.is_before(event, date, |actor| {
+            Some(actor).filter(|actor| !self.history.ended.contains(actor))
+        })
     }
 
     fn has_expired(&self, edit: &Event, now: u64) -> bool {
@@ -150,7 +175,9 @@ impl Field<'_> {
     /// Checks that `event` is dated before `date`. The additions of one `total` are so only together.
     fn is_before<T: Eq>(&self, event: &Event, date: u64, total: impl Fn(u64) -> T) -> bool {
         let holds_back = |other: &&Event| {
-            other.id.date >= date && other.is_addition() && total(other.id.actor) == total(event.id.actor)
+            other.id.date >= date
+                && other.is_addition()
+                && total(other.id.actor) == total(event.id.actor)
         };
         event.id.date < date && !(event.is_addition() && self.events.iter().any(holds_back))
     }

@@ -19,7 +19,9 @@ impl Ports {
     #[must_use]
     pub fn reserve() -> Self {
         let address = |port: u16| (Ipv4Addr::LOCALHOST, port);
-        let is_free = |port| UdpSocket::bind(address(port)).is_ok() && TcpListener::bind(address(port)).is_ok();
+        let is_free = |port| {
+            UdpSocket::bind(address(port)).is_ok() && TcpListener::bind(address(port)).is_ok()
+        };
         let reserved = (10_000..15_000).step_by(4).find_map(|base| {
             let lock = UdpSocket::bind(address(base + 5_000)).ok()?;
             (base - 1..base + 3).all(is_free).then_some(Self { base, _lock: lock })

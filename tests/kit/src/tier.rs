@@ -44,13 +44,19 @@ pub fn coverage(check: impl FnOnce()) {
 
 /// Returns the count of `tier`, and the first tier with a greater one.
 fn choose<T: Copy + Default + Ord>(tier: usize, counts: [T; 3]) -> (T, Option<usize>) {
-    assert!(counts[SAMPLE] > T::default() && counts.is_sorted(), "counts must be positive, and must not decrease");
+    assert!(
+        counts[SAMPLE] > T::default() && counts.is_sorted(),
+        "counts must be positive, and must not decrease"
+    );
     (counts[tier], counts.iter().position(|count| *count > counts[tier]))
 }
 
 fn current() -> usize {
     std::env::var_os("TEST_TIER").map_or(SAMPLE, |name| {
-        NAMES.iter().position(|known| name == *known).expect("TEST_TIER is `sample`, `landing` or `release`")
+        NAMES
+            .iter()
+            .position(|known| name == *known)
+            .expect("TEST_TIER is `sample`, `landing` or `release`")
     })
 }
 
@@ -73,7 +79,10 @@ mod tests {
 
     #[test]
     fn a_tier_names_the_first_one_that_runs_more() {
-        assert_eq!([0, 1, 2].map(|tier| choose(tier, [1, 5, 9])), [(1, Some(1)), (5, Some(2)), (9, None)]);
+        assert_eq!(
+            [0, 1, 2].map(|tier| choose(tier, [1, 5, 9])),
+            [(1, Some(1)), (5, Some(2)), (9, None)]
+        );
         assert_eq!(choose(SAMPLE, [5, 5, 9]), (5, Some(2)));
     }
 

@@ -8,7 +8,8 @@ use shoal_protocol::object::{Operation, View};
 use shoal_sim::cluster::crowd::{Crowd, Crowding};
 
 fn main() {
-    let count = std::env::args().find_map(|argument| argument.parse().ok()).unwrap_or(VISITORS_COUNT);
+    let count =
+        std::env::args().find_map(|argument| argument.parse().ok()).unwrap_or(VISITORS_COUNT);
     println!("{:>10}{:>10}{:>14}{:>15}", "VISITORS", "EXACT", "OBJECT BYTES", "CONTEXT BYTES");
 
     let mut crowd = Crowd::gather();

@@ -188,7 +188,8 @@ impl Sim {
         world.is_timed = options.tenants;
         world.draws_tenants = options.tenants;
         let share = scenario.steps / scenario.clients;
-        let clients = (0..scenario.clients).map(|index| Client::new(index, world.skew(), share)).collect();
+        let clients =
+            (0..scenario.clients).map(|index| Client::new(index, world.skew(), share)).collect();
         let admin = Admin::new(scenario.clients);
         let history = History::default();
         let watchers = Vec::new();
@@ -215,7 +216,8 @@ impl Sim {
         if !self.set_up() {
             self.calm();
             if !self.set_up() {
-                self.world.find("progress", "the cluster does not form, or keyspaces cannot be made");
+                self.world
+                    .find("progress", "the cluster does not form, or keyspaces cannot be made");
                 return;
             }
         }
@@ -246,7 +248,8 @@ impl Sim {
             return self.use_levels();
         }
         if options.story.is_none() {
-            self.numbered = NumberedClients::new(&mut self.world.dice, &self.history, self.clients.len());
+            self.numbered =
+                NumberedClients::new(&mut self.world.dice, &self.history, self.clients.len());
         }
         for client in 0..self.clients.len() {
             self.world.wake(Duration::ZERO, Wake::Client(client));
@@ -315,7 +318,11 @@ impl Sim {
             }
             Outside::Response { client, attempt, outcome } if client >= browsers::FIRST_CLIENT => {
                 if let Some(browsers) = &mut self.browsers {
-                    browsers.drive(world, client - browsers::FIRST_CLIENT, Some((attempt, *outcome)));
+                    browsers.drive(
+                        world,
+                        client - browsers::FIRST_CLIENT,
+                        Some((attempt, *outcome)),
+                    );
                 }
             }
             Outside::Wake(Wake::Browser(index)) => {
@@ -324,7 +331,8 @@ impl Sim {
                 }
             }
             Outside::Response { client, attempt, outcome } if client > self.clients.len() => {
-                self.watchers[client - self.clients.len() - 1].on_response(world, attempt, *outcome);
+                self.watchers[client - self.clients.len() - 1]
+                    .on_response(world, attempt, *outcome);
             }
             Outside::Response { client, attempt, outcome } => match self.clients.get_mut(client) {
                 Some(client) => client.on_response(world, history, attempt, *outcome),
@@ -334,8 +342,12 @@ impl Sim {
                 self.clients[client].woken(world, history);
                 self.numbered.woken(world, client);
             }
-            Outside::Wake(Wake::Watcher(index, attempt)) => self.watchers[index].woken(world, attempt),
-            Outside::Wake(Wake::Operation(client, op)) => self.clients[client].drive(world, history, op),
+            Outside::Wake(Wake::Watcher(index, attempt)) => {
+                self.watchers[index].woken(world, attempt)
+            }
+            Outside::Wake(Wake::Operation(client, op)) => {
+                self.clients[client].drive(world, history, op)
+            }
             Outside::Wake(Wake::Nemesis) if self.is_stormy => {
                 faults::begin(world, &self.scenario);
                 world.inspect();

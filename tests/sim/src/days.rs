@@ -40,7 +40,12 @@ pub(crate) trait Cluster {
         Outcome::Unknown
     }
     /// Writes without a session.
-    fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome;
+    fn operate(
+        &mut self,
+        place: &Place,
+        operation: Operation,
+        observed: Option<&Observed>,
+    ) -> Outcome;
 }
 
 /// The response to a write.

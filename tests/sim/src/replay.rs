@@ -34,7 +34,9 @@ impl std::fmt::Display for ReplayError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::File(error) => write!(f, "invalid file of cases: {error}"),
-            Self::Case { id, op_number, reason } => write!(f, "case {id}, operation {op_number}: {reason}"),
+            Self::Case { id, op_number, reason } => {
+                write!(f, "case {id}, operation {op_number}: {reason}")
+            }
         }
     }
 }
@@ -62,8 +64,10 @@ fn run(kind: Kind, case: &Case) -> Result<Value, ReplayError> {
     }
     let World { mut replicas, reads, .. } = world;
     Replica::exchange_all(&mut replicas);
-    let finals: Map<String, Value> =
-        replicas.iter().map(|replica| (replica.name.into(), shape::shown(kind, &replica.object))).collect();
+    let finals: Map<String, Value> = replicas
+        .iter()
+        .map(|replica| (replica.name.into(), shape::shown(kind, &replica.object)))
+        .collect();
     Ok(json!({ "id": case.id, "reads": reads, "final": finals }))
 }
 
@@ -118,6 +122,8 @@ impl World {
 
     fn reading(&self, name: &str) -> Result<&Reading, String> {
         let found = self.seen.iter().rev().find(|(seen, _)| seen == name);
-        found.map(|(_, reading)| reading).ok_or_else(|| format!("no earlier read is named `{name}`"))
+        found
+            .map(|(_, reading)| reading)
+            .ok_or_else(|| format!("no earlier read is named `{name}`"))
     }
 }

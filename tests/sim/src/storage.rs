@@ -25,8 +25,8 @@ use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions};
 use shoal_storage::invariants::Violation;
 use shoal_storage::{
-    CellPlace, LwwKeyspaces, PersistId, Recovered, RowKey, ScanPage, Store, StoreBudget, StoreDone, StoreEffect,
-    StoreEvent, StoreFailure, Visible,
+    CellPlace, LwwKeyspaces, PersistId, Recovered, RowKey, ScanPage, Store, StoreBudget, StoreDone,
+    StoreEffect, StoreEvent, StoreFailure, Visible,
 };
 
 pub const DIGEST_KEY: DigestKey = DigestKey([7; 32]);
@@ -62,7 +62,8 @@ pub const fn partition() -> Partition {
 pub fn key(number: u64) -> RowKey {
     let keyspace = if number % 3 == 2 { LWW } else { SIBLINGS };
     let collection = if number % 3 == 1 { "rooms" } else { "" };
-    let place = Place { keyspace, collection: collection.into(), key: format!("key-{number:02}").into() };
+    let place =
+        Place { keyspace, collection: collection.into(), key: format!("key-{number:02}").into() };
     RowKey::new(partition(), &place)
 }
 
@@ -91,12 +92,18 @@ impl Rig {
         Self::open_within(disk, options, BUDGET)
     }
 
-    pub fn open_within(disk: &SimDisk, options: &OpenOptions, budget: StoreBudget) -> Result<Self, OpenError> {
+    pub fn open_within(
+        disk: &SimDisk,
+        options: &OpenOptions,
+        budget: StoreBudget,
+    ) -> Result<Self, OpenError> {
         let (engine, recovered) = Engine::open(disk, options)?;
         let mut out = Vec::new();
         let mut store = Store::new(budget, recovered.clone(), &mut out);
         store.set_lww(LwwKeyspaces([(LWW, None)].into()));
-        store.set_indexes(&Arc::new([SIBLINGS, LWW].map(|id| (id, [(index().id(), index())].into())).into()));
+        store.set_indexes(&Arc::new(
+            [SIBLINGS, LWW].map(|id| (id, [(index().id(), index())].into())).into(),
+        ));
         store.set_digest_key(DIGEST_KEY, &mut out);
         Ok(Self { store, engine, recovered, out, events: Vec::new() })
     }
@@ -129,7 +136,8 @@ impl Rig {
                 Visible::Loading => {
                     // A refusal lasts only until its range was checked, so look at once, as the replica does.
                     self.step();
-                    let is_refused = matches!(self.store.visible(key, &mut self.out), Visible::Damaged);
+                    let is_refused =
+                        matches!(self.store.visible(key, &mut self.out), Visible::Damaged);
                     self.settle();
                     if is_refused {
                         return None;
@@ -170,7 +178,8 @@ impl Rig {
         let object = self.read(row).unwrap();
         let Place { keyspace, collection, key } = row.place();
         for term in IndexTerms::of(&object, &index().paths[0]).into_keys() {
-            let entry = IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() };
+            let entry =
+                IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() };
             let lookup = PeerLookup {
                 class: row.partition().class,
                 partitions: vec![row.partition().index],
@@ -184,9 +193,11 @@ impl Rig {
             };
             self.store.look_up(&lookup, &mut self.out).unwrap();
             self.settle();
-            let found = self.events.extract_if(.., |event| matches!(event, StoreEvent::LookedUp { .. })).last();
-            let is_named =
-                matches!(&found, Some(StoreEvent::LookedUp { page: Ok(page), .. }) if page.entries == [entry]);
+            let found = self
+                .events
+                .extract_if(.., |event| matches!(event, StoreEvent::LookedUp { .. }))
+                .last();
+            let is_named = matches!(&found, Some(StoreEvent::LookedUp { page: Ok(page), .. }) if page.entries == [entry]);
             assert!(is_named, "{what}: the index lacks {row:?}: {found:?}");
         }
     }
@@ -329,7 +340,9 @@ impl History {
         self.note_synced(rig.store.synced());
         for event in &rig.events {
             if let StoreEvent::Persisted { persist_id } = event {
-                self.blobs_persisted = self.blobs_persisted.max(self.persist_ids.get(persist_id).copied().unwrap_or(0));
+                self.blobs_persisted = self
+                    .blobs_persisted
+                    .max(self.persist_ids.get(persist_id).copied().unwrap_or(0));
             }
         }
     }
@@ -360,15 +373,23 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
         rig.check_index(&key(number), what);
     }
 
-    let blob = rig.recovered.blobs.get("state").map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap()));
-    assert!((history.blobs_persisted..=history.blobs_requested).contains(&blob), "{what}: blob {blob}");
+    let blob = rig
+        .recovered
+        .blobs
+        .get("state")
+        .map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap()));
+    assert!(
+        (history.blobs_persisted..=history.blobs_requested).contains(&blob),
+        "{what}: blob {blob}"
+    );
 
     // The store must continue to work: flush everything, so that the WAL is empty, and find it all again.
     rig.store.flush(&mut rig.out);
     rig.settle();
     assert!(!rig.has_failed(), "{what}");
     drop(rig);
-    let mut rig = Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open again: {error}"));
+    let mut rig =
+        Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open again: {error}"));
     assert!(rig.recovered.memtable.is_empty(), "{what}: the WAL was not trimmed");
     check_objects(&mut rig, history, what);
     drop(rig);
@@ -377,9 +398,14 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
 
 /// Checks that digests, change feed and checksums match the rows.
 pub fn verify(image: &SimDisk, what: &str) {
-    let store = StoppedStore::open(image).unwrap_or_else(|error| panic!("{what}: does not open for looking: {error}"));
+    let store = StoppedStore::open(image)
+        .unwrap_or_else(|error| panic!("{what}: does not open for looking: {error}"));
     let found = store.verify(&mut |_, _| {}).unwrap();
-    assert_eq!((found.first_damage(), &found.rows.uncounted[..]), (None, &[][..]), "{what}: {found:?}");
+    assert_eq!(
+        (found.first_damage(), &found.rows.uncounted[..]),
+        (None, &[][..]),
+        "{what}: {found:?}"
+    );
 }
 
 /// Checks that the visible objects are the result of some prefix of the applied deltas that includes all

@@ -69,8 +69,15 @@ impl WalkMessage {
 impl Replicas {
     /// Starts empty replicas, which do not know of each other yet.
     #[must_use]
-    pub fn new(count: usize, partitions: Vec<Partition>, settings: WalkSettings, mut dice: Dice) -> Self {
-        let sides = (0..count).map(|index| Side::open(index, SimDisk::default(), settings, &mut dice)).collect();
+    pub fn new(
+        count: usize,
+        partitions: Vec<Partition>,
+        settings: WalkSettings,
+        mut dice: Dice,
+    ) -> Self {
+        let sides = (0..count)
+            .map(|index| Side::open(index, SimDisk::default(), settings, &mut dice))
+            .collect();
         let in_flight = Vec::new();
         let mut replicas = Self {
             sides,
@@ -91,18 +98,29 @@ impl Replicas {
 
     /// Tells a side that it holds all partitions, or that it has given them away.
     pub fn hold(&mut self, index: usize, is_leftover: bool) {
-        let holding =
-            Holding { others: self.others(index).collect(), heal_count: 1, is_leftover, ..Holding::default() };
-        let partitions = self.partitions.iter().map(|partition| (*partition, holding.clone())).collect();
+        let holding = Holding {
+            others: self.others(index).collect(),
+            heal_count: 1,
+            is_leftover,
+            ..Holding::default()
+        };
+        let partitions =
+            self.partitions.iter().map(|partition| (*partition, holding.clone())).collect();
         let mut regions = RegionMap::default();
         for (node, region) in (0..).map(NodeId).zip(&self.regions) {
-            regions.far.extend((*region != self.regions[index]).then(|| (node, (*region).to_owned())));
+            regions
+                .far
+                .extend((*region != self.regions[index]).then(|| (node, (*region).to_owned())));
             for partition in &self.partitions {
                 regions.holders.entry(*partition).or_default().push(node);
             }
         }
-        let held =
-            HeldData { partitions, regions, keyspaces: [(CLASS, KEYSPACES.into())].into(), ..HeldData::default() };
+        let held = HeldData {
+            partitions,
+            regions,
+            keyspaces: [(CLASS, KEYSPACES.into())].into(),
+            ..HeldData::default()
+        };
         self.sides[index].tell(RepairInput::Held(held));
     }
 
@@ -146,7 +164,8 @@ impl Replicas {
     /// Delivers one message, lets one disk work, or lets time pass. Returns false if nothing is due before `until`.
     pub fn step(&mut self, until: Instant) -> bool {
         self.collect();
-        let busy: Vec<usize> = (0..self.sides.len()).filter(|index| self.sides[*index].has_work()).collect();
+        let busy: Vec<usize> =
+            (0..self.sides.len()).filter(|index| self.sides[*index].has_work()).collect();
         let drawn = self.dice.index(busy.len() + self.in_flight.len());
         if let Some(index) = busy.get(drawn) {
             self.sides[*index].work();
@@ -172,7 +191,10 @@ impl Replicas {
 
     fn collect(&mut self) {
         for (from, side) in self.sides.iter_mut().enumerate() {
-            let far = side.outbox.iter().filter(|(to, _)| self.regions.get(*to) != self.regions.get(from));
+            let far = side
+                .outbox
+                .iter()
+                .filter(|(to, _)| self.regions.get(*to) != self.regions.get(from));
             self.far_bytes += far.map(|(_, message)| message.bytes()).sum::<u64>();
             self.in_flight.append(&mut side.outbox);
         }
@@ -185,20 +207,27 @@ impl Replicas {
 
 /// Returns the keys with these numbers, in a collection that belongs to `storage::partition`.
 pub fn keys(keyspace: KeyspaceId, numbers: impl IntoIterator<Item = u64>) -> Vec<RowKey> {
-    let mut places = (0..).map(|n: u32| Place { keyspace, collection: n.to_string().into(), key: "k".into() });
-    let first =
-        places.find(|place| place.partition(CLASS) == partition()).expect("some collection is in each partition");
-    let key = |number| RowKey::new(partition(), &Place { key: format!("{number:08}").into(), ..first.clone() });
+    let mut places =
+        (0..).map(|n: u32| Place { keyspace, collection: n.to_string().into(), key: "k".into() });
+    let first = places
+        .find(|place| place.partition(CLASS) == partition())
+        .expect("some collection is in each partition");
+    let key = |number| {
+        RowKey::new(partition(), &Place { key: format!("{number:08}").into(), ..first.clone() })
+    };
     numbers.into_iter().map(key).collect()
 }
 
 /// Returns a random value of about `bytes`, by a new actor that ends on this day.
 pub fn value(dice: &mut Dice, last_day: Day, bytes: usize) -> Object {
     let dot = Dot { actor: Actor::incarnation(dice.number()).until(last_day), n: 1 };
-    let text: Vec<String> = (0..bytes.div_ceil(16)).map(|_| format!("{:016x}", dice.number())).collect();
+    let text: Vec<String> =
+        (0..bytes.div_ceil(16)).map(|_| format!("{:016x}", dice.number())).collect();
     let put = Operation::Put { value: Value::json(format!("\"{}\"", text.concat())) };
-    bind(&put, &Mint { dot, prev: 0, hlc: Hlc(1), total: None }, &Object::default()).expect("the put is valid")
+    bind(&put, &Mint { dot, prev: 0, hlc: Hlc(1), total: None }, &Object::default())
+        .expect("the put is valid")
 }
 
 pub const CLASS: ReplicationClass = partition().class;
-pub const KEYSPACES: [KeyspaceId; 4] = [KeyspaceId(11), KeyspaceId(12), KeyspaceId(13), KeyspaceId(14)];
+pub const KEYSPACES: [KeyspaceId; 4] =
+    [KeyspaceId(11), KeyspaceId(12), KeyspaceId(13), KeyspaceId(14)];

@@ -21,7 +21,10 @@ fn allocations() -> u64 {
 /// Parses a table into the name and the numbers of each row.
 fn figures(table: &str) -> Vec<(&str, Vec<f64>)> {
     let rows = table.lines().skip(1).map(|line| line.split_at(20));
-    rows.map(|(name, cells)| (name, cells.split_whitespace().map(|cell| cell.parse().unwrap()).collect())).collect()
+    rows.map(|(name, cells)| {
+        (name, cells.split_whitespace().map(|cell| cell.parse().unwrap()).collect())
+    })
+    .collect()
 }
 
 #[test]
@@ -37,7 +40,9 @@ fn allocations_of_operations_differ_from_the_table_by_at_most_a_tenth() {
     let is_near = |known: &f64, now: &f64| (now - known).abs() <= known / 10.0;
     let is_same = known.len() == counted.len()
         && known.iter().zip(&counted).all(|((name, known), (same, now))| {
-            name == same && known.len() == now.len() && known.iter().zip(now).all(|(known, now)| is_near(known, now))
+            name == same
+                && known.len() == now.len()
+                && known.iter().zip(now).all(|(known, now)| is_near(known, now))
         });
     assert!(
         is_same,

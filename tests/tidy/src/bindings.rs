@@ -12,7 +12,9 @@ pub(super) fn each_let_binds_one_value(file: &File<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for (at, token) in file.tokens.iter().enumerate() {
         if token.text == "let" && binds_several_values(&file.tokens[at + 1..]) {
-            found.push(file.finding(token.line, "several bindings in one `let`: write one `let` for each"));
+            found.push(
+                file.finding(token.line, "several bindings in one `let`: write one `let` for each"),
+            );
         }
     }
     found

@@ -15,10 +15,16 @@ pub(super) fn unresolved(files: &[File<'_>]) -> Vec<Finding> {
     let mut found = Vec::new();
     for file in files {
         let dead = citations(file).into_iter().filter(|(_, citation)| !repository.has(citation));
-        found.extend(dead.map(|(line, citation)| file.finding(line, format!("`{citation}` is not a file or section"))));
+        found.extend(dead.map(|(line, citation)| {
+            file.finding(line, format!("`{citation}` is not a file or section"))
+        }));
         if file.path.starts_with("docs/design/") {
-            let missing = tests_named(file.text).filter(|(_, name)| !repository.names.contains(name));
-            found.extend(missing.map(|(line, name)| file.finding(line, format!("there is no test `{name}`"))));
+            let missing =
+                tests_named(file.text).filter(|(_, name)| !repository.names.contains(name));
+            found.extend(
+                missing
+                    .map(|(line, name)| file.finding(line, format!("there is no test `{name}`"))),
+            );
         }
     }
     found
@@ -42,7 +48,8 @@ impl<'a> Repository<'a> {
 
     fn has(&self, citation: &str) -> bool {
         let (path, section) = citation.split_once('#').unwrap_or((citation, ""));
-        let is_folder_or_number = |file: &str| file.strip_prefix(path).is_some_and(|rest| rest.starts_with(['/', '-']));
+        let is_folder_or_number =
+            |file: &str| file.strip_prefix(path).is_some_and(|rest| rest.starts_with(['/', '-']));
         match self.files.get(path) {
             Some(sections) => section.is_empty() || sections.contains(section),
             None => section.is_empty() && self.files.keys().any(|file| is_folder_or_number(file)),
@@ -69,12 +76,16 @@ fn paths(text: &str, first_line: usize) -> impl Iterator<Item = (usize, String)>
         let (folder, name) = word.rsplit_once('/').unwrap_or(("", word));
         let is_page = name.starts_with(char::is_uppercase) && name.contains(".md");
         // Other words that begin like this are addresses in the keyspace `docs`.
-        let is_in_docs = word.starts_with("docs/") && (name.contains('.') || folder == "docs/decisions");
+        let is_in_docs =
+            word.starts_with("docs/") && (name.contains('.') || folder == "docs/decisions");
         let is_from_root = !["/", "./", "../"].iter().any(|start| word.starts_with(start));
         is_in_docs || (is_page && is_from_root)
     };
     text.lines().enumerate().flat_map(move |(index, line)| {
-        let words = line.split(move |c| !is_part(c)).map(|word| word.trim_end_matches('.')).filter(is_citation);
+        let words = line
+            .split(move |c| !is_part(c))
+            .map(|word| word.trim_end_matches('.'))
+            .filter(is_citation);
         words.map(move |word| (first_line + index, word.to_owned()))
     })
 }
@@ -90,7 +101,8 @@ fn links(text: &str) -> impl Iterator<Item = (usize, &str)> {
 /// Returns the names in backquotes that have as many words as the name of a test.
 fn tests_named(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_test = |name: &&str| {
-        let is_name = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+        let is_name =
+            name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
         is_name && name.matches('_').count() >= TEST_UNDERSCORES_MIN
     };
     prose(text).flat_map(move |(line, words)| {
@@ -115,8 +127,9 @@ fn sections(path: &str, text: &str) -> BTreeSet<String> {
     }
     let titles = prose(text).filter(|(_, line)| line.starts_with('#'));
     let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
-    let name =
-        |title: &str| title.to_lowercase().chars().filter(kept).map(|c| if c == ' ' { '-' } else { c }).collect();
+    let name = |title: &str| {
+        title.to_lowercase().chars().filter(kept).map(|c| if c == ' ' { '-' } else { c }).collect()
+    };
     titles.map(|(_, line)| name(line.trim_start_matches('#').trim())).collect()
 }
 
@@ -159,16 +172,27 @@ mod tests {
 
     #[test]
     fn a_comment_that_cites_a_missing_file_or_section_is_found() {
-        let code =
-            "//! Source: docs/design/rings.md#whats-a-ring, docs/decisions/0007.\n// See docs/design/rings.md.\n";
+        let code = "//! Source: docs/design/rings.md#whats-a-ring, docs/decisions/0007.\n// See docs/design/rings.md.\n";
         assert_eq!(found("node/core/src/cluster/ring.rs", code), Vec::<String>::new());
-        for dead in ["docs/design/rings.md#no-heading", "docs/design/squares.md", "docs/decisions/0008", "RINGS.md"] {
-            let expected = format!("node/core/src/cluster/ring.rs:2: `{dead}` is not a file or section");
-            assert_eq!(found("node/core/src/cluster/ring.rs", &format!("//! x\n// See {dead}.\n")), [expected]);
+        for dead in [
+            "docs/design/rings.md#no-heading",
+            "docs/design/squares.md",
+            "docs/decisions/0008",
+            "RINGS.md",
+        ] {
+            let expected =
+                format!("node/core/src/cluster/ring.rs:2: `{dead}` is not a file or section");
+            assert_eq!(
+                found("node/core/src/cluster/ring.rs", &format!("//! x\n// See {dead}.\n")),
+                [expected]
+            );
         }
         assert!(
-            found("node/core/src/cluster/ring.rs", "let x = \"docs/none.md\"; // https://example.org/docs/none.md")
-                .is_empty()
+            found(
+                "node/core/src/cluster/ring.rs",
+                "let x = \"docs/none.md\"; // https://example.org/docs/none.md"
+            )
+            .is_empty()
         );
         assert_eq!(found("scripts/a", "# See .github/RINGS.md, not ../RINGS.md.").len(), 1);
         assert!(found("examples/a.py", "shoal.get('docs/todos/7')").is_empty());

@@ -46,7 +46,8 @@ impl<'a> Code<'a> {
     }
 
     fn add_comments(&mut self, gap: &'a str, first_line: usize) {
-        let lines = gap.lines().zip(first_line..).map(|(text, line)| Token { text: text.trim(), line });
+        let lines =
+            gap.lines().zip(first_line..).map(|(text, line)| Token { text: text.trim(), line });
         self.comments.extend(lines.filter(|comment| !comment.text.is_empty()));
     }
 }
@@ -66,7 +67,12 @@ fn flatten(stream: TokenStream, text: &str, spans: &mut Vec<(Span, bool)>) {
                 spans.push((group.span_close(), false));
             }
             TokenTree::Punct(_) if rest.starts_with("::") => {
-                spans.extend(trees.next().and_then(|second| span.join(second.span())).map(|both| (both, false)));
+                spans.extend(
+                    trees
+                        .next()
+                        .and_then(|second| span.join(second.span()))
+                        .map(|both| (both, false)),
+                );
             }
             TokenTree::Ident(_) | TokenTree::Punct(_) => spans.push((span, false)),
             TokenTree::Literal(_) => spans.push((span, true)),
@@ -77,8 +83,9 @@ fn flatten(stream: TokenStream, text: &str, spans: &mut Vec<(Span, bool)>) {
 /// Returns the line of the `#[cfg(test)]` before the unit tests in this file; `usize::MAX` if there are none.
 pub(super) fn tests_line(text: &str) -> usize {
     let mut lines = text.lines().zip(text.lines().skip(1));
-    let before =
-        lines.position(|(this, next)| this == "#[cfg(test)]" && next.starts_with("mod ") && next.ends_with('{'));
+    let before = lines.position(|(this, next)| {
+        this == "#[cfg(test)]" && next.starts_with("mod ") && next.ends_with('{')
+    });
     before.map_or(usize::MAX, |index| index + 1)
 }
 
@@ -138,7 +145,10 @@ mod tests {
 
     #[test]
     fn lifetimes_are_not_literals() {
-        assert_eq!(words("fn f<'a>(x: &'a str) {}").join(" "), "fn f < ' a > ( x : & ' a str ) { }");
+        assert_eq!(
+            words("fn f<'a>(x: &'a str) {}").join(" "),
+            "fn f < ' a > ( x : & ' a str ) { }"
+        );
     }
 
     #[test]

@@ -31,17 +31,26 @@ pub(super) fn names_its_subjects(file: &File<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for literal in &file.literals {
         if literal.text.contains(' ') && !file.is_test(literal.line) {
-            found.extend(message_fault(&words(literal.text)).map(|fault| file.finding(literal.line, fault)));
+            found.extend(
+                message_fault(&words(literal.text)).map(|fault| file.finding(literal.line, fault)),
+            );
         }
     }
 
-    let comments: Vec<_> =
-        file.comments.iter().flat_map(|text| words(text.text).into_iter().map(|word| (text.line, word))).collect();
+    let comments: Vec<_> = file
+        .comments
+        .iter()
+        .flat_map(|text| words(text.text).into_iter().map(|word| (text.line, word)))
+        .collect();
     let count = comments.len();
     let vague: Vec<_> = comments.into_iter().filter(|(_, word)| is_vague(word)).collect();
     let allowed = (count * VAGUE_PER_1000 / 1000).max(VAGUE_MIN);
     if vague.len() > allowed {
-        let rule = |word| format!("`{word}` in a comment: name the node, client or caller ({allowed} allowed here)");
+        let rule = |word| {
+            format!(
+                "`{word}` in a comment: name the node, client or caller ({allowed} allowed here)"
+            )
+        };
         found.extend(vague.into_iter().map(|(line, word)| file.finding(line, rule(word))));
     }
     found
@@ -55,10 +64,12 @@ fn message_fault(words: &[String]) -> Option<String> {
     let denies = |three: &[String]| {
         three[0] != "there" && three[1] == "is" && three[2] == "no" // "there is no room" is correct English
     };
-    let is_comparison = |at: usize| words.get(at).is_some_and(|word| COMPARISONS.contains(&word.as_str()));
+    let is_comparison =
+        |at: usize| words.get(at).is_some_and(|word| COMPARISONS.contains(&word.as_str()));
     let padded: Vec<_> = [String::new()].into_iter().chain(words.iter().cloned()).collect();
     let at = padded.windows(3).position(denies)?;
-    (!is_comparison(at + 2)).then(|| "`is no ...` in a message: say \"invalid ...\" or \"is not a ...\"".into())
+    (!is_comparison(at + 2))
+        .then(|| "`is no ...` in a message: say \"invalid ...\" or \"is not a ...\"".into())
 }
 
 fn is_vague(word: &impl AsRef<str>) -> bool {
@@ -78,14 +89,19 @@ mod tests {
 
     #[test]
     fn pronouns_without_a_noun_are_found_in_comments() {
-        let found = rules_broken("gossip/src/probe.rs", "//! Who asks.\n\n/// Whether he may.\nfn may() {}\n");
+        let found = rules_broken(
+            "gossip/src/probe.rs",
+            "//! Who asks.\n\n/// Whether he may.\nfn may() {}\n",
+        );
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].starts_with("1: `who`") && found[1].starts_with("3: `he`"), "{found:?}");
     }
 
     #[test]
     fn few_pronouns_and_code_are_allowed_in_comments() {
-        assert!(rules_broken("gossip/src/probe.rs", "//! An operator who asks, `who`.\n").is_empty());
+        assert!(
+            rules_broken("gossip/src/probe.rs", "//! An operator who asks, `who`.\n").is_empty()
+        );
         let long = |count: usize| format!("//! {}\n//! who, who, who\n", "node ".repeat(count));
         assert_eq!(rules_broken("gossip/src/probe.rs", &long(1000)).len(), 3);
         assert_eq!(rules_broken("gossip/src/probe.rs", &long(1500)), Vec::<String>::new());
@@ -94,13 +110,16 @@ mod tests {
     #[test]
     fn messages_have_no_pronouns_and_no_translated_negation() {
         let broken = |message: &str| {
-            let text =
-                format!("//! Ring.\nfn f() {{ error(\"{message}\") }}\n#[cfg(test)]\nmod tests {{\n\"who is no\"}}");
+            let text = format!(
+                "//! Ring.\nfn f() {{ error(\"{message}\") }}\n#[cfg(test)]\nmod tests {{\n\"who is no\"}}"
+            );
             rules_broken("node/core/src/cluster/ring.rs", &text)
         };
         assert!(broken("nobody answered")[0].starts_with("2: `nobody`"));
         assert!(broken("{x} is no address")[0].starts_with("2: `is no ...`"));
-        for good in ["who", "invalid address `who`", "there is no room", "the node is no longer a member"] {
+        for good in
+            ["who", "invalid address `who`", "there is no room", "the node is no longer a member"]
+        {
             assert_eq!(broken(good), Vec::<String>::new(), "{good}");
         }
     }

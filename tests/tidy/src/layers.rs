@@ -23,28 +23,60 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "node/server/src/",
-        &["json limits os", "auth", "tls", "config quic", "telemetry", "connection", "http peer", "runtime", "testing"],
+        &[
+            "json limits os",
+            "auth",
+            "tls",
+            "config quic",
+            "telemetry",
+            "connection",
+            "http peer",
+            "runtime",
+            "testing",
+        ],
     ),
-    ("node/src/", &["chaos help terminal", "connection", "cluster", "bench bulk data", "dev", "server", "bin"]),
+    (
+        "node/src/",
+        &[
+            "chaos help terminal",
+            "connection",
+            "cluster",
+            "bench bulk data",
+            "dev",
+            "server",
+            "bin",
+        ],
+    ),
 ];
 
 pub(super) fn imports_point_downward(file: &File<'_>) -> Vec<Finding> {
-    let inside = LAYERS.iter().find_map(|(folder, layers)| Some((file.path.strip_prefix(folder)?, layers)));
-    let Some((path, layers)) = inside.filter(|(path, _)| !matches!(*path, "lib.rs" | "main.rs")) else {
+    let inside =
+        LAYERS.iter().find_map(|(folder, layers)| Some((file.path.strip_prefix(folder)?, layers)));
+    let Some((path, layers)) = inside.filter(|(path, _)| !matches!(*path, "lib.rs" | "main.rs"))
+    else {
         return Vec::new();
     };
-    let layer_of = |module: &str| layers.iter().position(|layer| layer.split(' ').any(|name| name == module));
+    let layer_of =
+        |module: &str| layers.iter().position(|layer| layer.split(' ').any(|name| name == module));
 
     let modules: Vec<_> = path.trim_end_matches(".rs").split('/').collect();
     let own = modules[0];
     if layer_of(own).is_none() {
-        return vec![file.finding(1, format!("`{own}` has no layer: add it to tidy's table and to ARCHITECTURE.md"))];
+        return vec![file.finding(
+            1,
+            format!("`{own}` has no layer: add it to tidy's table and to ARCHITECTURE.md"),
+        )];
     }
 
     let imports = names_from_root(file, modules.len()).into_iter();
     let upward = imports.filter(|name| name.text != own && layer_of(name.text) >= layer_of(own));
     upward
-        .map(|name| file.finding(name.line, format!("{own} may not import {}, which is not below it", name.text)))
+        .map(|name| {
+            file.finding(
+                name.line,
+                format!("{own} may not import {}, which is not below it", name.text),
+            )
+        })
         .collect()
 }
 
@@ -78,25 +110,43 @@ mod tests {
 
     #[test]
     fn a_module_imports_only_lower_layers() {
-        assert!(broken("node/core/src/quorum/tally.rs", "use crate::cluster::ring::Ring;").is_empty());
+        assert!(
+            broken("node/core/src/quorum/tally.rs", "use crate::cluster::ring::Ring;").is_empty()
+        );
         assert_eq!(broken("node/core/src/quorum/write.rs", "use crate::task::Task;").len(), 1);
-        assert_eq!(broken("node/core/src/task/batch.rs", "use crate::coordinator::Coordinator;").len(), 1);
-        assert_eq!(broken("node/core/src/coordinator.rs", "fn f(x: crate::replica::Fence) {}").len(), 1);
-        assert_eq!(broken("node/server/src/quic/endpoint.rs", "use crate::runtime::Server;").len(), 1);
+        assert_eq!(
+            broken("node/core/src/task/batch.rs", "use crate::coordinator::Coordinator;").len(),
+            1
+        );
+        assert_eq!(
+            broken("node/core/src/coordinator.rs", "fn f(x: crate::replica::Fence) {}").len(),
+            1
+        );
+        assert_eq!(
+            broken("node/server/src/quic/endpoint.rs", "use crate::runtime::Server;").len(),
+            1
+        );
         assert_eq!(broken("node/src/terminal.rs", "use crate::data::Target;").len(), 1);
     }
 
     #[test]
     fn groups_and_supers_are_followed() {
-        let group = broken("node/core/src/gc.rs", "use crate::{\n    cluster::{Ring, View},\n    node::Input,\n};");
+        let group = broken(
+            "node/core/src/gc.rs",
+            "use crate::{\n    cluster::{Ring, View},\n    node::Input,\n};",
+        );
         assert_eq!(group, ["4: gc may not import node, which is not below it"]);
         assert_eq!(broken("node/core/src/gc.rs", "use super::node::Input;").len(), 1);
         assert_eq!(broken("node/core/src/gc/days.rs", "use super::super::node::Input;").len(), 1);
         assert!(broken("node/core/src/gc/days.rs", "use super::node::Input;").is_empty());
         let inside = |import: &str| {
-            broken("node/core/src/gc.rs", &format!("#[cfg(test)]\nmod tests {{\n    {import}\n}}")).len()
+            broken("node/core/src/gc.rs", &format!("#[cfg(test)]\nmod tests {{\n    {import}\n}}"))
+                .len()
         };
-        assert_eq!((inside("use super::node::Input;"), inside("use super::super::node::Input;")), (0, 1));
+        assert_eq!(
+            (inside("use super::node::Input;"), inside("use super::super::node::Input;")),
+            (0, 1)
+        );
     }
 
     #[test]

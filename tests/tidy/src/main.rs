@@ -30,7 +30,9 @@ fn main() -> ExitCode {
                 println!("{finding}");
             }
         }
-        Err(error) => eprintln!("tidy: cannot read the repository in the current directory: {error}"),
+        Err(error) => {
+            eprintln!("tidy: cannot read the repository in the current directory: {error}")
+        }
     }
     ExitCode::FAILURE
 }
@@ -112,7 +114,8 @@ impl<'a> File<'a> {
     /// If a Rust file has a bracket, comment or literal that is not closed.
     fn new(path: &'a str, text: &'a str) -> Self {
         let code = Code::read(if path.ends_with(".rs") { text } else { "" });
-        let Code { tokens, comments, literals } = code.unwrap_or_else(|| panic!("{path}: invalid Rust code"));
+        let Code { tokens, comments, literals } =
+            code.unwrap_or_else(|| panic!("{path}: invalid Rust code"));
         Self { path, text, tokens, comments, literals, tests_line: code::tests_line(text) }
     }
 
@@ -122,8 +125,9 @@ impl<'a> File<'a> {
 
     /// Returns whether `line` is test code: in a test crate, folder or file, or in the unit tests.
     fn is_test(&self, line: usize) -> bool {
-        let whole =
-            self.path.starts_with("tests/") || self.path.contains("/tests/") || self.path.ends_with("/tests.rs");
+        let whole = self.path.starts_with("tests/")
+            || self.path.contains("/tests/")
+            || self.path.ends_with("/tests.rs");
         whole || line >= self.tests_line
     }
 }
@@ -131,7 +135,10 @@ impl<'a> File<'a> {
 /// Returns all findings in a file with this path and text, as text.
 #[cfg(test)]
 fn rules_broken(path: &str, text: &str) -> Vec<String> {
-    check(&File::new(path, text)).into_iter().map(|finding| format!("{}: {}", finding.line, finding.rule)).collect()
+    check(&File::new(path, text))
+        .into_iter()
+        .map(|finding| format!("{}: {}", finding.line, finding.rule))
+        .collect()
 }
 
 #[cfg(test)]
@@ -146,8 +153,15 @@ mod tests {
 
     #[test]
     fn a_finding_names_file_line_and_rule() {
-        let found = check(&File::new("node/core/src/cluster/ring.rs", "//! The ring.\nuse crate::node::Input;\n"));
+        let found = check(&File::new(
+            "node/core/src/cluster/ring.rs",
+            "//! The ring.\nuse crate::node::Input;\n",
+        ));
         assert_eq!(found.len(), 1);
-        assert!(found[0].to_string().starts_with("node/core/src/cluster/ring.rs:2: "), "{}", found[0]);
+        assert!(
+            found[0].to_string().starts_with("node/core/src/cluster/ring.rs:2: "),
+            "{}",
+            found[0]
+        );
     }
 }

@@ -5,7 +5,8 @@
 use super::{File, Finding};
 
 /// Lines that each crate's manifest must have.
-const INHERITED: &[&str] = &["publish.workspace = true", "edition.workspace = true", "license.workspace = true"];
+const INHERITED: &[&str] =
+    &["publish.workspace = true", "edition.workspace = true", "license.workspace = true"];
 /// The manifests of the crates that scripts/release packs. They have `publish = true` instead.
 const PUBLISHED: &[&str] = &[
     "client-rs/Cargo.toml",
@@ -18,25 +19,44 @@ const PUBLISHED: &[&str] = &[
 ];
 
 /// The manifests of the crates without I/O.
-const CORES: &[&str] = &["gossip/Cargo.toml", "node/core/Cargo.toml", "node/storage/Cargo.toml", "protocol/Cargo.toml"];
+const CORES: &[&str] = &[
+    "gossip/Cargo.toml",
+    "node/core/Cargo.toml",
+    "node/storage/Cargo.toml",
+    "protocol/Cargo.toml",
+];
 const IO_CRATES: &[&str] = &["tokio", "quinn", "rustls", "getrandom", "tempfile"];
 
 const SUITE: &str = "tests/suite/Cargo.toml";
 /// The test programs that only scripts/test runs, because they are slow or need outside tools.
-const LANDING_ONLY: &[&str] =
-    &["client-wasm/tests/engine.rs", "tests/e2e/tests/e2e/main.rs", "tests/sim/tests/mutants/main.rs"];
+const LANDING_ONLY: &[&str] = &[
+    "client-wasm/tests/engine.rs",
+    "tests/e2e/tests/e2e/main.rs",
+    "tests/sim/tests/mutants/main.rs",
+];
 
 pub(super) fn cores_have_no_io(path: &str, text: &str) -> Vec<Finding> {
-    let does_io = |line: &str| CORES.contains(&path) && IO_CRATES.iter().any(|name| line.starts_with(name));
-    let finding = |at: usize| Finding { path: path.into(), line: at + 1, rule: "only the server does I/O".into() };
+    let does_io =
+        |line: &str| CORES.contains(&path) && IO_CRATES.iter().any(|name| line.starts_with(name));
+    let finding = |at: usize| Finding {
+        path: path.into(),
+        line: at + 1,
+        rule: "only the server does I/O".into(),
+    };
     text.lines().enumerate().filter(|(_, line)| does_io(line)).map(|(at, _)| finding(at)).collect()
 }
 
 /// Finds the crates that the root manifest lists neither as members nor as excluded. No test would build them.
 pub(super) fn unlisted<'a>(root: &str, paths: impl Iterator<Item = &'a str>) -> Vec<Finding> {
     let listed = [list(root, "members = ["), list(root, "exclude = [")].concat();
-    let is_unlisted = |path: &&str| path.strip_suffix("/Cargo.toml").is_some_and(|folder| !listed.contains(&folder));
-    let finding = |path: &str| Finding { path: path.into(), line: 1, rule: "is not listed in the workspace".into() };
+    let is_unlisted = |path: &&str| {
+        path.strip_suffix("/Cargo.toml").is_some_and(|folder| !listed.contains(&folder))
+    };
+    let finding = |path: &str| Finding {
+        path: path.into(),
+        line: 1,
+        rule: "is not listed in the workspace".into(),
+    };
     paths.filter(is_unlisted).map(finding).collect()
 }
 
@@ -54,9 +74,19 @@ pub(super) fn untested(root: &str, files: &[File<'_>]) -> Vec<Finding> {
     };
     files
         .iter()
-        .filter(|file| others.iter().any(|member| file.path.strip_prefix(member).is_some_and(is_program)))
-        .filter(|file| !LANDING_ONLY.contains(&file.path) && !suite.contains(&format!("\"../../{}\"", file.path)))
-        .map(|file| file.finding(1, format!("`cargo test` does not run these tests: list the file in {SUITE}")))
+        .filter(|file| {
+            others.iter().any(|member| file.path.strip_prefix(member).is_some_and(is_program))
+        })
+        .filter(|file| {
+            !LANDING_ONLY.contains(&file.path)
+                && !suite.contains(&format!("\"../../{}\"", file.path))
+        })
+        .map(|file| {
+            file.finding(
+                1,
+                format!("`cargo test` does not run these tests: list the file in {SUITE}"),
+            )
+        })
         .collect()
 }
 
@@ -69,12 +99,17 @@ fn list<'a>(root: &'a str, name: &str) -> Vec<&'a str> {
 
 pub(super) fn inherits_from_workspace(path: &str, text: &str) -> Vec<Finding> {
     let has = |wanted: &str| text.lines().any(|line| line == wanted);
-    let missing = |wanted: &str| Finding { path: path.into(), line: 1, rule: format!("`{wanted}` is missing") };
+    let missing = |wanted: &str| Finding {
+        path: path.into(),
+        line: 1,
+        rule: format!("`{wanted}` is missing"),
+    };
     if path == "Cargo.toml" {
         return if has("publish = false") { Vec::new() } else { vec![missing("publish = false")] };
     }
     let is_published = |line: &str| line.starts_with("publish") && PUBLISHED.contains(&path);
-    let wanted = INHERITED.iter().map(|line| if is_published(line) { "publish = true" } else { line });
+    let wanted =
+        INHERITED.iter().map(|line| if is_published(line) { "publish = true" } else { line });
     let mut found: Vec<_> = wanted.filter(|line| !has(line)).map(missing).collect();
     if !text.contains("\n[lints]\nworkspace = true") && !has("unsafe_code = \"forbid\"") {
         found.push(missing("[lints] workspace = true"));
@@ -86,15 +121,18 @@ pub(super) fn inherits_from_workspace(path: &str, text: &str) -> Vec<Finding> {
 mod tests {
     use super::*;
 
-    const GOOD: &str =
-        "publish.workspace = true\nedition.workspace = true\nlicense.workspace = true\n\n[lints]\nworkspace = true\n";
+    const GOOD: &str = "publish.workspace = true\nedition.workspace = true\nlicense.workspace = true\n\n[lints]\nworkspace = true\n";
 
     #[test]
     fn a_crate_that_lacks_a_common_setting_is_found() {
         assert!(inherits_from_workspace("tests/Cargo.toml", GOOD).is_empty());
         for line in INHERITED.iter().chain(&["workspace = true"]) {
             let without: Vec<_> = GOOD.lines().filter(|other| other != line).collect();
-            assert_eq!(inherits_from_workspace("tests/Cargo.toml", &without.join("\n")).len(), 1, "{line}");
+            assert_eq!(
+                inherits_from_workspace("tests/Cargo.toml", &without.join("\n")).len(),
+                1,
+                "{line}"
+            );
         }
     }
 
@@ -114,10 +152,17 @@ mod tests {
     #[test]
     fn a_test_program_that_the_suite_lacks_is_found() {
         let root = "members = [\"a\", \"b\"]\ndefault-members = [\"a\"]\n";
-        let paths = ["a/src/lib.rs", "b/src/lib.rs", "b/src/part.rs", "b/tests/new.rs", "b/tests/new/part.rs"];
+        let paths = [
+            "a/src/lib.rs",
+            "b/src/lib.rs",
+            "b/src/part.rs",
+            "b/tests/new.rs",
+            "b/tests/new/part.rs",
+        ];
         let mut files = Vec::from(paths.map(|path| File::new(path, "")));
         files.push(File::new(SUITE, "path = \"../../b/src/lib.rs\""));
-        let found: Vec<_> = untested(root, &files).into_iter().map(|finding| finding.path).collect();
+        let found: Vec<_> =
+            untested(root, &files).into_iter().map(|finding| finding.path).collect();
         assert_eq!(found, ["b/tests/new.rs"]);
     }
 
@@ -131,7 +176,8 @@ mod tests {
     fn a_crate_outside_the_workspace_is_found() {
         let root = "[workspace]\nmembers = [\"protocol\", \"node\"]\nexclude = [\"bench\"]\n";
         let paths = ["Cargo.toml", "node/Cargo.toml", "bench/Cargo.toml", "other/Cargo.toml"];
-        let found: Vec<_> = unlisted(root, paths.into_iter()).into_iter().map(|finding| finding.path).collect();
+        let found: Vec<_> =
+            unlisted(root, paths.into_iter()).into_iter().map(|finding| finding.path).collect();
         assert_eq!(found, ["other/Cargo.toml"]);
     }
 }

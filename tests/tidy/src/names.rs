@@ -23,7 +23,10 @@ pub(super) fn doubled_types(files: &[File<'_>]) -> Vec<Finding> {
     let mut first_paths = BTreeMap::new();
     for file in files {
         let Some((folder, _)) = file.path.split_once("/src/") else { continue };
-        let definitions = file.tokens.windows(2).filter(|pair| matches!(pair[0].text, "struct" | "enum" | "trait"));
+        let definitions = file
+            .tokens
+            .windows(2)
+            .filter(|pair| matches!(pair[0].text, "struct" | "enum" | "trait"));
         for name in definitions.map(|pair| pair[1]) {
             // `$` begins a variable of a macro.
             if file.is_test(name.line) || CONVENTIONS.contains(&name.text) || name.text == "$" {
@@ -31,7 +34,10 @@ pub(super) fn doubled_types(files: &[File<'_>]) -> Vec<Finding> {
             }
             let first = *first_paths.entry((folder, name.text)).or_insert(file.path);
             if first != file.path {
-                found.push(file.finding(name.line, format!("`{}` is also a type in {first}: rename one", name.text)));
+                found.push(file.finding(
+                    name.line,
+                    format!("`{}` is also a type in {first}: rename one", name.text),
+                ));
             }
         }
     }
@@ -39,16 +45,27 @@ pub(super) fn doubled_types(files: &[File<'_>]) -> Vec<Finding> {
 }
 
 pub(super) fn file_is_named_for_a_noun(file: &File<'_>) -> Vec<Finding> {
-    let drawer = file.path.split('/').map(|part| part.trim_end_matches(".rs")).find(|part| DRAWERS.contains(part));
-    let found = drawer.map(|name| file.finding(1, format!("`{name}` says nothing: name the file after its content")));
+    let drawer = file
+        .path
+        .split('/')
+        .map(|part| part.trim_end_matches(".rs"))
+        .find(|part| DRAWERS.contains(part));
+    let found = drawer.map(|name| {
+        file.finding(1, format!("`{name}` says nothing: name the file after its content"))
+    });
     found.into_iter().collect()
 }
 
 pub(super) fn uses_the_fields_words(file: &File<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for token in &file.tokens {
-        if let Some(word) = words(token.text).into_iter().find(|word| FOREIGN_WORDS.contains(&word.as_str())) {
-            found.push(file.finding(token.line, format!("`{}`: Shoal has no {word}; see the glossary", token.text)));
+        if let Some(word) =
+            words(token.text).into_iter().find(|word| FOREIGN_WORDS.contains(&word.as_str()))
+        {
+            found.push(file.finding(
+                token.line,
+                format!("`{}`: Shoal has no {word}; see the glossary", token.text),
+            ));
         }
     }
     found
@@ -61,9 +78,12 @@ pub(super) fn types_and_getters_are_plain(file: &File<'_>) -> Vec<Finding> {
         if matches!(pair[0].text, "struct" | "enum" | "trait" | "type")
             && EMPTY_ENDINGS.iter().any(|ending| name.ends_with(ending))
         {
-            found.push(file.finding(pair[1].line, format!("`{name}` says nothing: name what the type is")));
+            found.push(
+                file.finding(pair[1].line, format!("`{name}` says nothing: name what the type is")),
+            );
         }
-        let is_getter = name.starts_with("get_") && name != "get_mut" && !name.starts_with("get_or_");
+        let is_getter =
+            name.starts_with("get_") && name != "get_mut" && !name.starts_with("get_or_");
         if pair[0].text == "fn" && is_getter && is_public(file, at) {
             found.push(file.finding(pair[1].line, format!("`{name}`: leave `get_` out")));
         }
@@ -74,7 +94,10 @@ pub(super) fn types_and_getters_are_plain(file: &File<'_>) -> Vec<Finding> {
 /// Returns whether the definition with its keyword at token `at` is `pub`. Only words and `(...)` can stand
 /// between the two.
 fn is_public(file: &File<'_>, at: usize) -> bool {
-    let before = file.tokens[..at].iter().rev().take_while(|token| !matches!(token.text, ";" | "{" | "}" | "]"));
+    let before = file.tokens[..at]
+        .iter()
+        .rev()
+        .take_while(|token| !matches!(token.text, ";" | "{" | "}" | "]"));
     before.take(8).any(|token| token.text == "pub")
 }
 
@@ -104,9 +127,12 @@ mod tests {
 
     #[test]
     fn a_file_name_that_says_nothing_is_found() {
-        for path in
-            ["node/core/src/gc/utils.rs", "node/src/data/mod.rs", "gossip/src/common/x.rs", "gossip/src/types.rs"]
-        {
+        for path in [
+            "node/core/src/gc/utils.rs",
+            "node/src/data/mod.rs",
+            "gossip/src/common/x.rs",
+            "gossip/src/types.rs",
+        ] {
             assert_eq!(rules_broken(path, "//! x\n").len(), 1, "{path}");
         }
         assert!(rules_broken("gossip/src/modest.rs", "//! x\n").is_empty());
@@ -114,7 +140,9 @@ mod tests {
 
     #[test]
     fn foreign_words_are_found_in_any_case_and_only_whole() {
-        for code in ["let leader_id = 1;", "struct ShardMap;", "const MASTER: u8 = 1;", "let masters = 2;"] {
+        for code in
+            ["let leader_id = 1;", "struct ShardMap;", "const MASTER: u8 = 1;", "let masters = 2;"]
+        {
             assert_eq!(broken(code), 1, "{code}");
         }
         assert_eq!(broken("let header = loader(mastering); // no leader\nlet x = \"shard\";"), 0);
@@ -132,7 +160,9 @@ mod tests {
         assert_eq!(broken("pub fn get_row() {}"), 1);
         assert_eq!(broken("pub(crate) async fn get_row() {}"), 1);
         assert_eq!(
-            broken("fn get_of_a_missing_key_is_absent() {}\npub fn get_mut() {}\npub struct X;\nfn get_x() {}"),
+            broken(
+                "fn get_of_a_missing_key_is_absent() {}\npub fn get_mut() {}\npub struct X;\nfn get_x() {}"
+            ),
             0
         );
     }
@@ -140,8 +170,11 @@ mod tests {
     #[test]
     fn two_types_with_one_name_are_found_within_a_crate() {
         let doubled = |path: &str, code: &str| {
-            super::doubled_types(&[File::new("node/src/a.rs", "struct Step; enum Input {}"), File::new(path, code)])
-                .len()
+            super::doubled_types(&[
+                File::new("node/src/a.rs", "struct Step; enum Input {}"),
+                File::new(path, code),
+            ])
+            .len()
         };
         assert_eq!(doubled("node/src/b.rs", "enum Step {}"), 1);
         assert_eq!(doubled("node/src/b.rs", "enum Input {}"), 0);

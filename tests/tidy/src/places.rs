@@ -41,7 +41,10 @@ const SELECTS: &[(&str, &str)] = &[
     ("node/server/src/runtime/event_loop.rs", "the only place where a node waits"),
     ("client-rs/src/quic.rs", "the client tries an address while another one has not responded"),
     ("node/src/server.rs", "a process waits for its node, for signals and for its parent"),
-    ("node/src/data/lock.rs", "a parent waits for its command, for signals and for the loss of its lock"),
+    (
+        "node/src/data/lock.rs",
+        "a parent waits for its command, for signals and for the loss of its lock",
+    ),
     ("node/src/data/lock/family.rs", "a parent waits for its children and for signals"),
     ("client-rs/src/client/lock.rs", "a caller waits for a lock until it is told to stop"),
     ("node/src/dev.rs", "a parent waits for its children and for signals"),
@@ -70,19 +73,23 @@ pub(super) fn selects_in_one_place(file: &File<'_>) -> Vec<Finding> {
     if SELECTS.iter().any(|(path, _)| *path == file.path) {
         return Vec::new();
     }
-    let selects = file.tokens.windows(2).filter(|pair| pair[0].text == "select" && pair[1].text == "!");
-    let rule = "`select!`: hand the event to the event loop, or name this file in tidy with a reason";
+    let selects =
+        file.tokens.windows(2).filter(|pair| pair[0].text == "select" && pair[1].text == "!");
+    let rule =
+        "`select!`: hand the event to the event loop, or name this file in tidy with a reason";
     selects.map(|pair| file.finding(pair[0].line, rule)).collect()
 }
 
 /// Finds code that creates files which other users can read. With the usual umask, new files are readable for
 /// everyone.
 pub(super) fn makes_files_in_one_place(file: &File<'_>) -> Vec<Finding> {
-    let is_program = file.path.starts_with("node/src/") || file.path.starts_with("node/server/src/");
+    let is_program =
+        file.path.starts_with("node/src/") || file.path.starts_with("node/server/src/");
     if !is_program || file.path == "node/server/src/os/private_files.rs" {
         return Vec::new();
     }
-    let product = file.tokens.iter().take_while(|token| !file.is_test(token.line)).collect::<Vec<_>>();
+    let product =
+        file.tokens.iter().take_while(|token| !file.is_test(token.line)).collect::<Vec<_>>();
     let makes = |path: &&[&Token<'_>]| {
         let [owner, colons, name] = path else { return false };
         colons.text == "::" && MAKE_FILES.contains(&(owner.text, name.text))
@@ -97,7 +104,11 @@ pub(super) fn no_test_sleeps_or_is_skipped(file: &File<'_>) -> Vec<Finding> {
         if token.text == "sleep" && file.is_test(token.line) {
             found.push(file.finding(token.line, "a test sleeps: wait for a condition instead"));
         }
-        if token.text == "ignore" && at >= 2 && file.tokens[at - 2].text == "#" && file.tokens[at - 1].text == "[" {
+        if token.text == "ignore"
+            && at >= 2
+            && file.tokens[at - 2].text == "#"
+            && file.tokens[at - 1].text == "["
+        {
             found.push(file.finding(token.line, "a test is skipped: repair or remove it"));
         }
     }
@@ -118,24 +129,37 @@ mod tests {
             assert_eq!(broken("node/core/src/cluster/ring.rs", code), 1, "{code}");
             assert_eq!(broken("node/server/src/os/disk.rs", code), 0, "{code}");
         }
-        assert_eq!(broken("node/core/src/cluster/ring.rs", "use std::io;\nuse crate::ring::net::Net;"), 0);
+        assert_eq!(
+            broken("node/core/src/cluster/ring.rs", "use std::io;\nuse crate::ring::net::Net;"),
+            0
+        );
     }
 
     #[test]
     fn unit_tests_of_a_core_may_use_files() {
-        assert_eq!(broken("node/storage/src/lib.rs", "#[cfg(test)]\nmod tests {\n    use std::fs;\n}"), 0);
+        assert_eq!(
+            broken("node/storage/src/lib.rs", "#[cfg(test)]\nmod tests {\n    use std::fs;\n}"),
+            0
+        );
     }
 
     #[test]
     fn a_select_outside_of_the_listed_files_is_found() {
         assert_eq!(broken("node/server/src/quic.rs", "tokio::select! { _ = a => {} }"), 1);
-        assert_eq!(broken("node/server/src/runtime/event_loop.rs", "tokio::select! { _ = a => {} }"), 0);
+        assert_eq!(
+            broken("node/server/src/runtime/event_loop.rs", "tokio::select! { _ = a => {} }"),
+            0
+        );
         assert_eq!(broken("node/server/src/quic.rs", "let select = 1;"), 0);
     }
 
     #[test]
     fn a_file_that_others_may_read_is_found() {
-        for code in ["File::create(path)", "std::fs::create_dir_all(path)", "OpenOptions::new().create(true)"] {
+        for code in [
+            "File::create(path)",
+            "std::fs::create_dir_all(path)",
+            "OpenOptions::new().create(true)",
+        ] {
             assert_eq!(broken("node/src/bulk/export.rs", code), 1, "{code}");
             assert_eq!(broken("node/server/src/os/private_files.rs", code), 0, "{code}");
         }
@@ -151,7 +175,13 @@ mod tests {
     #[test]
     fn a_test_that_sleeps_is_found_wherever_it_stands() {
         assert_eq!(broken("tests/sim/src/world.rs", "std::thread::sleep(wait);"), 1);
-        assert_eq!(broken("node/server/src/lib.rs", "#[cfg(test)]\nmod tests {\n    use tokio::time::sleep;\n}"), 1);
+        assert_eq!(
+            broken(
+                "node/server/src/lib.rs",
+                "#[cfg(test)]\nmod tests {\n    use tokio::time::sleep;\n}"
+            ),
+            1
+        );
         assert_eq!(broken("node/server/src/lib.rs", "tokio::time::sleep(wait).await;"), 0);
     }
 

@@ -12,7 +12,10 @@ pub(super) fn opens_with_header(file: &File<'_>) -> Vec<Finding> {
     if file.text.starts_with("//! ") {
         return Vec::new();
     }
-    vec![file.finding(1, "has no `//!` header: say what the file is for, its shape, units, source, invariants")]
+    vec![file.finding(
+        1,
+        "has no `//!` header: say what the file is for, its shape, units, source, invariants",
+    )]
 }
 
 pub(super) fn is_short(file: &File<'_>) -> Vec<Finding> {
@@ -21,7 +24,10 @@ pub(super) fn is_short(file: &File<'_>) -> Vec<Finding> {
     if lines <= LINES_MAX {
         return Vec::new();
     }
-    vec![file.finding(1, format!("has {lines} lines of code before its tests, over {LINES_MAX}: split the file"))]
+    vec![file.finding(
+        1,
+        format!("has {lines} lines of code before its tests, over {LINES_MAX}: split the file"),
+    )]
 }
 
 /// Finds parameters such as `(a, b): (A, B)`, which hide arguments from clippy's limit.
@@ -37,7 +43,10 @@ pub(super) fn has_no_tuple_parameters(file: &File<'_>) -> Vec<Finding> {
             [_, ")", after] => {
                 let is_tuple = named.pop() == Some(false);
                 if is_signature && is_tuple && after == ":" {
-                    found.push(file.finding(three[1].line, "a tuple of parameters: pass them singly or as a struct"));
+                    found.push(file.finding(
+                        three[1].line,
+                        "a tuple of parameters: pass them singly or as a struct",
+                    ));
                 }
             }
             [_, "{" | ";", _] if named.is_empty() => is_signature = false,
@@ -49,8 +58,15 @@ pub(super) fn has_no_tuple_parameters(file: &File<'_>) -> Vec<Finding> {
 
 /// Finds `.for_each`, which hides whether a side effect is repeated or conditional.
 pub(super) fn has_no_for_each(file: &File<'_>) -> Vec<Finding> {
-    let calls = file.tokens.windows(2).filter(|pair| matches!([pair[0].text, pair[1].text], ["." | "::", "for_each"]));
-    calls.map(|pair| file.finding(pair[1].line, "`for_each`: use `for`, or `if let` for an `Option`")).collect()
+    let calls = file
+        .tokens
+        .windows(2)
+        .filter(|pair| matches!([pair[0].text, pair[1].text], ["." | "::", "for_each"]));
+    calls
+        .map(|pair| {
+            file.finding(pair[1].line, "`for_each`: use `for`, or `if let` for an `Option`")
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -68,7 +84,11 @@ mod tests {
     fn only_lines_of_code_before_the_unit_tests_count() {
         let long = |before: usize, after: usize| {
             let paragraphs = |count| "\n// Why.\nuse a;\n".repeat(count);
-            format!("//! x\n{}#[cfg(test)]\nmod tests {{\n{}}}", paragraphs(before), paragraphs(after))
+            format!(
+                "//! x\n{}#[cfg(test)]\nmod tests {{\n{}}}",
+                paragraphs(before),
+                paragraphs(after)
+            )
         };
         assert_eq!(rules_broken("gossip/src/probe.rs", &long(800, 800)), Vec::<String>::new());
         assert!(rules_broken("gossip/src/probe.rs", &long(801, 0))[0].contains("has 801 lines"));
@@ -76,14 +96,19 @@ mod tests {
 
     #[test]
     fn tuples_of_parameters_are_found_in_functions_but_not_in_closures() {
-        let broken = |code: &str| rules_broken("gossip/src/probe.rs", &format!("//! x\n{code}\n")).len();
+        let broken =
+            |code: &str| rules_broken("gossip/src/probe.rs", &format!("//! x\n{code}\n")).len();
         assert_eq!(broken("fn f((a, b): (A, B), C { c }: C, &(d, e): &(D, E)) {}"), 2);
-        assert_eq!(broken("fn f(State(a): State<A>, pair: (B, C)) { g(|x, (a, b): (A, B)| a); }"), 0);
+        assert_eq!(
+            broken("fn f(State(a): State<A>, pair: (B, C)) { g(|x, (a, b): (A, B)| a); }"),
+            0
+        );
     }
 
     #[test]
     fn for_each_is_found_but_not_try_for_each() {
-        let broken = |code: &str| rules_broken("gossip/src/probe.rs", &format!("//! x\n{code}\n")).len();
+        let broken =
+            |code: &str| rules_broken("gossip/src/probe.rs", &format!("//! x\n{code}\n")).len();
         assert_eq!(broken("fn f() { a.iter().for_each(g); Iterator::for_each(b, g); }"), 2);
         assert_eq!(broken("fn f() -> R { a.iter().try_for_each(g) }"), 0);
     }

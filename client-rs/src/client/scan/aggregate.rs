@@ -36,27 +36,37 @@ impl Scan {
     /// # Errors
     /// `bad_query`, also with a `limit`, because the rows are read in any order. `limit` if a sum has more than 400 digits
     /// on one side of its point, or `Min` or `Max` meets a term of more than 4 KiB. For others see docs/reference/errors.md.
-    pub async fn aggregate(self, aggregates: &[(AggregateFunction, &str)]) -> Result<Aggregates, Error> {
+    pub async fn aggregate(
+        self,
+        aggregates: &[(AggregateFunction, &str)],
+    ) -> Result<Aggregates, Error> {
         if self.limit.is_some() && !aggregates.is_empty() {
             let reason = "aggregates cover all matching rows; remove the limit".into();
             return Err(RequestError::BadQuery { place: "limit".into(), reason }.into());
         }
         let mut scan = self.keys_only().page_rows(SCAN_LIMIT_MAX);
         for &(function, path) in aggregates {
-            scan.aggregates.push(Aggregate { function, path: FieldPath::parse(path).map_err(RequestError::from)? });
+            scan.aggregates.push(Aggregate {
+                function,
+                path: FieldPath::parse(path).map_err(RequestError::from)?,
+            });
         }
 
         let mut count = Count { rows: 0, complete: true };
         let mut totals = Subtotals::default();
         loop {
             let page = scan.fetch_page(true).await?;
-            let of_page = Subtotals::from_json(&page.aggregates).filter(|_| page.aggregates.len() == aggregates.len());
+            let of_page = Subtotals::from_json(&page.aggregates)
+                .filter(|_| page.aggregates.len() == aggregates.len());
             totals.merge(&scan.aggregates, of_page.ok_or_else(|| not_a("page with aggregates"))?);
             count.rows += u64::from(page.count);
             count.complete &= page.complete;
             if !scan.advance(page.count as usize, page.cursor.map(Cursor)) {
                 let values = totals.into_json(&scan.aggregates)?;
-                return Ok(Aggregates { count, values: scan.aggregates.into_iter().zip(values).collect() });
+                return Ok(Aggregates {
+                    count,
+                    values: scan.aggregates.into_iter().zip(values).collect(),
+                });
             }
         }
     }
@@ -67,9 +77,17 @@ impl Aggregates {
     ///
     /// # Errors
     /// `config` if this aggregate was not requested; `value` if it cannot be read as `T`, such as 1.5 as an integer.
-    pub fn value<T: DeserializeOwned>(&self, function: AggregateFunction, path: &str) -> Result<T, Error> {
-        let found = self.values.iter().find(|(each, _)| each.function == function && each.path.to_string() == path);
-        let missing = || Error::Config { reason: format!("the {function} of `{path}` was not requested") };
+    pub fn value<T: DeserializeOwned>(
+        &self,
+        function: AggregateFunction,
+        path: &str,
+    ) -> Result<T, Error> {
+        let found = self
+            .values
+            .iter()
+            .find(|(each, _)| each.function == function && each.path.to_string() == path);
+        let missing =
+            || Error::Config { reason: format!("the {function} of `{path}` was not requested") };
         value::decode(&Value::json(found.ok_or_else(missing)?.1.clone()))
     }
 }

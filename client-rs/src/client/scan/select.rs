@@ -41,8 +41,16 @@ impl Select {
     /// # Errors
     /// As for [`Scan::page`].
     pub async fn page(&self) -> Result<Page<SelectedRow>, Error> {
-        let Page { rows, cursor, complete, left_out, index, examined } = self.0.encoded_page().await?;
-        Ok(Page { rows: rows.into_iter().map(SelectedRow::of).collect(), cursor, complete, left_out, index, examined })
+        let Page { rows, cursor, complete, left_out, index, examined } =
+            self.0.encoded_page().await?;
+        Ok(Page {
+            rows: rows.into_iter().map(SelectedRow::of).collect(),
+            cursor,
+            complete,
+            left_out,
+            index,
+            examined,
+        })
     }
 
     /// Returns a stream of all rows. It ends after an error of `page`.

@@ -10,7 +10,12 @@ use super::*;
 
 pub(super) fn respond(request: BackupRequest) -> ClientResponse {
     let BackupRequest::Changes(ListChanges { after, .. }) = request else {
-        return ClientResponse::Page(Page { rows: Vec::new(), complete: true, horizon: Day::NONE, ..Page::default() });
+        return ClientResponse::Page(Page {
+            rows: Vec::new(),
+            complete: true,
+            horizon: Day::NONE,
+            ..Page::default()
+        });
     };
     let store = StoreGeneration { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
     let (count, lsn) = after.map_or((3, 0), |after| (after.len(), after[0].lsn.0 + 1));
@@ -19,7 +24,11 @@ pub(super) fn respond(request: BackupRequest) -> ClientResponse {
         store,
         lsn: Lsn(lsn),
     });
-    ClientResponse::ChangedKeys(ChangedKeys { keys: Vec::new(), next: next.collect(), finished: lsn == 2 })
+    ClientResponse::ChangedKeys(ChangedKeys {
+        keys: Vec::new(),
+        next: next.collect(),
+        finished: lsn == 2,
+    })
 }
 
 #[tokio::test(start_paused = true)]
@@ -40,7 +49,9 @@ async fn a_listing_that_loses_a_replica_begins_again_and_reads_are_pinned_to_the
             BackupRequest::Changes(list) | BackupRequest::CheckIntents(list) => {
                 cursors.extend(list.after.map(|after| after[0].lsn.0))
             }
-            BackupRequest::Scan { pinned, .. } | BackupRequest::Get { pinned, .. } => pins.push(pinned),
+            BackupRequest::Scan { pinned, .. } | BackupRequest::Get { pinned, .. } => {
+                pins.push(pinned)
+            }
         }
     }
     assert_eq!(cursors, [0, 1, 0, 1]);

@@ -10,16 +10,18 @@ use bytes::BytesMut;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, EncodedContext};
 use shoal_protocol::client::{
-    ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Got, KeyspaceInfo,
-    KeyspaceKind, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, NodeEndpoint, Page, Routes, Row, ScanScope,
-    SessionGrant, Welcome, Written,
+    ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Got,
+    KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, NodeEndpoint, Page,
+    Routes, Row, ScanScope, SessionGrant, Welcome, Written,
 };
 use shoal_protocol::codec;
 use shoal_protocol::conditional::{Done, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, write_frame};
-use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, PARTITIONS_COUNT, ReplicationClass, RequestId, ViewId};
+use shoal_protocol::id::{
+    Actor, ClusterId, KeyspaceId, NodeId, PARTITIONS_COUNT, ReplicationClass, RequestId, ViewId,
+};
 use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::region::Area;
 use shoal_protocol::time::{Day, WallTime};
@@ -92,7 +94,10 @@ impl FakeCluster {
         let keyspace = |id, name: &str, layout, conflict| KeyspaceInfo {
             id: KeyspaceId(id),
             name: KeyspaceName::new(name).unwrap(),
-            spec: KeyspaceSpec { class: CLASS, ..KeyspaceSpec::new(layout, KeyspaceKind::merging(conflict)) },
+            spec: KeyspaceSpec {
+                class: CLASS,
+                ..KeyspaceSpec::new(layout, KeyspaceKind::merging(conflict))
+            },
             area: None,
         };
 
@@ -190,8 +195,12 @@ impl FakeCluster {
         let welcome = self.welcome(&name, &hello);
         let mut out = BytesMut::new();
         match &welcome {
-            Ok(welcome) => write_frame(&mut out, FrameKind::Welcome, RequestId(0), |b| codec::encode_to(welcome, b)),
-            Err(error) => write_frame(&mut out, FrameKind::Goodbye, RequestId(0), |b| codec::encode_to(error, b)),
+            Ok(welcome) => write_frame(&mut out, FrameKind::Welcome, RequestId(0), |b| {
+                codec::encode_to(welcome, b)
+            }),
+            Err(error) => write_frame(&mut out, FrameKind::Goodbye, RequestId(0), |b| {
+                codec::encode_to(error, b)
+            }),
         }
         stream.write_all(&out).await.ok()?;
         let session = welcome.ok()?.session.actor;
@@ -226,7 +235,9 @@ impl FakeCluster {
             };
 
             let mut out = BytesMut::new();
-            write_frame(&mut out, FrameKind::Response, frame.request, |b| codec::encode_to(&response, b));
+            write_frame(&mut out, FrameKind::Response, frame.request, |b| {
+                codec::encode_to(&response, b)
+            });
             stream.write_all(&out).await.ok()?;
         }
     }
@@ -241,7 +252,10 @@ impl FakeCluster {
     }
 
     fn recognize(&self, hello: &ClientHello) -> Result<(), RequestError> {
-        let is_known = locked(&self.0).token.as_ref().is_none_or(|token| Some(token) == hello.access_token.as_ref());
+        let is_known = locked(&self.0)
+            .token
+            .as_ref()
+            .is_none_or(|token| Some(token) == hello.access_token.as_ref());
         let unknown = || RequestError::Unauthenticated { reason: "the token is not valid".into() };
         is_known.then_some(()).ok_or_else(unknown)
     }
@@ -250,11 +264,17 @@ impl FakeCluster {
         self.recognize(hello)?;
         let mut world = locked(&self.0);
         let session = match hello.session {
-            Some(grant) if world.expired.contains(&grant.actor) => return Err(RequestError::SessionExpired),
+            Some(grant) if world.expired.contains(&grant.actor) => {
+                return Err(RequestError::SessionExpired);
+            }
             Some(grant) => grant,
             None => {
                 world.sessions += 1;
-                SessionGrant { actor: Actor::session(u16::MAX, world.sessions), mac: [7; 16], lag_days: 0 }
+                SessionGrant {
+                    actor: Actor::session(u16::MAX, world.sessions),
+                    mac: [7; 16],
+                    lag_days: 0,
+                }
             }
         };
         let node = world.nodes[name].id;
@@ -281,7 +301,11 @@ impl FakeCluster {
         Ok(ClientResponse::Batch([vec![Err(error)], others].concat()))
     }
 
-    fn respond(&self, session: Actor, request: ClientRequest) -> Result<ClientResponse, RequestError> {
+    fn respond(
+        &self,
+        session: Actor,
+        request: ClientRequest,
+    ) -> Result<ClientResponse, RequestError> {
         let mut world = locked(&self.0);
         match request {
             ClientRequest::Data(DataRequest::Get(get)) => {
@@ -309,29 +333,45 @@ impl FakeCluster {
                 Ok(written(&write.place, &delta))
             }
             // Nodes would mint the operation; the tests only count the request.
-            ClientRequest::Data(DataRequest::Operate(operate)) => Ok(written(&operate.place, &Object::default())),
-            ClientRequest::Data(DataRequest::Scan(scan)) => Ok(ClientResponse::Page(world.page(&scan))),
-            ClientRequest::Data(DataRequest::Watch(watch)) => Ok(ClientResponse::Changes(world.changes(&watch))),
+            ClientRequest::Data(DataRequest::Operate(operate)) => {
+                Ok(written(&operate.place, &Object::default()))
+            }
+            ClientRequest::Data(DataRequest::Scan(scan)) => {
+                Ok(ClientResponse::Page(world.page(&scan)))
+            }
+            ClientRequest::Data(DataRequest::Watch(watch)) => {
+                Ok(ClientResponse::Changes(world.changes(&watch)))
+            }
             ClientRequest::Data(DataRequest::Propose(_)) => {
                 Ok(ClientResponse::Decided(Ok(Done { version: Version(1), number: None })))
             }
-            ClientRequest::Transaction(sent) => {
-                Ok(ClientResponse::Transacted(Ok(vec![ActionResult::default(); sent.actions.len()])))
-            }
+            ClientRequest::Transaction(sent) => Ok(ClientResponse::Transacted(Ok(vec![
+                    ActionResult::default();
+                    sent.actions.len()
+                ]))),
             ClientRequest::Batch(items) => {
                 drop(world);
                 Ok(ClientResponse::Batch(
-                    items.into_iter().map(|item| self.respond(session, ClientRequest::Data(item.into()))).collect(),
+                    items
+                        .into_iter()
+                        .map(|item| self.respond(session, ClientRequest::Data(item.into())))
+                        .collect(),
                 ))
             }
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
                 let found = world.keyspaces.iter().find(|info| info.name == name).cloned();
                 found.map(ClientResponse::Keyspace).ok_or(RequestError::UnknownKeyspace { name })
             }
-            ClientRequest::Keyspace(KeyspaceRequest::List) => Ok(ClientResponse::Keyspaces(world.keyspaces.clone())),
+            ClientRequest::Keyspace(KeyspaceRequest::List) => {
+                Ok(ClientResponse::Keyspaces(world.keyspaces.clone()))
+            }
             ClientRequest::Cluster(ClusterRequest::Routes { .. }) => world.routes(),
-            ClientRequest::Data(DataRequest::Backup(request)) => Ok(super::backups::respond(*request)),
-            ClientRequest::Data(DataRequest::Find(find)) => Ok(ClientResponse::Page(world.page(&find.scan))),
+            ClientRequest::Data(DataRequest::Backup(request)) => {
+                Ok(super::backups::respond(*request))
+            }
+            ClientRequest::Data(DataRequest::Find(find)) => {
+                Ok(ClientResponse::Page(world.page(&find.scan)))
+            }
             ClientRequest::Data(
                 DataRequest::OperateOnCopy(_)
                 | DataRequest::GetPart(..)
@@ -351,7 +391,12 @@ impl FakeCluster {
 impl World {
     fn page(&self, scan: &shoal_protocol::client::Scan) -> Page {
         let ScanScope::Collection(collection) = &scan.scope else {
-            return Page { rows: Vec::new(), complete: true, horizon: Day::NONE, ..Page::default() };
+            return Page {
+                rows: Vec::new(),
+                complete: true,
+                horizon: Day::NONE,
+                ..Page::default()
+            };
         };
         let after = scan.cursor.clone().unwrap_or_default();
         let inside = |place: &&Place| place.collection == *collection && place.key > after;
@@ -370,14 +415,21 @@ impl World {
 
     /// Returns all rows, for any cursor.
     fn changes(&self, watch: &Watch) -> Changes {
-        let of_collection = |(place, _): &(&Place, &Object)| place.collection == watch.place.collection;
+        let of_collection =
+            |(place, _): &(&Place, &Object)| place.collection == watch.place.collection;
         let row = |(place, object): (&Place, &Object)| Row {
             collection: place.collection.clone(),
             key: place.key.clone(),
             object: object.encode(),
             context: Some(seal(place, object.context())),
         };
-        let rows = self.objects.iter().filter(|_| watch.cursor.is_some()).filter(of_collection).map(row).collect();
+        let rows = self
+            .objects
+            .iter()
+            .filter(|_| watch.cursor.is_some())
+            .filter(of_collection)
+            .map(row)
+            .collect();
         Changes { rows, cursor: Some("on".into()), horizon: Day::NONE, has_more: false }
     }
 
@@ -403,12 +455,16 @@ impl Dial for FakeCluster {
     fn dial<'a>(&'a self, address: &'a str) -> Dialing<'a> {
         Box::pin(async move {
             locked(&self.0).dials.push(address.into());
-            let is_silent = locked(&self.0).nodes.get(address).is_some_and(|node| !node.up && node.is_silent);
+            let is_silent =
+                locked(&self.0).nodes.get(address).is_some_and(|node| !node.up && node.is_silent);
             if is_silent {
                 std::future::pending::<()>().await;
             }
             if !locked(&self.0).nodes.get(address).is_some_and(|node| node.up) {
-                return Err(DialError::Unreachable { address: address.into(), reason: "down".into() });
+                return Err(DialError::Unreachable {
+                    address: address.into(),
+                    reason: "down".into(),
+                });
             }
             let (ours, theirs) = tokio::io::duplex(1 << 16);
             tokio::spawn(self.clone().serve(address.into(), theirs));
@@ -431,7 +487,10 @@ async fn next(stream: &mut DuplexStream, frames: &mut FrameReader) -> Option<Fra
 }
 
 const fn is_data(request: &ClientRequest) -> bool {
-    matches!(request, ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_))
+    matches!(
+        request,
+        ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_)
+    )
 }
 
 fn written(place: &Place, delta: &Object) -> ClientResponse {

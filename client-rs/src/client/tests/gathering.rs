@@ -23,7 +23,11 @@ impl Dial for Counting<Arc<dyn Dial>> {
 }
 
 impl<W: AsyncWrite + Unpin> AsyncWrite for Counting<W> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
 
@@ -42,14 +46,18 @@ async fn concurrent_requests_share_their_flushes() {
     let cluster = FakeCluster::start(1);
     let flushes = Arc::new(AtomicUsize::new(0));
     let dial = Arc::new(Counting(cluster.dial(), Arc::clone(&flushes)));
-    let counter = counter(&Client::builder().connect_over(dial, cluster.addresses()).await.unwrap()).await;
+    let counter =
+        counter(&Client::builder().connect_over(dial, cluster.addresses()).await.unwrap()).await;
     let read = |_| {
         let counter = counter.clone();
         async move { counter.read().await.unwrap() }
     };
     let check = |way: &str| {
         let count = flushes.swap(0, Ordering::Relaxed);
-        assert!(count <= REQUESTS_COUNT / 8, "{count} flushes for {REQUESTS_COUNT} requests with {way}");
+        assert!(
+            count <= REQUESTS_COUNT / 8,
+            "{count} flushes for {REQUESTS_COUNT} requests with {way}"
+        );
     };
 
     join_all((0..REQUESTS_COUNT).map(read)).await;

@@ -12,7 +12,9 @@ async fn reads_through_a_handle_include_its_writes_and_other_handles_can_do_so()
     assert!(flag.read().await.unwrap());
     assert!(chat.flag("k").unwrap().consistent_with(&written.context).read().await.unwrap());
     assert!(chat.flag("k").unwrap().read().await.unwrap());
-    let requested = |(_, request)| if let Data(DataRequest::Get(get)) = request { Some(get.min_ctx) } else { None };
+    let requested = |(_, request)| {
+        if let Data(DataRequest::Get(get)) = request { Some(get.min_ctx) } else { None }
+    };
     let requested: Vec<_> = cluster.log().into_iter().filter_map(requested).collect();
     assert_eq!(requested, [Some(written.context.clone()), Some(written.context), None]);
 }
@@ -32,7 +34,10 @@ async fn an_entry_replaces_only_the_values_that_it_has_read() {
     assert_eq!(entry.siblings::<String>().unwrap(), ["fish", "cats"]);
     assert!(matches!(entry.value::<String>(), Err(Error::Siblings { count: 2 })));
     topic.update(|siblings: Vec<String>| siblings.join(" and ")).await.unwrap();
-    assert_eq!(topic.read().await.unwrap().value::<String>().unwrap().as_deref(), Some("fish and cats"));
+    assert_eq!(
+        topic.read().await.unwrap().value::<String>().unwrap().as_deref(),
+        Some("fish and cats")
+    );
     topic.delete().await.unwrap();
     assert_eq!(topic.read().await.unwrap().value::<String>().unwrap(), None);
     assert_eq!(topic.put("blind").await.unwrap_err().code(), "bad_request");
@@ -137,7 +142,12 @@ async fn a_batch_has_a_result_for_each_operation_and_orders_counter_operations()
     let verdicts = batch.send().await.unwrap();
     assert_eq!(verdicts.len(), 5);
     assert!(matches!(&verdicts[3], Ok(BatchResponse::Read(read)) if *read.view() == View::Absent));
-    assert!(verdicts.iter().enumerate().all(|(at, v)| at == 3 || matches!(v, Ok(BatchResponse::Written(_)))));
+    assert!(
+        verdicts
+            .iter()
+            .enumerate()
+            .all(|(at, v)| at == 3 || matches!(v, Ok(BatchResponse::Written(_))))
+    );
     assert_eq!(count.counter().read().await.unwrap(), 3);
     assert_eq!(set.set().read().await.unwrap(), [Element::Int(1)].into());
 }
@@ -166,11 +176,13 @@ async fn scans_page_resume_and_count() {
         chat.register(format!("k{n}")).unwrap().add_sibling(&n).await.unwrap();
     }
     let rows: Vec<_> = chat.scan().page_rows(3).rows().collect().await;
-    let values: Vec<i32> = rows.iter().map(|row| row.as_ref().unwrap().value().unwrap().unwrap()).collect();
+    let values: Vec<i32> =
+        rows.iter().map(|row| row.as_ref().unwrap().value().unwrap().unwrap()).collect();
     assert_eq!(values, [0, 1, 2, 3, 4, 5, 6]);
     let page = chat.scan().limit(2).page().await.unwrap();
     let cursor = page.cursor.unwrap().to_string().parse().unwrap();
-    let rest: Vec<_> = chat.scan().keys_only().page_rows(2).limit(3).cursor(cursor).rows().collect().await;
+    let rest: Vec<_> =
+        chat.scan().keys_only().page_rows(2).limit(3).cursor(cursor).rows().collect().await;
     let keys: Vec<_> = rest.into_iter().map(|row| row.unwrap().key).collect();
     assert_eq!(keys, ["k2", "k3", "k4"]);
     let count = chat.scan().count().await.unwrap();

@@ -18,7 +18,9 @@ async fn lock(client: &Client) -> Lock {
 async fn releases_count(cluster: &FakeCluster) -> usize {
     timeout(MINUTE, std::future::pending::<()>()).await.unwrap_err();
     let releases = cluster.log().into_iter().filter(|(_, request)| {
-        let Data(DataRequest::Propose(Proposal { write: Some(write), .. })) = request else { return false };
+        let Data(DataRequest::Propose(Proposal { write: Some(write), .. })) = request else {
+            return false;
+        };
         matches!(write.change, Change::Release { .. })
     });
     releases.count()

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn requests_are_spread_over_the_near_replicas_and_reach_the_far_one_only_if_those_are_silent() {
+async fn requests_are_spread_over_the_near_replicas_and_reach_the_far_one_only_if_those_are_silent()
+{
     let cluster = FakeCluster::start(3);
     cluster.set_holders(&[0, 1, 2]);
     cluster.set_round_trip("a", Duration::from_millis(80));

@@ -10,7 +10,9 @@ const WRONG_TYPE: RequestError =
 
 fn vote() -> Operation {
     let voter = (vec!["last".into()], Operation::Put { value: Value::json("true") });
-    Operation::Patch(Patch::new(vec![voter, (vec!["votes".into()], Operation::CounterAdd { by: 1 })]).unwrap())
+    Operation::Patch(
+        Patch::new(vec![voter, (vec!["votes".into()], Operation::CounterAdd { by: 1 })]).unwrap(),
+    )
 }
 
 async fn start(nodes_count: u8) -> (FakeCluster, Client, Key) {
@@ -56,7 +58,11 @@ async fn a_patch_that_meets_another_type_is_bound_to_a_read_and_at_last_by_a_nod
     key.operate(crate::nested::wrap(&["last".into()], Operation::Enable)).await.unwrap();
     cluster.script("a", &[Act::Say(WRONG_TYPE)]);
     assert!(!key.operate(vote()).await.unwrap().at_least_once);
-    key.read().await.unwrap().view_at(&vec!["last".into()], TypeTag::Register).expect("the flag is replaced");
+    key.read()
+        .await
+        .unwrap()
+        .view_at(&vec!["last".into()], TypeTag::Register)
+        .expect("the flag is replaced");
 
     cluster.script("a", &[Act::Respond, Act::SayForItem(WRONG_TYPE)]);
     let mut batch = client.batch();
@@ -82,7 +88,14 @@ async fn a_write_of_a_document_sees_the_earlier_ones_of_its_batch() {
 #[tokio::test(start_paused = true)]
 async fn a_batch_does_not_bind_a_superseded_patch_again_that_may_be_stored() {
     let (cluster, client, key) = start(1).await;
-    cluster.script("a", &[Act::Respond, Act::ApplyThenDrop, Act::SayForItem(RequestError::Superseded { hlc: Hlc(1) })]);
+    cluster.script(
+        "a",
+        &[
+            Act::Respond,
+            Act::ApplyThenDrop,
+            Act::SayForItem(RequestError::Superseded { hlc: Hlc(1) }),
+        ],
+    );
     let mut batch = client.batch();
     batch.operate(&key, vote());
     assert_eq!(batch.send().await.unwrap().remove(0).unwrap_err().code(), "unknown");
@@ -96,7 +109,9 @@ async fn a_put_does_not_overtake_a_patch_that_waits_for_the_next_request_of_its_
     let last = vec!["last".to_owned()];
     let value = Value::json("false");
     let mut batch = client.batch();
-    for operation in [vote(), vote(), crate::nested::wrap(&last, Operation::Put { value: value.clone() })] {
+    for operation in
+        [vote(), vote(), crate::nested::wrap(&last, Operation::Put { value: value.clone() })]
+    {
         batch.operate_on(&key, &read, operation);
     }
     assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
@@ -119,7 +134,11 @@ async fn a_write_that_is_based_on_a_read_keeps_the_lifetime_of_each_field() {
     read().await.operate(vote()).await.unwrap();
     let mut batch = client.batch();
     let put = Operation::Put { value: Value::json("true") };
-    batch.operate_on(&key, &read().await, crate::nested::wrap(&["login".into(), "code".into()], put));
+    batch.operate_on(
+        &key,
+        &read().await,
+        crate::nested::wrap(&["login".into(), "code".into()], put),
+    );
     assert!(batch.send().await.unwrap()[0].is_ok());
     assert_eq!(read().await.lifetime(), Some(&lifetime));
 

@@ -33,13 +33,21 @@ async fn additions_that_leave_together_get_the_same_verdict() {
     let counter = counter(&client).await;
     let add_three = || join_all([1, 10, 100].map(|by| counter.add(by)));
 
-    cluster.script("a", &[Act::Respond, Act::Say(RequestError::BadRequest { reason: "refused".into() })]);
-    assert_eq!(add_three().await.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, false]);
+    cluster.script(
+        "a",
+        &[Act::Respond, Act::Say(RequestError::BadRequest { reason: "refused".into() })],
+    );
+    assert_eq!(
+        add_three().await.iter().map(Result::is_ok).collect::<Vec<_>>(),
+        [true, false, false]
+    );
     assert_eq!(counter.read().await.unwrap(), 1);
 
     cluster.script("a", &[Act::Respond, Act::ApplyThenSilence]);
     for verdict in add_three().await.into_iter().skip(1) {
-        let Err(Error::Unknown { operation: Some(operation), .. }) = verdict else { panic!("{verdict:?}") };
+        let Err(Error::Unknown { operation: Some(operation), .. }) = verdict else {
+            panic!("{verdict:?}")
+        };
         client.repeat(&operation).await.unwrap();
     }
     assert_eq!(counter.read().await.unwrap(), 112);
@@ -48,10 +56,19 @@ async fn additions_that_leave_together_get_the_same_verdict() {
 #[tokio::test(start_paused = true)]
 async fn no_addition_passes_a_reset_and_sums_do_not_overflow() {
     let cluster = FakeCluster::start(1);
-    let key = connect(&cluster).await.keyspace("app").await.unwrap().collection("c").unwrap().key("k").unwrap();
+    let key = connect(&cluster)
+        .await
+        .keyspace("app")
+        .await
+        .unwrap()
+        .collection("c")
+        .unwrap()
+        .key("k")
+        .unwrap();
     let unread = key.read().await.unwrap();
     let add = |by| Operation::CounterAdd { by };
-    let operations = [add(1), add(i64::MAX), add(1), add(-i64::MAX), Operation::CounterReset, add(-1)];
+    let operations =
+        [add(1), add(i64::MAX), add(1), add(-i64::MAX), Operation::CounterReset, add(-1)];
     let perform = async |operation| {
         if operation == Operation::CounterReset {
             unread.operate(operation).await

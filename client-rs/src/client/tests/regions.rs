@@ -6,7 +6,8 @@ use super::*;
 use crate::{Area, Level};
 
 const EU: [&str; 3] = ["d", "e", "f"];
-const UNAVAILABLE: Act = Act::Say(RequestError::Unavailable { replied: 1, needed: 2, region: None });
+const UNAVAILABLE: Act =
+    Act::Say(RequestError::Unavailable { replied: 1, needed: 2, region: None });
 
 fn two_regions() -> FakeCluster {
     let cluster = FakeCluster::start(6);
@@ -44,7 +45,9 @@ async fn a_client_leaves_a_failed_region_reads_its_write_and_returns_after_a_min
             tokio::time::advance(Duration::from_secs(pause_s)).await;
             counter(&client).await.read().await.unwrap();
             assert_eq!(is_last_in_eu(&cluster), is_eu, "{act:?} after {pause_s} s");
-            let Some((_, Data(DataRequest::Get(get)))) = cluster.log().pop() else { panic!("no read") };
+            let Some((_, Data(DataRequest::Get(get)))) = cluster.log().pop() else {
+                panic!("no read")
+            };
             assert_eq!(get.min_ctx.as_ref(), Some(&written.context));
         }
     }
@@ -77,7 +80,10 @@ async fn a_scan_in_another_region_first_reads_own_writes_and_reports_a_missing_o
         assert!(carried().is_empty() && !is_last_in_eu(&cluster));
 
         if is_missing {
-            cluster.script("a", &[Act::SayForItem(RequestError::Stale { object: bytes::Bytes::new() })]);
+            cluster.script(
+                "a",
+                &[Act::SayForItem(RequestError::Stale { object: bytes::Bytes::new() })],
+            );
             assert_eq!(scan.page().await.unwrap_err().code(), "stale");
         }
         scan.page().await.unwrap();
@@ -103,7 +109,9 @@ async fn a_region_that_may_lack_a_forgotten_write_is_read_at_each_or_is_stale_on
         for (level, code) in [(Some(Level::Each), is_cut_off.then_some("stale")), (None, None)] {
             let error = counter(&client).await.read().await.err();
             assert_eq!(error.as_ref().map(Error::code), code);
-            let Some((node, Data(DataRequest::Get(get)))) = cluster.log().pop() else { panic!("no read") };
+            let Some((node, Data(DataRequest::Get(get)))) = cluster.log().pop() else {
+                panic!("no read")
+            };
             assert_eq!((node.as_str(), get.level), ("a", level));
         }
     }
@@ -112,7 +120,8 @@ async fn a_region_that_may_lack_a_forgotten_write_is_read_at_each_or_is_stale_on
 #[tokio::test(start_paused = true)]
 async fn a_client_notices_that_its_address_leads_to_another_region() {
     let cluster = two_regions();
-    let client = Client::builder().unrouted().connect_over(cluster.dial(), vec!["d".into()]).await.unwrap();
+    let client =
+        Client::builder().unrouted().connect_over(cluster.dial(), vec!["d".into()]).await.unwrap();
     counter(&client).await.add(1).await.unwrap();
     tokio::time::advance(Duration::from_secs(601)).await;
     cluster.set_region("d", "us");
@@ -154,7 +163,8 @@ async fn wrong_region_is_reported_only_if_every_node_says_so() {
 #[tokio::test(start_paused = true)]
 async fn the_level_of_a_handle_replaces_that_of_the_client() {
     let cluster = two_regions();
-    let counter = counter(&connect_with(&cluster, Client::builder().level(Level::Global)).await).await;
+    let counter =
+        counter(&connect_with(&cluster, Client::builder().level(Level::Global)).await).await;
     counter.add(1).await.unwrap();
     counter.level(Level::Each).add(1).await.unwrap();
     let levels: Vec<_> = writes(&cluster).iter().map(|(_, write)| write.level).collect();
@@ -167,7 +177,10 @@ async fn a_batch_of_which_a_region_serves_nothing_moves_to_the_next() {
     let client = connect(&cluster).await;
     let counter = counter(&client).await;
     for node in EU {
-        cluster.script(node, &[Act::SayForItem(RequestError::Unavailable { replied: 1, needed: 2, region: None })]);
+        cluster.script(
+            node,
+            &[Act::SayForItem(RequestError::Unavailable { replied: 1, needed: 2, region: None })],
+        );
     }
     let mut batch = client.batch();
     batch.operate(counter.key(), Operation::CounterAdd { by: 1 });
@@ -181,7 +194,8 @@ async fn the_total_of_a_patch_does_not_follow_its_client_to_another_region() {
     let cluster = two_regions();
     let client = connect(&cluster).await;
     let key = counter(&client).await.key().clone();
-    let parts = ["views", "votes"].map(|field| (vec![field.to_owned()], Operation::CounterAdd { by: 1 }));
+    let parts =
+        ["views", "votes"].map(|field| (vec![field.to_owned()], Operation::CounterAdd { by: 1 }));
     for moves in [false, false, true, false] {
         if moves {
             for node in EU {
@@ -194,7 +208,13 @@ async fn the_total_of_a_patch_does_not_follow_its_client_to_another_region() {
     let mut totals = Vec::new();
     for (_, write) in writes(&cluster) {
         let delta = Object::decode(&write.delta).unwrap();
-        totals.push(delta.context().actors().map(|actor| own_total(&delta, actor, &["votes".into()]).p).sum::<u64>());
+        totals.push(
+            delta
+                .context()
+                .actors()
+                .map(|actor| own_total(&delta, actor, &["votes".into()]).p)
+                .sum::<u64>(),
+        );
     }
     assert_eq!(totals, [1, 2, 1, 2]);
 }

@@ -16,8 +16,13 @@ async fn start(nodes_count: u8) -> (FakeCluster, Client, Versioned) {
 }
 
 fn idempotency_keys(cluster: &FakeCluster) -> Vec<IdempotencyKey> {
-    let key =
-        |(_, request)| if let ClientRequest::Transaction(sent) = request { Some(sent.idempotency_key) } else { None };
+    let key = |(_, request)| {
+        if let ClientRequest::Transaction(sent) = request {
+            Some(sent.idempotency_key)
+        } else {
+            None
+        }
+    };
     cluster.log().into_iter().filter_map(key).collect()
 }
 
@@ -41,7 +46,10 @@ async fn a_refused_idempotency_key_is_replaced_only_if_no_attempt_can_have_commi
 
     client.commit([Action::delete(&key)]).await.unwrap();
     assert_eq!(idempotency_keys(&cluster)[1], idempotency_key);
-    assert_eq!(client.commit_once(idempotency_key, [Action::delete(&key)]).await.unwrap_err().code(), "unknown");
+    assert_eq!(
+        client.commit_once(idempotency_key, [Action::delete(&key)]).await.unwrap_err().code(),
+        "unknown"
+    );
     assert_eq!(client.commit([Action::delete(&key)]).await.unwrap_err().code(), "unknown");
 }
 
@@ -49,7 +57,8 @@ async fn a_refused_idempotency_key_is_replaced_only_if_no_attempt_can_have_commi
 async fn the_function_runs_again_after_a_conflict_but_not_after_an_unknown_outcome() {
     let (cluster, client, key) = start(1).await;
     cluster.script("a", &[CONFLICT, Act::ApplyThenSilence]);
-    let spawned = tokio::spawn(async move { client.transaction(async move |tx| tx.put(&key, &1)).await });
+    let spawned =
+        tokio::spawn(async move { client.transaction(async move |tx| tx.put(&key, &1)).await });
     assert_eq!(spawned.await.unwrap().unwrap_err().code(), "unknown");
     assert!(matches!(idempotency_keys(&cluster)[..], [first, second] if first != second));
 }
@@ -57,9 +66,11 @@ async fn the_function_runs_again_after_a_conflict_but_not_after_an_unknown_outco
 #[tokio::test(start_paused = true)]
 async fn no_condition_or_write_is_silently_dropped() {
     let (cluster, client, key) = start(1).await;
-    for action in
-        [Action::add(&key, 1, ..).if_present(), Action::delete(&key).if_absent().if_present(), Action::check(&key)]
-    {
+    for action in [
+        Action::add(&key, 1, ..).if_present(),
+        Action::delete(&key).if_absent().if_present(),
+        Action::check(&key),
+    ] {
         assert_eq!(client.commit([action]).await.unwrap_err().code(), "bad_request");
     }
     let twice = client.transaction(async |tx| tx.add(&key, 1, ..).and(tx.add(&key, 1, ..))).await;

@@ -26,7 +26,8 @@ async fn only_a_weak_write_reads_one_replica_after_the_first_unavailable() {
     for (w, is_batch, second) in [(1, false, Some(1)), (1, true, Some(1)), (2, false, None)] {
         let cluster = FakeCluster::start(1);
         let client = connect(&cluster).await;
-        let key = client.keyspace("app").await.unwrap().collection("c").unwrap().key("k").unwrap().w(w);
+        let key =
+            client.keyspace("app").await.unwrap().collection("c").unwrap().key("k").unwrap().w(w);
         key.operate(Operation::AddSibling { value: crate::value::bytes(vec![1]) }).await.unwrap();
         if is_batch {
             cluster.script("a", &[Act::SayForItem(UNAVAILABLE)]);

@@ -42,7 +42,10 @@ impl Set {
     ///
     /// # Errors
     /// See docs/reference/errors.md; `unknown` contains the bound operation.
-    pub fn add<T: IntoElement>(&self, element: T) -> impl Future<Output = Result<Written, Error>> + use<T> {
+    pub fn add<T: IntoElement>(
+        &self,
+        element: T,
+    ) -> impl Future<Output = Result<Written, Error>> + use<T> {
         self.operate(Operation::SetAdd { element: element.into_element() })
     }
 
@@ -50,7 +53,10 @@ impl Set {
     ///
     /// # Errors
     /// See docs/reference/errors.md; `unknown` contains the bound operation.
-    pub fn remove<T: IntoElement>(&self, element: T) -> impl Future<Output = Result<Written, Error>> + use<T> {
+    pub fn remove<T: IntoElement>(
+        &self,
+        element: T,
+    ) -> impl Future<Output = Result<Written, Error>> + use<T> {
         self.operate(Operation::SetRemove { element: element.into_element() })
     }
 
@@ -88,7 +94,10 @@ impl Map {
     ///
     /// # Errors
     /// See docs/reference/errors.md; `unknown` contains the bound operation.
-    pub fn remove<T: Into<String>>(&self, field: T) -> impl Future<Output = Result<Written, Error>> + use<T> {
+    pub fn remove<T: Into<String>>(
+        &self,
+        field: T,
+    ) -> impl Future<Output = Result<Written, Error>> + use<T> {
         self.operate(Operation::MapRemove { field: field.into() })
     }
 

@@ -32,7 +32,10 @@ impl Register {
     /// `bad_request` in a `siblings` keyspace, where a write must say which values it replaces: use `read`
     /// and `replace`, `update`, or `add_sibling`. For others see docs/reference/errors.md; `unknown` contains the bound
     /// operation.
-    pub fn put<T: Serialize + ?Sized>(&self, value: &T) -> impl Future<Output = Result<Written, Error>> + use<T> {
+    pub fn put<T: Serialize + ?Sized>(
+        &self,
+        value: &T,
+    ) -> impl Future<Output = Result<Written, Error>> + use<T> {
         let put = value::json(value).map(|value| self.put_value(value));
         async { put?.await }
     }
@@ -44,7 +47,9 @@ impl Register {
     pub fn put_value(&self, value: Value) -> impl Future<Output = Result<Written, Error>> + use<> {
         let put = match self.key.info.spec.kind {
             KeyspaceKind::Merging { conflict: Conflict::Siblings, .. } => None,
-            KeyspaceKind::Merging { .. } | KeyspaceKind::Consistent => Some(self.operate(Operation::Put { value })),
+            KeyspaceKind::Merging { .. } | KeyspaceKind::Consistent => {
+                Some(self.operate(Operation::Put { value }))
+            }
         };
         let reason = "`put` does not read first; in a siblings keyspace use `replace`, `update` or `add_sibling`";
         async move { put.ok_or_else(|| RequestError::BadRequest { reason: reason.into() })?.await }
@@ -66,7 +71,10 @@ impl Register {
     ///
     /// # Errors
     /// See `add_sibling`.
-    pub fn add_sibling_value(&self, value: Value) -> impl Future<Output = Result<Written, Error>> + use<> {
+    pub fn add_sibling_value(
+        &self,
+        value: Value,
+    ) -> impl Future<Output = Result<Written, Error>> + use<> {
         self.operate(Operation::AddSibling { value })
     }
 

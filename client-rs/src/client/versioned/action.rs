@@ -47,12 +47,21 @@ impl Action {
     ///
     /// # Errors
     /// `value` or `bad_query`.
-    pub fn patch<T: Serialize + ?Sized>(key: &Versioned, patch: &T, filter: &Filter) -> Result<Self, Error> {
+    pub fn patch<T: Serialize + ?Sized>(
+        key: &Versioned,
+        patch: &T,
+        filter: &Filter,
+    ) -> Result<Self, Error> {
         let patch = Value { expires_at: key.key.expiry(), ..value::json(patch)? };
         let filter = filter.where_json()?;
         Ok(Self::new(
             key,
-            ActionKind::Write(Change::Patch { patch, filter, condition: Condition::Always, parents: None }),
+            ActionKind::Write(Change::Patch {
+                patch,
+                filter,
+                condition: Condition::Always,
+                parents: None,
+            }),
         ))
     }
 
@@ -77,7 +86,10 @@ impl Action {
     /// # Errors
     /// `bad_query`.
     pub fn check_where(key: &Versioned, filter: &Filter) -> Result<Self, Error> {
-        Ok(Self::new(key, ActionKind::Check { condition: Condition::Always, filter: filter.where_json()? }))
+        Ok(Self::new(
+            key,
+            ActionKind::Check { condition: Condition::Always, filter: filter.where_json()? },
+        ))
     }
 
     /// Reads the value. [`value::decode`] converts it.
@@ -103,7 +115,9 @@ impl Action {
     pub(super) fn when(mut self, required: Condition) -> Self {
         if let ActionKind::Check { condition, .. }
         | ActionKind::Write(
-            Change::Put { condition, .. } | Change::Patch { condition, .. } | Change::Delete { condition },
+            Change::Put { condition, .. }
+            | Change::Patch { condition, .. }
+            | Change::Delete { condition },
         ) = &mut self.kind
             && *condition == Condition::Always
         {
@@ -117,8 +131,14 @@ impl Action {
     /// Returns the action as it is sent.
     pub(super) fn request(&self) -> Result<KeyAction, Error> {
         if self.has_excess_condition {
-            return Err(misuse(&self.key, "a put, patch, delete or check takes one condition, and other actions none"));
-        } else if matches!(self.kind, ActionKind::Check { condition: Condition::Always, filter: None }) {
+            return Err(misuse(
+                &self.key,
+                "a put, patch, delete or check takes one condition, and other actions none",
+            ));
+        } else if matches!(
+            self.kind,
+            ActionKind::Check { condition: Condition::Always, filter: None }
+        ) {
             return Err(misuse(&self.key, "a check needs a condition"));
         }
         let fence = self.kind.change().and(self.key.fence);

@@ -38,7 +38,10 @@ impl Client {
     /// # Errors
     /// `refused` names each action whose condition does not hold. `conflict`: other requests kept the keys busy. After
     /// `unknown`, all actions or none have happened. See docs/reference/errors.md for others.
-    pub async fn commit(&self, actions: impl IntoIterator<Item = Action>) -> Result<Vec<ActionResult>, Error> {
+    pub async fn commit(
+        &self,
+        actions: impl IntoIterator<Item = Action>,
+    ) -> Result<Vec<ActionResult>, Error> {
         self.engine.commit(&Vec::from_iter(actions), None).await
     }
 
@@ -65,10 +68,17 @@ impl Client {
     ///
     /// # Errors
     /// `conflict` if the keys kept changing until the deadline; `limit` above 4 MiB of values.
-    pub async fn snapshot<'a>(&self, keys: impl IntoIterator<Item = &'a Versioned>) -> Result<Vec<Current>, Error> {
+    pub async fn snapshot<'a>(
+        &self,
+        keys: impl IntoIterator<Item = &'a Versioned>,
+    ) -> Result<Vec<Current>, Error> {
         let gets: Vec<Action> = keys.into_iter().map(Action::get).collect();
         let results = self.engine.commit(&gets, None).await?;
-        Ok(gets.into_iter().zip(results).map(|(get, result)| Current::of(get.key, result)).collect())
+        Ok(gets
+            .into_iter()
+            .zip(results)
+            .map(|(get, result)| Current::of(get.key, result))
+            .collect())
     }
 }
 
@@ -90,16 +100,22 @@ impl Engine {
             is_sent_once: false,
         };
         transaction.check()?;
-        let deadline = self.deadline(actions.iter().filter_map(|action| action.key.key.options.deadline).min());
+        let deadline = self
+            .deadline(actions.iter().filter_map(|action| action.key.key.options.deadline).min());
 
         loop {
             match self.send_transaction(actions, &transaction, deadline).await {
-                Ok(ClientResponse::Transacted(Ok(results))) if results.len() == actions.len() => return Ok(results),
+                Ok(ClientResponse::Transacted(Ok(results))) if results.len() == actions.len() => {
+                    return Ok(results);
+                }
                 Ok(ClientResponse::Transacted(Err(unmet))) => return Err(refusal(actions, &unmet)),
                 Ok(_) => return Err(not_a("transaction")),
                 Err(Error::Request(RequestError::IdempotencyKeyRefused { idempotency_key })) => {
                     if given.is_some() {
-                        return Err(Error::unknown(None, &"the idempotency key is too old or too far ahead"));
+                        return Err(Error::unknown(
+                            None,
+                            &"the idempotency key is too old or too far ahead",
+                        ));
                     }
                     transaction.idempotency_key = idempotency_key;
                 }
@@ -133,13 +149,15 @@ impl Engine {
         self.pool.regions().confine(key.info.id, &mut candidates);
         let replicas = &mut candidates.targets[..candidates.replicas_count];
         replicas.sort_by_cached_key(|target| self.pool.cost(target, grant.actor));
-        let farthest = replicas.last().map(|target| self.pool.cost(target, grant.actor).0).unwrap_or_default();
+        let farthest =
+            replicas.last().map(|target| self.pool.cost(target, grant.actor).0).unwrap_or_default();
 
         // A second coordinator aborts the first one, which may only be waiting for an intent.
         let attempts = if transaction.is_read_only() {
             self.attempts(Repeat::Reads, deadline, &candidates)
         } else {
-            self.attempts(Repeat::CountsOnce, deadline, &candidates).unhedged_for(2 * intent_patience(farthest))
+            self.attempts(Repeat::CountsOnce, deadline, &candidates)
+                .unhedged_for(2 * intent_patience(farthest))
         };
         let send = |target: Arc<Target>, left: Left| async move {
             let call = || ClientCall {
@@ -148,14 +166,17 @@ impl Engine {
             };
             match self.pool.call(&target, grant, call, &left).await {
                 // A conflict is recorded, so it is the outcome of all attempts.
-                Err(End::Responded(error @ RequestError::Conflict)) => Ok(Err(Error::Request(error))),
+                Err(End::Responded(error @ RequestError::Conflict)) => {
+                    Ok(Err(Error::Request(error)))
+                }
                 result => result.map(Ok),
             }
         };
         match self.drive(attempts, &candidates.targets, send).await {
             Ok(reply) => reply.response,
             Err(failure) => {
-                let notice = |error, action: &Action| self.noticed(&action.key.key.info, &session, error);
+                let notice =
+                    |error, action: &Action| self.noticed(&action.key.key.info, &session, error);
                 Err(actions.iter().fold(failure.into_error(None), notice))
             }
         }
@@ -171,10 +192,16 @@ fn most_confined(actions: &[Action]) -> Result<&Key, Error> {
     let confined: Vec<_> = confined.collect();
     match confined.iter().min_by_key(|(_, regions)| regions.len()) {
         None => Ok(&actions[0].key.key),
-        Some(&(key, own)) if confined.iter().all(|(_, regions)| own.iter().all(|region| regions.contains(region))) => {
+        Some(&(key, own))
+            if confined
+                .iter()
+                .all(|(_, regions)| own.iter().all(|region| regions.contains(region))) =>
+        {
             Ok(&key.key)
         }
-        Some(&(key, _)) => Err(misuse(key, "another key of the request is confined to other regions")),
+        Some(&(key, _)) => {
+            Err(misuse(key, "another key of the request is confined to other regions"))
+        }
     }
 }
 

@@ -143,7 +143,9 @@ impl Transaction {
 
         if !unread.is_empty() {
             let mut actions: Vec<Action> = unread.values().map(|key| Action::get(key)).collect();
-            actions.extend(self.reads.values().map(|read| Action::check(&read.key).when(read.condition())));
+            actions.extend(
+                self.reads.values().map(|read| Action::check(&read.key).when(read.condition())),
+            );
             let results = self.send(&actions).await?;
             for ((address, key), result) in unread.into_iter().zip(results) {
                 self.reads.insert(address.clone(), Current::of(key.clone(), result));
@@ -158,7 +160,10 @@ impl Transaction {
     /// `value` if it cannot be encoded.
     pub fn put<T: Serialize + ?Sized>(&mut self, key: &Versioned, value: &T) -> Result<(), Error> {
         let json = Value::json(json_after(self.shown(key).cloned().as_slice(), value)?);
-        let kept = self.shown(key).and_then(|shown| shown.expires_at).filter(|_| !key.key.options.is_lifetime_new);
+        let kept = self
+            .shown(key)
+            .and_then(|shown| shown.expires_at)
+            .filter(|_| !key.key.options.is_lifetime_new);
         self.write(Action::put_value(key, Value { expires_at: key.key.expiry().or(kept), ..json }))
     }
 
@@ -174,13 +179,22 @@ impl Transaction {
     ///
     /// # Errors
     /// `refused` if the key was read, and is no number or would leave `bounds`. For other keys, the commit fails in this way.
-    pub fn add(&mut self, key: &Versioned, by: i64, bounds: impl RangeBounds<i64>) -> Result<(), Error> {
+    pub fn add(
+        &mut self,
+        key: &Versioned,
+        by: i64,
+        bounds: impl RangeBounds<i64>,
+    ) -> Result<(), Error> {
         self.check_unwritten(key)?;
         let address = key.key.address();
-        let Some(read) = self.reads.get(address) else { return self.edit(Action::add(key, by, bounds)) };
+        let Some(read) = self.reads.get(address) else {
+            return self.edit(Action::add(key, by, bounds));
+        };
 
         // An addition cannot depend on a version, but the put of its result can.
-        let refused = |unmet| Error::Refused(vec![RefusedAction { index: 0, address: address.clone(), unmet }]);
+        let refused = |unmet| {
+            Error::Refused(vec![RefusedAction { index: 0, address: address.clone(), unmet }])
+        };
         let json = value::json(&sum(read.stored(), by, &bounds).map_err(refused)?)?;
         let expires_at = read.stored().and_then(|value| value.expires_at);
         self.edit(Action::put_value(key, Value { expires_at, ..json }))
@@ -190,7 +204,12 @@ impl Transaction {
     ///
     /// # Errors
     /// `value` or `bad_query`.
-    pub fn patch<T: Serialize + ?Sized>(&mut self, key: &Versioned, patch: &T, filter: &Filter) -> Result<(), Error> {
+    pub fn patch<T: Serialize + ?Sized>(
+        &mut self,
+        key: &Versioned,
+        patch: &T,
+        filter: &Filter,
+    ) -> Result<(), Error> {
         self.check_unwritten(key)?;
         self.edit(Action::patch(key, patch, filter)?)
     }
@@ -220,7 +239,11 @@ impl Transaction {
     }
 
     fn check_unwritten(&self, key: &Versioned) -> Result<(), Error> {
-        if self.writes.contains_key(key.key.address()) { Err(misuse(key, ONE_EDIT)) } else { Ok(()) }
+        if self.writes.contains_key(key.key.address()) {
+            Err(misuse(key, ONE_EDIT))
+        } else {
+            Ok(())
+        }
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
@@ -255,16 +278,18 @@ impl Transaction {
 
 /// Returns the result of `Change::Add`.
 fn sum(stored: Option<&Value>, by: i64, bounds: &impl RangeBounds<i64>) -> Result<i64, Unmet> {
-    let read = |stored: &Value| value::decode::<i64>(stored).ok().filter(|_| stored.content_type == ContentType::Json);
+    let read = |stored: &Value| {
+        value::decode::<i64>(stored).ok().filter(|_| stored.content_type == ContentType::Json)
+    };
     let number = stored.map_or(Some(0), read).ok_or(Unmet::NotANumber)?;
     let sum = number.checked_add(by);
     let (least, most) = inclusive(bounds);
     if by < 0 {
         sum.filter(|sum| least.is_none_or(|least| *sum >= least)).ok_or(Unmet::TooLittle { number })
     } else {
-        sum.filter(|sum| by == 0 || most.is_none_or(|most| *sum <= most)).ok_or(Unmet::TooMuch { number })
+        sum.filter(|sum| by == 0 || most.is_none_or(|most| *sum <= most))
+            .ok_or(Unmet::TooMuch { number })
     }
 }
 
-const ONE_EDIT: &str =
-    "an add or patch must be the only write of its key, and its last use; get and put the key instead";
+const ONE_EDIT: &str = "an add or patch must be the only write of its key, and its last use; get and put the key instead";

@@ -41,7 +41,11 @@ impl Node {
 struct Counting(WriteHalf<DuplexStream>, Arc<AtomicUsize>);
 
 impl AsyncWrite for Counting {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<std::io::Result<usize>> {
         self.1.fetch_add(1, Ordering::Relaxed);
         Pin::new(&mut self.0).poll_write(cx, buf)
     }
@@ -74,7 +78,8 @@ fn hello() -> ClientHello {
 }
 
 static LEFT: AtomicBool = AtomicBool::new(false);
-static CALL: ClientCall = ClientCall { deadline_ms: 1_000, request: ClientRequest::Cluster(ClusterRequest::Status) };
+static CALL: ClientCall =
+    ClientCall { deadline_ms: 1_000, request: ClientRequest::Cluster(ClusterRequest::Status) };
 
 async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
     let (reader, writer, mut node, writes) = streams();
@@ -89,8 +94,11 @@ async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
         region: String::new(),
     };
 
-    let stream =
-        Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(std::time::Duration::ZERO) };
+    let stream = Stream {
+        reader: Box::new(reader),
+        writer: Box::new(writer),
+        path: Box::new(std::time::Duration::ZERO),
+    };
     let said = hello();
     let (connection, ()) = tokio::join!(Connection::open(stream, &said), async {
         let first = node.next().await;
@@ -172,7 +180,8 @@ async fn a_late_response_to_a_caller_that_gave_up_is_ignored() {
 async fn requests_above_the_limit_wait_until_others_complete() {
     let (connection, mut node, _) = connected().await;
     let count = IN_FLIGHT_KIB_MAX / REQUEST_KIB_MIN as usize;
-    let mut calls = Box::pin(join_all((0..=count).map(|_| async { connection.call(&CALL, &LEFT).await })));
+    let mut calls =
+        Box::pin(join_all((0..=count).map(|_| async { connection.call(&CALL, &LEFT).await })));
     // The runtime limits how much a task can do before it must yield.
     for _ in 0..count {
         assert!((&mut calls).now_or_never().is_none());
@@ -192,8 +201,11 @@ async fn requests_above_the_limit_wait_until_others_complete() {
 async fn a_refused_hello_returns_the_error_and_an_invalid_one_fails() {
     for (kind, refused) in [(FrameKind::Goodbye, true), (FrameKind::Response, false)] {
         let (reader, writer, mut node, _) = streams();
-        let stream =
-            Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(std::time::Duration::ZERO) };
+        let stream = Stream {
+            reader: Box::new(reader),
+            writer: Box::new(writer),
+            path: Box::new(std::time::Duration::ZERO),
+        };
         let said = hello();
         let (connection, ()) = tokio::join!(Connection::open(stream, &said), async {
             node.next().await;
@@ -204,7 +216,10 @@ async fn a_refused_hello_returns_the_error_and_an_invalid_one_fails() {
     }
     let (reader, writer, node, _) = streams();
     drop(node);
-    let stream =
-        Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(std::time::Duration::ZERO) };
+    let stream = Stream {
+        reader: Box::new(reader),
+        writer: Box::new(writer),
+        path: Box::new(std::time::Duration::ZERO),
+    };
     assert!(matches!(Connection::open(stream, &hello()).await, Err(OpenError::Broken(_))));
 }

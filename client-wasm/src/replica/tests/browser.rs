@@ -69,15 +69,21 @@ impl Browser {
     fn perform(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Commit(records) => assert!(self.commit.replace(records).is_none(), "two commits at once"),
+                Effect::Commit(records) => {
+                    assert!(self.commit.replace(records).is_none(), "two commits at once")
+                }
                 Effect::Keep(witness) => self.witness = Some(witness),
                 Effect::Send { request, body } => self.flying.push_back((request, body)),
-                Effect::Watch { collection, cursor } => drop(self.watches.insert(collection, Watch::from(cursor))),
+                Effect::Watch { collection, cursor } => {
+                    drop(self.watches.insert(collection, Watch::from(cursor)))
+                }
                 Effect::Unwatch(collection) => drop(self.watches.remove(&collection)),
                 Effect::Reconnect => self.cut(),
                 Effect::Changed(place) => drop(self.changed.insert(place)),
                 Effect::CollectionChanged(_) | Effect::PageChanged(_) => {}
-                Effect::Resolved { write, outcome } => self.outcomes.entry(write).or_default().push(outcome),
+                Effect::Resolved { write, outcome } => {
+                    self.outcomes.entry(write).or_default().push(outcome)
+                }
             }
         }
     }
@@ -93,10 +99,21 @@ impl Browser {
         self.write_on(place, operation, Basis::Now)
     }
 
-    pub(super) fn write_on(&mut self, place: &Place, operation: Operation, basis: Basis) -> WriteId {
+    pub(super) fn write_on(
+        &mut self,
+        place: &Place,
+        operation: Operation,
+        basis: Basis,
+    ) -> WriteId {
         self.last_write += 1;
         let id = WriteId(self.last_write);
-        self.give(Input::Write(LocalWrite { id, place: place.clone(), operation, basis, level: None }));
+        self.give(Input::Write(LocalWrite {
+            id,
+            place: place.clone(),
+            operation,
+            basis,
+            level: None,
+        }));
         id
     }
 
@@ -189,7 +206,11 @@ impl Browser {
         loop {
             self.connect(server);
             self.settle_store();
-            if self.deliver(server) || self.hear(server) || self.connection.is_none() || self.commit.is_some() {
+            if self.deliver(server)
+                || self.hear(server)
+                || self.connection.is_none()
+                || self.commit.is_some()
+            {
                 continue;
             }
             let Some(deadline) = self.replica.next_deadline() else { return };
@@ -199,13 +220,17 @@ impl Browser {
     }
 
     pub(super) fn view(&self, place: &Place) -> Result<View, NotAvailableOffline> {
-        self.replica.read(place).map(|reading| reading.object.view(Conflict::Siblings, self.now.wall))
+        self.replica
+            .read(place)
+            .map(|reading| reading.object.view(Conflict::Siblings, self.now.wall))
     }
 }
 
 impl Watch {
     fn from(cursor: Option<Bytes>) -> Self {
-        let position = cursor.as_ref().map_or(0, |cursor| std::str::from_utf8(cursor).unwrap().parse().unwrap());
+        let position = cursor
+            .as_ref()
+            .map_or(0, |cursor| std::str::from_utf8(cursor).unwrap().parse().unwrap());
         Self { position, has_caught_up: false }
     }
 
@@ -216,7 +241,10 @@ impl Watch {
             if Collection::of(place) == *collection {
                 let (object, context) = server.told(place);
                 let cursor = Some(Bytes::from(self.position.to_string()));
-                return Some(Input::Told(Told { cursor, ..Told::one(place, object.encode(), context, Day::NONE) }));
+                return Some(Input::Told(Told {
+                    cursor,
+                    ..Told::one(place, object.encode(), context, Day::NONE)
+                }));
             }
         }
         if self.has_caught_up {

@@ -46,9 +46,16 @@ fn a_click_on_a_crowded_counter_shows_once_whether_the_response_or_the_subscript
         assert_eq!(browser.view(&note()), Ok(View::Counter(111)));
 
         browser.settle(&mut server);
-        assert_eq!((browser.view(&note()), on_server(&server)), (Ok(View::Counter(111)), View::Counter(111)));
+        assert_eq!(
+            (browser.view(&note()), on_server(&server)),
+            (Ok(View::Counter(111)), View::Counter(111))
+        );
         assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::AckedAtLeastOnce]);
-        assert_eq!(server.object(&note()).context().actors().count(), 2, "the first session, and the server");
+        assert_eq!(
+            server.object(&note()).context().actors().count(),
+            2,
+            "the first session, and the server"
+        );
     }
 }
 
@@ -59,14 +66,19 @@ fn a_write_without_a_session_survives_a_reload_and_counts_again_only_if_its_resp
         let write = browser.write(&note(), add(1));
         refuse(&mut server, &mut browser);
         if has_arrived {
-            server.write(browser.now.wall, browser.connection.unwrap(), &browser.flying[0].1).unwrap();
+            server
+                .write(browser.now.wall, browser.connection.unwrap(), &browser.flying[0].1)
+                .unwrap();
         }
         browser.restart(false, 0);
         assert_eq!(browser.view(&note()), Ok(View::Counter(11)));
 
         server.forget_sessions();
         browser.settle(&mut server);
-        assert_eq!((browser.view(&note()), on_server(&server)), (Ok(View::Counter(sum)), View::Counter(sum)));
+        assert_eq!(
+            (browser.view(&note()), on_server(&server)),
+            (Ok(View::Counter(sum)), View::Counter(sum))
+        );
         assert_eq!(browser.outcomes[&write].last(), Some(&Outcome::AckedAtLeastOnce));
     }
 }
@@ -88,7 +100,11 @@ fn writes_to_a_crowded_set_keep_their_order_across_a_reload_at_any_moment() {
         browser.restart(false, 0);
         assert_eq!(browser.view(&note()), Ok(set(&[3])));
         browser.settle(&mut server);
-        assert_eq!((on_server(&server), browser.replica.pending_count()), (set(&[3]), 0), "after {steps} steps");
+        assert_eq!(
+            (on_server(&server), browser.replica.pending_count()),
+            (set(&[3]), 0),
+            "after {steps} steps"
+        );
     }
 }
 
@@ -100,7 +116,11 @@ fn a_write_without_a_session_replaces_only_what_its_writer_had_read() {
     other.write(&note(), replace("2"));
     other.settle(&mut server);
     browser.settle(&mut server);
-    assert_eq!(browser.view(&note()), Ok(register(&["2", "1"])), "the other browser had read nothing");
+    assert_eq!(
+        browser.view(&note()),
+        Ok(register(&["2", "1"])),
+        "the other browser had read nothing"
+    );
 
     browser.write_on(&note(), replace("3"), Basis::Reading(reading));
     browser.settle(&mut server);
@@ -162,10 +182,15 @@ fn a_put_must_win_if_it_was_written_online_and_falls_back_if_it_would_lose() {
             browser.connect(&mut server);
         }
         browser.settle_store();
-        let Some((request, DataRequest::Write(sent))) = browser.flying.pop_front() else { panic!("no write") };
+        let Some((request, DataRequest::Write(sent))) = browser.flying.pop_front() else {
+            panic!("no write")
+        };
         assert_eq!(sent.must_win, is_online);
 
-        browser.give(Input::Response { request, response: Err(RequestError::Superseded { hlc: Hlc(u64::MAX) }) });
+        browser.give(Input::Response {
+            request,
+            response: Err(RequestError::Superseded { hlc: Hlc(u64::MAX) }),
+        });
         browser.settle(&mut server);
         assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::AckedAtLeastOnce]);
         assert_eq!(on_server(&server), register(&[text]));

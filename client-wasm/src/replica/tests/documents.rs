@@ -6,8 +6,10 @@ use super::*;
 
 /// Returns a server with the document `json` at `note`, and two browsers that hold it.
 pub(super) fn holding(conflict: Conflict, json: &str) -> (Server, Browser, Browser) {
-    let info =
-        KeyspaceInfo { spec: KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..keyspace().spec }, ..keyspace() };
+    let info = KeyspaceInfo {
+        spec: KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..keyspace().spec },
+        ..keyspace()
+    };
     let mut browser = Browser::holding(start(), &info, &collection("notes"));
     let mut other = Browser::holding(start(), &info, &collection("notes"));
     let mut server = Server::new();
@@ -27,7 +29,8 @@ fn vote(name: &str) -> Operation {
 }
 
 fn json(object: &Object) -> String {
-    Document::of(&object.view(Conflict::DeleteWins, start().wall)).map_or_else(String::new, |document| document.json)
+    Document::of(&object.view(Conflict::DeleteWins, start().wall))
+        .map_or_else(String::new, |document| document.json)
 }
 
 fn shown(browser: &Browser) -> String {
@@ -60,7 +63,10 @@ fn an_offline_vote_does_not_revive_a_deleted_document_or_show_in_the_next_one() 
     assert_eq!([shown(&browser), json(&server.object(&note()))], ["", ""]);
 
     let late = write(&mut browser, vote("b"));
-    assert_eq!(browser.outcomes[&late], [Outcome::NotTaken(WriteError::Unmet(RequestError::NoDocument))]);
+    assert_eq!(
+        browser.outcomes[&late],
+        [Outcome::NotTaken(WriteError::Unmet(RequestError::NoDocument))]
+    );
     write(&mut browser, whole_write("{}").unwrap());
     browser.settle(&mut server);
     assert_eq!(shown(&browser), "{}");
@@ -208,7 +214,11 @@ fn waiting_patches_of_the_same_fields_are_one_entry() {
 }
 
 fn over_quota() -> RequestError {
-    RequestError::QuotaExceeded { quota: shoal_protocol::error::Quota::StoredBytes, scope: "app".into(), limit: 1 }
+    RequestError::QuotaExceeded {
+        quota: shoal_protocol::error::Quota::StoredBytes,
+        scope: "app".into(),
+        limit: 1,
+    }
 }
 
 #[test]
@@ -232,13 +242,16 @@ fn a_write_over_a_quota_is_kept_beyond_its_session_and_delivered_when_there_is_r
 #[test]
 fn writes_over_a_quota_do_not_hold_up_the_delete_of_their_document() {
     let (mut server, mut browser, _) = holding(Conflict::Siblings, r#"{"n":5}"#);
-    let writes = [vote("a"), vote("b"), Operation::Delete].map(|operation| write(&mut browser, operation));
+    let writes =
+        [vote("a"), vote("b"), Operation::Delete].map(|operation| write(&mut browser, operation));
     for _ in 0..2 {
         fail(&mut server, &mut browser, false, over_quota());
     }
     browser.settle_store();
     assert!(browser.deliver(&mut server) && server.object(&note()).is_vacant());
-    assert!(writes.iter().all(|write| browser.outcomes[write] == [Outcome::Durable, Outcome::Acked]));
+    assert!(
+        writes.iter().all(|write| browser.outcomes[write] == [Outcome::Durable, Outcome::Acked])
+    );
 }
 
 #[test]
@@ -256,7 +269,9 @@ fn a_delete_removes_a_patch_that_had_an_unknown_outcome_and_then_met_a_quota() {
 
 #[test]
 fn a_write_over_a_quota_outlives_a_reload_and_its_session_unless_another_attempt_has_begun() {
-    for (is_repeated, outcome) in [(false, Outcome::Acked), (true, Outcome::GivenUp(Failure::Uncertain))] {
+    for (is_repeated, outcome) in
+        [(false, Outcome::Acked), (true, Outcome::GivenUp(Failure::Uncertain))]
+    {
         let (mut server, mut browser, _) = holding(Conflict::Siblings, r#"{"n":5}"#);
         let kept = write(&mut browser, vote("a"));
         fail(&mut server, &mut browser, false, over_quota());
@@ -307,11 +322,18 @@ fn writes_to_an_unavailable_collection_wait_and_let_others_pass() {
         browser.write(&Place { key: key.to_string().into(), ..place("cut off", "") }, add(1));
     }
     for _ in 0..32 {
-        fail(&mut server, &mut browser, false, RequestError::Unavailable { replied: 1, needed: 2, region: None });
+        fail(
+            &mut server,
+            &mut browser,
+            false,
+            RequestError::Unavailable { replied: 1, needed: 2, region: None },
+        );
     }
     write(&mut browser, vote("a"));
     browser.settle_store();
-    assert!(matches!(browser.flying.back(), Some((_, DataRequest::Write(write))) if write.place == note()));
+    assert!(
+        matches!(browser.flying.back(), Some((_, DataRequest::Write(write))) if write.place == note())
+    );
     browser.settle(&mut server);
     assert_eq!((browser.replica.pending_count(), browser.replica.given_up_count()), (0, 0));
 }

@@ -78,7 +78,8 @@ fn offline_writes_show_at_a_key_that_tombstone_gc_has_purged() {
 #[test]
 fn an_offline_write_replaces_what_is_older_and_nothing_newer() {
     for [first, steps, latest, all] in ROWS {
-        for (conflict, expected) in [(Conflict::Lww, latest), (Conflict::DeleteWins, latest), (Conflict::Siblings, all)]
+        for (conflict, expected) in
+            [(Conflict::Lww, latest), (Conflict::DeleteWins, latest), (Conflict::Siblings, all)]
         {
             for is_crowded in [false, true] {
                 assert_eq!(
@@ -105,7 +106,11 @@ fn an_offline_write_replaces_the_earlier_writes_of_its_session_after_the_clock_h
         phone.restart(false, 0);
         write(&mut phone, Operation::Delete);
         phone.settle(&mut server);
-        assert_eq!(server.object(&note()).view(Conflict::Lww, phone.now.wall), View::Absent, "{earlier}");
+        assert_eq!(
+            server.object(&note()).view(Conflict::Lww, phone.now.wall),
+            View::Absent,
+            "{earlier}"
+        );
     }
 }
 
@@ -126,7 +131,10 @@ fn play(conflict: Conflict, first: &str, steps: &str, is_crowded: bool) -> Strin
         desk.now.wall.0 += if what == "wait" { LEASE_MS } else { 10 };
         phone.now.wall = desk.now.wall;
         if let Some(value) = what.strip_prefix("single ") {
-            phone.write(&note(), field("f", Operation::Replace { value: Value::json(value.to_owned()) }));
+            phone.write(
+                &note(),
+                field("f", Operation::Replace { value: Value::json(value.to_owned()) }),
+            );
         } else if what != "wait" {
             let operation = operation(what, desk.now.wall);
             write(if who == "desk" { &mut desk } else { &mut phone }, operation);
@@ -138,15 +146,23 @@ fn play(conflict: Conflict, first: &str, steps: &str, is_crowded: bool) -> Strin
     phone.settle(&mut server);
     assert_eq!([phone.replica.given_up(), desk.replica.given_up()], [[], []], "{steps}");
 
-    let Some(shown) = Document::of(&server.object(&note()).view(conflict, desk.now.wall)) else { return String::new() };
-    let only = shown.json.strip_prefix(r#"{"f":"#).and_then(|rest| rest.strip_suffix('}')).unwrap_or_default();
+    let Some(shown) = Document::of(&server.object(&note()).view(conflict, desk.now.wall)) else {
+        return String::new();
+    };
+    let only = shown
+        .json
+        .strip_prefix(r#"{"f":"#)
+        .and_then(|rest| rest.strip_suffix('}'))
+        .unwrap_or_default();
     shown.conflicts.get("f").map_or(only.to_owned(), |values| values.join(" "))
 }
 
 fn operation(text: &str, wall: WallTime) -> Operation {
     let Some((verb, argument)) = text.split_once(' ') else { return Operation::Delete };
     let edit = |edit: fn(i64) -> Operation| {
-        Operation::Patch(Patch::new(vec![(vec!["f".into()], edit(argument.parse().unwrap()))]).unwrap())
+        Operation::Patch(
+            Patch::new(vec![(vec!["f".into()], edit(argument.parse().unwrap()))]).unwrap(),
+        )
     };
     let mut operation = match verb {
         "add" | "count" => edit(add),
@@ -155,7 +171,9 @@ fn operation(text: &str, wall: WallTime) -> Operation {
         "put" => whole_write(&document(argument)).unwrap(),
         _ => merge_patch(&document(argument)).unwrap(),
     };
-    operation.expire_by_default(matches!(verb, "lease" | "count").then_some(WallTime(wall.0 + LEASE_MS)));
+    operation.expire_by_default(
+        matches!(verb, "lease" | "count").then_some(WallTime(wall.0 + LEASE_MS)),
+    );
     operation
 }
 

@@ -10,7 +10,9 @@ use crate::replica::seen::Proofs;
 #[test]
 fn a_delete_behind_many_writes_removes_what_it_has_seen() {
     let (mut server, mut browser) = pair();
-    let insert = |n| shoal_client::nested::wrap(&["s".into()], Operation::SetAdd { element: Element::Int(n) });
+    let insert = |n| {
+        shoal_client::nested::wrap(&["s".into()], Operation::SetAdd { element: Element::Int(n) })
+    };
     let mut other = Browser::holding(start(), &keyspace(), &collection("notes"));
     other.write(&note(), insert(0));
     other.settle(&mut server);

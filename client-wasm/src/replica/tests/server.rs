@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, Dot, EncodedContext};
-use shoal_protocol::client::{ClientResponse, DataRequest, Got, OperateOnCopy, SessionGrant, Write, Written};
+use shoal_protocol::client::{
+    ClientResponse, DataRequest, Got, OperateOnCopy, SessionGrant, Write, Written,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{
@@ -27,17 +29,32 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn new() -> Self {
         let keys = ContextKeys(vec![ContextKey { id: 1, key: [7; 32] }]);
-        Self { objects: BTreeMap::new(), feed: Vec::new(), keys, granted: 0, known_from: 0, limits: Limits::default() }
+        Self {
+            objects: BTreeMap::new(),
+            feed: Vec::new(),
+            keys,
+            granted: 0,
+            known_from: 0,
+            limits: Limits::default(),
+        }
     }
 
     /// Responds to a hello with the session to use; `None` if the presented session is refused.
-    pub(super) fn welcome(&mut self, wall: WallTime, session: Option<SessionGrant>) -> Option<SessionGrant> {
+    pub(super) fn welcome(
+        &mut self,
+        wall: WallTime,
+        session: Option<SessionGrant>,
+    ) -> Option<SessionGrant> {
         if let Some(grant) = session {
             return self.accepts(wall, grant).then_some(grant);
         }
         self.granted += 1;
         let last_day = u16::try_from(wall.day() + 30).unwrap();
-        Some(SessionGrant { actor: Actor::session(last_day, self.granted), mac: [0; 16], lag_days: 0 })
+        Some(SessionGrant {
+            actor: Actor::session(last_day, self.granted),
+            mac: [0; 16],
+            lag_days: 0,
+        })
     }
 
     fn accepts(&self, wall: WallTime, grant: SessionGrant) -> bool {
@@ -61,7 +78,13 @@ impl Server {
             return self.write(wall, grant, request).map(ClientResponse::Written);
         };
         let (object, context) = self.told(&get.place);
-        Ok(ClientResponse::Got(Got { object: object.encode(), context, replies: 2, weak: false, horizon: Day::NONE }))
+        Ok(ClientResponse::Got(Got {
+            object: object.encode(),
+            context,
+            replies: 2,
+            weak: false,
+            horizon: Day::NONE,
+        }))
     }
 
     /// Checks and stores a write.
@@ -108,7 +131,8 @@ impl Server {
 
     /// Brings further sessions into the context of a key.
     pub(super) fn add_sessions(&mut self, place: &Place, count: usize) {
-        let dots = (0..count as u64).map(|number| Dot { actor: Actor::session(20_000, 1_000 + number), n: 1 });
+        let dots = (0..count as u64)
+            .map(|number| Dot { actor: Actor::session(20_000, 1_000 + number), n: 1 });
         let delta = Object::of_context(dots.collect());
         self.objects.entry(place.clone()).or_default().merge_into(&delta);
         self.feed.push(place.clone());
@@ -124,8 +148,11 @@ impl Server {
     fn check(&self, grant: SessionGrant, write: &Write) -> Result<Object, RequestError> {
         let delta = Object::decode(&write.delta).unwrap();
         let presented = self.open(&write.place, &write.contexts);
-        delta.authored_by(grant.actor, &presented, Day::NONE).expect("a replica never claims more than it can prove");
-        let is_crowded = write.can_fall_back && self.limits.crowds_out(&self.object(&write.place), grant.actor);
+        delta
+            .authored_by(grant.actor, &presented, Day::NONE)
+            .expect("a replica never claims more than it can prove");
+        let is_crowded =
+            write.can_fall_back && self.limits.crowds_out(&self.object(&write.place), grant.actor);
         if is_crowded { Err(RequestError::Crowded) } else { Ok(delta) }
     }
 
@@ -144,9 +171,13 @@ impl Server {
             hlc: whole.hlc_max().next(wall),
             total: None,
         };
-        let Some(terms) = offline else { return bind_seen(operation, &mint, &whole, &seen).unwrap() };
+        let Some(terms) = offline else {
+            return bind_seen(operation, &mint, &whole, &seen).unwrap();
+        };
         let removal = Object::decode_delta(&terms.removal).unwrap();
-        removal.check_removal(&proven, Day::NONE).expect("a replica never claims more than it can prove");
+        removal
+            .check_removal(&proven, Day::NONE)
+            .expect("a replica never claims more than it can prove");
         bind_offline(operation, &Mint { hlc: terms.date, ..mint }, &whole, &removal).unwrap()
     }
 

@@ -13,7 +13,10 @@ fn a_store_that_was_rolled_back_never_sends_again_what_it_may_have_sent() {
     browser.settle(&mut server);
     let old = browser.connection.unwrap();
     browser.restart(true, browser.history.len() - before);
-    assert!(matches!(browser.replica.given_up()[..], [GivenUp { failure: Failure::Uncertain, .. }]));
+    assert!(matches!(
+        browser.replica.given_up()[..],
+        [GivenUp { failure: Failure::Uncertain, .. }]
+    ));
     browser.write(&note(), add(1));
     browser.settle(&mut server);
     assert_ne!(browser.connection.unwrap(), old);

@@ -14,7 +14,8 @@ impl Rig {
             records.retain(|old| (old.table, &old.key) != (record.table, &record.key));
             records.extend(record.value.is_some().then_some(record));
         }
-        let mut next = Self { tab: Tab::load(records, None, 1, &mut Vec::new()).unwrap(), ..Self::new() };
+        let mut next =
+            Self { tab: Tab::load(records, None, 1, &mut Vec::new()).unwrap(), ..Self::new() };
         next.connect();
         next
     }
@@ -26,7 +27,15 @@ impl Rig {
         self.in_flight.reverse();
         let context = EncodedContext(Bytes::from_static(b"sealed"));
         let delta = Bytes::new();
-        let written = Written { acks: 2, fallbacks: 0, context, weak: false, hlc: Hlc(2), delta, at_least_once: false };
+        let written = Written {
+            acks: 2,
+            fallbacks: 0,
+            context,
+            weak: false,
+            hlc: Hlc(2),
+            delta,
+            at_least_once: false,
+        };
         let Data(DataRequest::Write(write)) = self.respond(ClientResponse::Written(written)) else {
             panic!("no write")
         };
@@ -58,8 +67,10 @@ fn a_key_that_is_written_during_a_listing_stays_unless_a_read_shows_it_deleted()
     for is_deleted in [false, true] {
         let mut rig = Rig::holding();
         rig.changes(vec![], None);
-        let written =
-            merge(&object(1), &rig.write_acked(WriteId(1), "a", Operation::Replace { value: Value::json("2") }));
+        let written = merge(
+            &object(1),
+            &rig.write_acked(WriteId(1), "a", Operation::Replace { value: Value::json("2") }),
+        );
         rig.list(vec![]);
         assert_eq!(rig.view("a"), shown(2));
         rig.show(&if is_deleted { deleted(&written) } else { written });
@@ -106,7 +117,9 @@ fn an_own_write_stays_visible_in_a_region_that_lacks_it() {
     assert_eq!(rig.view("b"), written);
 
     rig.act(|tab, out| tab.fetch(5, place("b"), None, out));
-    assert!(matches!(rig.in_flight.last(), Some((_, Data(DataRequest::Get(get)))) if get.min_ctx.is_some()));
+    assert!(
+        matches!(rig.in_flight.last(), Some((_, Data(DataRequest::Get(get)))) if get.min_ctx.is_some())
+    );
 
     // The contexts of writes do not survive a reload.
     let mut next = rig.reloaded();
@@ -126,8 +139,13 @@ fn a_narrower_range_drops_rows_and_keeps_its_cursor_across_a_reload() {
 
     let next = rig.reloaded();
     for rig in [rig, next] {
-        assert_eq!(["a", "b", "c", "d"].map(|key| rig.view(key)), [None, shown(2), Some(View::Absent), None]);
-        let [(_, Data(DataRequest::Watch(watch)))] = &rig.in_flight[..] else { panic!("{:?}", rig.in_flight) };
+        assert_eq!(
+            ["a", "b", "c", "d"].map(|key| rig.view(key)),
+            [None, shown(2), Some(View::Absent), None]
+        );
+        let [(_, Data(DataRequest::Watch(watch)))] = &rig.in_flight[..] else {
+            panic!("{:?}", rig.in_flight)
+        };
         let asked = [watch.cursor.clone(), watch.from.clone(), watch.to.clone()];
         assert_eq!(asked, ["filtered", "b", "d"].map(|text| Some(Bytes::from(text))));
     }
@@ -139,7 +157,10 @@ fn the_new_keys_of_a_wider_range_are_unknown_until_they_are_listed() {
     rig.keep("a", "c");
     rig.keep("a", "e");
     rig.changes(vec![row("d", 2)], Some("of the old subscription"));
-    assert_eq!(["a", "b", "c", "d"].map(|key| rig.view(key)), [shown(1), Some(View::Absent), None, None]);
+    assert_eq!(
+        ["a", "b", "c", "d"].map(|key| rig.view(key)),
+        [shown(1), Some(View::Absent), None, None]
+    );
 
     rig.list(vec![row("c", 3)]);
     let views = ["a", "c", "d", "e"].map(|key| rig.view(key));

@@ -25,7 +25,8 @@ impl Rig {
 
 fn write_at(rig: &mut Rig, id: u64, level: Option<Level>) {
     let operation = Operation::CounterAdd { by: 1 };
-    let write = LocalWrite { id: WriteId(id), place: place("a"), operation, basis: Basis::Now, level };
+    let write =
+        LocalWrite { id: WriteId(id), place: place("a"), operation, basis: Basis::Now, level };
     rig.act(|tab, out| tab.write(now(), write, out));
 }
 
@@ -36,13 +37,18 @@ fn a_write_that_waits_keeps_its_own_level() {
     write_at(&mut rig, 1, Some(Level::Each));
     write_at(&mut rig, 2, None);
     rig.connect();
-    assert!(matches!(&rig.in_flight[0].1, Data(DataRequest::Write(write)) if write.level == Some(Level::Each)));
+    assert!(
+        matches!(&rig.in_flight[0].1, Data(DataRequest::Write(write)) if write.level == Some(Level::Each))
+    );
 }
 
 #[test]
 fn a_node_outside_gets_no_data_until_the_keyspace_is_no_longer_confined() {
     let mut rig = Rig::new();
-    let confined = KeyspaceInfo { area: Some(Area { is_confined: true, ..Area::new("app", ["eu"]) }), ..keyspace() };
+    let confined = KeyspaceInfo {
+        area: Some(Area { is_confined: true, ..Area::new("app", ["eu"]) }),
+        ..keyspace()
+    };
     rig.act(|tab, out| tab.handle(now(), Input::Keyspace(confined.clone()), out));
     write_at(&mut rig, 1, None);
     assert!(matches!(rig.respond(ClientResponse::Keyspace(confined)), ClientRequest::Keyspace(_)));
@@ -62,17 +68,34 @@ fn a_patched_counter_takes_a_new_session_in_another_region_and_other_keys_do_not
     let old = Actor::session(20_000, 1);
     let new = Actor::session(20_000, 2);
     let patch = |rig: &mut Rig, id: u64, key: &'static str| {
-        let parts = ["c", "d"].map(|field| (vec![field.to_owned()], Operation::CounterAdd { by: 1 }));
+        let parts =
+            ["c", "d"].map(|field| (vec![field.to_owned()], Operation::CounterAdd { by: 1 }));
         let operation = Operation::Patch(Patch::new(parts.to_vec()).unwrap());
-        let write = LocalWrite { id: WriteId(id), place: place(key), operation, basis: Basis::Now, level: None };
+        let write = LocalWrite {
+            id: WriteId(id),
+            place: place(key),
+            operation,
+            basis: Basis::Now,
+            level: None,
+        };
         rig.act(|tab, out| tab.write(now(), write, out));
     };
     // Returns the total of the acknowledged write.
     let ack = |rig: &mut Rig, actor: Actor| {
         let context = EncodedContext(Bytes::from_static(b"sealed"));
         let delta = Bytes::new();
-        let written = Written { acks: 2, fallbacks: 0, context, weak: false, hlc: Hlc(0), delta, at_least_once: false };
-        let Data(DataRequest::Write(write)) = rig.respond(ClientResponse::Written(written)) else { panic!("no write") };
+        let written = Written {
+            acks: 2,
+            fallbacks: 0,
+            context,
+            weak: false,
+            hlc: Hlc(0),
+            delta,
+            at_least_once: false,
+        };
+        let Data(DataRequest::Write(write)) = rig.respond(ClientResponse::Written(written)) else {
+            panic!("no write")
+        };
         own_total(&Object::decode(&write.delta).unwrap(), actor, &["c".into()]).p
     };
     let mut rig = Rig::new();

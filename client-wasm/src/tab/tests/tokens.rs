@@ -22,6 +22,9 @@ fn a_write_waits_if_its_token_has_expired_and_is_rejected_if_there_was_none() {
         rig.tab.has_token = has_token;
         write_at(&mut rig, now().wall);
         rig.respond_with(Err(RequestError::Unauthenticated { reason: "no valid token".into() }));
-        assert_eq!((rig.tab.replica().pending_count(), rig.tab.is_connected()), (usize::from(has_token), !has_token));
+        assert_eq!(
+            (rig.tab.replica().pending_count(), rig.tab.is_connected()),
+            (usize::from(has_token), !has_token)
+        );
     }
 }

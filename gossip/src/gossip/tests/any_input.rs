@@ -7,15 +7,21 @@ use super::*;
 /// Generates an input of any kind about members 0 to 7; member 0 is the list's own node.
 fn input() -> impl Strategy<Value = Input> {
     let node = || (0..8u64).prop_map(NodeId);
-    let state = prop_oneof![Just(Liveness::Alive), Just(Liveness::Suspect), Just(Liveness::Down), Just(Liveness::Left)];
-    let claim =
-        (node(), state, 0..4u64, 0..2u64, any::<bool>()).prop_map(|(node, state, incarnation, nonce, is_described)| {
+    let state = prop_oneof![
+        Just(Liveness::Alive),
+        Just(Liveness::Suspect),
+        Just(Liveness::Down),
+        Just(Liveness::Left)
+    ];
+    let claim = (node(), state, 0..4u64, 0..2u64, any::<bool>()).prop_map(
+        |(node, state, incarnation, nonce, is_described)| {
             let description = DescriptionBytes::of(&member(node, nonce));
             let version = Version { incarnation, boot_nonce: nonce, digest: description.digest() };
             let by = (state == Liveness::Suspect).then_some(NodeId(incarnation));
             let claim = Claim { node, state, version, suspected_by: by };
             (claim, is_described.then_some(description))
-        });
+        },
+    );
 
     let body = prop_oneof![
         (0..4u32).prop_map(|sequence| Body::Ping { sequence }),

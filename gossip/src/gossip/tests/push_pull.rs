@@ -24,7 +24,8 @@ fn a_list_with_a_live_member_as_down_gets_the_alive_claim_back() {
         drop(handle(&mut list, Instant(0), Input::Met(member(NodeId(node), 0))));
     }
     let theirs = [(1, Liveness::Alive), (3, Liveness::Down)];
-    let theirs = theirs.map(|(node, state)| (Claim::new(NodeId(node), state, version(node, 0)), None));
+    let theirs =
+        theirs.map(|(node, state)| (Claim::new(NodeId(node), state, version(node, 0)), None));
     let bytes = said(Liveness::Alive, 2, 0, &Body::Claims, &theirs);
     let out = handle(&mut list, Instant(0), Input::Message { from: NodeId(2), bytes });
     let Some(Output::Message { to: NodeId(2), bytes }) = out.first() else { panic!("{out:?}") };
@@ -40,17 +41,29 @@ fn a_push_pull_runs_every_ten_seconds() {
     let mut compared = Vec::new();
     for ms in (0..60_000).step_by(100) {
         let out = handle(&mut list, Instant(ms * 1000), Input::Tick);
-        compared.extend(out.iter().any(|o| matches!(o, Output::Message { bytes, .. } if bytes[1] == 16)).then_some(ms));
+        compared.extend(
+            out.iter()
+                .any(|o| matches!(o, Output::Message { bytes, .. } if bytes[1] == 16))
+                .then_some(ms),
+        );
         for output in out {
             if let Output::Packet { bytes, .. } = output
-                && let Ok(Message { body: Body::Ping { sequence }, .. }) = Message::decode(NodeId(0), &bytes)
+                && let Ok(Message { body: Body::Ping { sequence }, .. }) =
+                    Message::decode(NodeId(0), &bytes)
             {
                 let ack = said(Liveness::Alive, 1, 0, &Body::Ack { sequence }, &[]);
-                handle(&mut list, Instant(ms * 1000), Input::Packet { from: NodeId(1), bytes: ack });
+                handle(
+                    &mut list,
+                    Instant(ms * 1000),
+                    Input::Packet { from: NodeId(1), bytes: ack },
+                );
             }
         }
     }
-    assert!(compared.len() >= 6 && compared.windows(2).all(|pair| pair[1] - pair[0] == 10_000), "{compared:?}");
+    assert!(
+        compared.len() >= 6 && compared.windows(2).all(|pair| pair[1] - pair[0] == 10_000),
+        "{compared:?}"
+    );
 }
 
 #[test]
@@ -63,7 +76,9 @@ fn a_node_that_was_believed_down_starts_a_push_pull_soon() {
         let doubt = Claim { node: NodeId(0), state, version: version(0, 0), suspected_by: by };
         handle(&mut list, Instant(0), news(1, &[(doubt, None)]));
         let out = handle(&mut list, Instant(500_000), Input::Tick);
-        out.iter().any(|output| matches!(output, Output::Message { to: NodeId(1), bytes } if bytes[1] == 16))
+        out.iter().any(
+            |output| matches!(output, Output::Message { to: NodeId(1), bytes } if bytes[1] == 16),
+        )
     };
     assert!(push_pulls_within(Liveness::Down));
     assert!(!push_pulls_within(Liveness::Suspect));
@@ -76,8 +91,13 @@ fn a_missing_description_is_requested_again_at_a_push_pull() {
     handle(&mut list, Instant(0), Input::Met(member(n1, 0)));
     let summary = |list: &Gossip| list.roster.summary(&list.own.claim());
     let new = DescriptionBytes::of(&Member { weight: 1, ..member(n1, 0) });
-    let claim = Claim::new(n1, Liveness::Alive, Version { incarnation: 1, boot_nonce: 0, digest: new.digest() });
-    let is_wanted = |out: &[Output]| matches!(out, [Output::Message { bytes, .. }, ..] if bytes[1] == 19);
+    let claim = Claim::new(
+        n1,
+        Liveness::Alive,
+        Version { incarnation: 1, boot_nonce: 0, digest: new.digest() },
+    );
+    let is_wanted =
+        |out: &[Output]| matches!(out, [Output::Message { bytes, .. }, ..] if bytes[1] == 19);
     assert!(is_wanted(&handle(&mut list, Instant(0), news(2, &[(claim, None)]))));
     let lacking = summary(&list);
     let claims = |from| Input::Message {

@@ -42,9 +42,14 @@ fn a_restarted_member_is_alive_everywhere_within_a_second() {
         network.act(4, |list, now, out| feed(list, now, Input::Met(member(NodeId(0), 0)), out));
         network.act(0, |list, now, out| feed(list, now, Input::Met(member(NodeId(4), 7)), out));
         let is_known = |network: &Network<Gossip>| {
-            network.agrees() && (0..4).all(|index| network.protocol(index).member(NodeId(4)).unwrap().boot_nonce == 7)
+            network.agrees()
+                && (0..4)
+                    .all(|index| network.protocol(index).member(NodeId(4)).unwrap().boot_nonce == 7)
         };
-        assert!(network.run_while(now + SECOND, |network| !is_known(network)), "after {down_for} s");
+        assert!(
+            network.run_while(now + SECOND, |network| !is_known(network)),
+            "after {down_for} s"
+        );
     }
 }
 
@@ -54,7 +59,11 @@ fn a_restarted_member_is_known_under_its_new_address() {
     network.kill(4);
     network.run_for(SECOND * 60);
     let now = network.now();
-    let moved = Member { advertise_peer: vec!["elsewhere:1".into()], boot_nonce: 7, ..member(NodeId(4), 0) };
+    let moved = Member {
+        advertise_peer: vec!["elsewhere:1".into()],
+        boot_nonce: 7,
+        ..member(NodeId(4), 0)
+    };
     network.restart(4, Gossip::new(GossipConfig::default(), moved.clone(), [7; 32], now));
     network.act(4, |list, now, out| feed(list, now, Input::Met(member(NodeId(0), 0)), out));
     network.run_for(SECOND * 3);
@@ -68,14 +77,21 @@ fn a_member_is_reported_up_only_with_its_new_description() {
     let n1 = NodeId(1);
     handle(&mut list, Instant(0), Input::Met(member(n1, 0)));
     handle(&mut list, Instant(0), Input::Met(member(NodeId(2), 0)));
-    let mut told = handle(&mut list, Instant(0), news(2, &[(Claim::new(n1, Liveness::Down, version(1, 0)), None)]));
+    let mut told = handle(
+        &mut list,
+        Instant(0),
+        news(2, &[(Claim::new(n1, Liveness::Down, version(1, 0)), None)]),
+    );
     assert!(told.contains(&Output::Down(n1)));
     // The member is back with another description. The claim arrives first, then the description.
     let back = DescriptionBytes::of(&Member { weight: 1, ..member(n1, 5) });
     let version = Version { incarnation: 9, boot_nonce: 5, digest: back.digest() };
     let claim = Claim::new(n1, Liveness::Alive, version);
     told = handle(&mut list, Instant(1), news(2, &[(claim, None)]));
-    assert!(matches!(&told[..], [Output::Message { to: NodeId(2), bytes }] if bytes[1] == 19), "{told:?}");
+    assert!(
+        matches!(&told[..], [Output::Message { to: NodeId(2), bytes }] if bytes[1] == 19),
+        "{told:?}"
+    );
     assert_eq!(list.liveness(n1), Liveness::Down);
     told = handle(&mut list, Instant(2), news(2, &[(claim, Some(back))]));
     assert_eq!(told, [Output::Changed(n1), Output::Up(n1)]);
@@ -107,10 +123,17 @@ fn a_member_that_was_forgotten_while_it_ran_returns_when_it_speaks() {
     let n1 = NodeId(1);
     handle(&mut list, Instant(0), Input::Met(member(n1, 0)));
     handle(&mut list, Instant(0), Input::Met(member(NodeId(2), 0)));
-    handle(&mut list, Instant(0), news(2, &[(Claim::new(n1, Liveness::Down, version(1, 0)), None)]));
+    handle(
+        &mut list,
+        Instant(0),
+        news(2, &[(Claim::new(n1, Liveness::Down, version(1, 0)), None)]),
+    );
     assert_eq!(handle(&mut list, Instant(0), Input::Forget(n1)), [Output::Forgotten(n1)]);
 
-    let alive = (Claim::new(n1, Liveness::Alive, version(1, 0)), Some(DescriptionBytes::of(&member(n1, 0))));
+    let alive = (
+        Claim::new(n1, Liveness::Alive, version(1, 0)),
+        Some(DescriptionBytes::of(&member(n1, 0))),
+    );
     handle(&mut list, Instant(1), news(1, &[alive]));
     assert_eq!(list.liveness(n1), Liveness::Alive);
 }
@@ -127,7 +150,11 @@ fn two_processes_with_one_id_are_told_about_each_other() {
         for output in out {
             match output {
                 Output::Packet { bytes, .. } | Output::Message { bytes, .. } => {
-                    responses.extend(handle(list, Instant(0), Input::Message { from: NodeId(from), bytes }));
+                    responses.extend(handle(
+                        list,
+                        Instant(0),
+                        Input::Message { from: NodeId(from), bytes },
+                    ));
                 }
                 Output::Cloned { boot_nonce } => found.push(boot_nonce),
                 Output::Changed(_)

@@ -58,7 +58,8 @@ impl LeakyBucket {
     }
 
     fn free_at(&self, now: Instant) -> i128 {
-        let leaked = i128::from(now.0.saturating_sub(self.leaked_at.0)).saturating_mul(self.per_s.into());
+        let leaked =
+            i128::from(now.0.saturating_sub(self.leaked_at.0)).saturating_mul(self.per_s.into());
         self.free.saturating_add(leaked).min(millionths(self.burst))
     }
 }
@@ -91,7 +92,11 @@ impl<K: Ord + Clone> LeakyBuckets<K> {
     pub(crate) fn check(&self, now: Instant, of: K) -> Result<(), RequestError> {
         let wait = self.buckets.get(&of).map_or(Duration::ZERO, |bucket| bucket.wait(now));
         let retry_after_ms = u32::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX);
-        if wait.is_zero() { Ok(()) } else { Err(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms }) }
+        if wait.is_zero() {
+            Ok(())
+        } else {
+            Err(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms })
+        }
     }
 
     fn count(&mut self, now: Instant, of: K, work: Duration) {
@@ -127,15 +132,22 @@ impl TenantBuckets {
     }
 
     /// Like `LeakyBuckets::add`.
-    pub(crate) fn add(&mut self, now: Instant, tenant: Tenant, work: Duration) -> Result<(), RequestError> {
+    pub(crate) fn add(
+        &mut self,
+        now: Instant,
+        tenant: Tenant,
+        work: Duration,
+    ) -> Result<(), RequestError> {
         if let Err(full) = self.credentials.check(now, tenant.credential) {
             let of_reserve = work * RESERVE_PART as u32;
             if tenant.subject == 0 || of_reserve > self.reserves.burst {
                 return Err(full);
             }
             let reserved = self.reserves.check(now, tenant.credential);
-            let reserved = reserved.and_then(|()| self.subjects.add(now, tenant, of_reserve * SMALL_PART as u32));
-            reserved.map_err(|other| std::cmp::min_by_key(full, other, RequestError::retry_after_ms))?;
+            let reserved = reserved
+                .and_then(|()| self.subjects.add(now, tenant, of_reserve * SMALL_PART as u32));
+            reserved
+                .map_err(|other| std::cmp::min_by_key(full, other, RequestError::retry_after_ms))?;
             self.reserves.count(now, tenant.credential, of_reserve);
         }
         self.credentials.count(now, tenant.credential, work);
@@ -164,7 +176,9 @@ mod tests {
     fn a_thousand_subjects_have_the_rate_of_one_credential() {
         let mut buckets = TenantBuckets::new(SECOND);
         let user = |ms: u64| Tenant { subject: 1 + ms % 1_000, ..Tenant::of(1) };
-        let count = (0..10_000).filter(|ms| buckets.add(Instant(ms * 1_000), user(*ms), SECOND / 100).is_ok()).count();
+        let count = (0..10_000)
+            .filter(|ms| buckets.add(Instant(ms * 1_000), user(*ms), SECOND / 100).is_ok())
+            .count();
         assert!((1_090..=1_130).contains(&count), "{count}");
     }
 

@@ -63,7 +63,10 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
         if self.iteration.now != now {
             self.iteration = Iteration { now, ..Iteration::default() };
         }
-        self.has_quantum = may_bypass && self.is_empty() && self.iteration.spent < SLICE && now >= self.cautious_until;
+        self.has_quantum = may_bypass
+            && self.is_empty()
+            && self.iteration.spent < SLICE
+            && now >= self.cautious_until;
         if self.has_quantum { QUANTUM_BYTES } else { 0 }
     }
 
@@ -100,8 +103,11 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
         // wait for a long step of another module.
         let now = self.iteration.now;
         let (next, _) = self.tickets.peek()?;
-        let kept = self.served.filter(|(at, tenant, _)| (*at, *tenant) == (now, next) && now < self.cautious_until);
-        let kept = kept.and_then(|(.., source)| self.tickets.remove(next, |ticket| *ticket == source));
+        let kept = self
+            .served
+            .filter(|(at, tenant, _)| (*at, *tenant) == (now, next) && now < self.cautious_until);
+        let kept =
+            kept.and_then(|(.., source)| self.tickets.remove(next, |ticket| *ticket == source));
         let (tenant, source) = kept.map(|source| (next, source)).or_else(|| self.tickets.pop())?;
         self.served = Some((now, tenant, source));
         self.has_quantum = true;
@@ -125,9 +131,11 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
         for (tenant, bytes) in quantum.spent.drain(..) {
             let part = nanos.saturating_mul(bytes as u64) / all_bytes as u64;
             self.meter.add(tenant, Used::CpuNanos, part);
-            self.iteration.has_several |= self.iteration.last.replace(tenant).is_some_and(|last| last != tenant);
+            self.iteration.has_several |=
+                self.iteration.last.replace(tenant).is_some_and(|last| last != tenant);
             if time >= SLICE {
-                self.cautious_until = self.cautious_until.max(self.iteration.now + 2 * time + SLICE);
+                self.cautious_until =
+                    self.cautious_until.max(self.iteration.now + 2 * time + SLICE);
             }
             if time >= SLICE || !self.is_empty() {
                 self.tickets.charge(tenant, part);
@@ -136,9 +144,15 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
     }
 
     /// Checks the queue, and that it knows of all the `waiting` work.
-    pub(crate) fn check_invariants(&self, mut waiting: impl Iterator<Item = (Tenant, S)>) -> Result<(), Violation> {
+    pub(crate) fn check_invariants(
+        &self,
+        mut waiting: impl Iterator<Item = (Tenant, S)>,
+    ) -> Result<(), Violation> {
         self.tickets.check_invariants()?;
-        ensure("waiting work has a ticket", waiting.all(|(tenant, source)| self.has(tenant, source)))
+        ensure(
+            "waiting work has a ticket",
+            waiting.all(|(tenant, source)| self.has(tenant, source)),
+        )
     }
 
     fn has(&self, tenant: Tenant, source: S) -> bool {
@@ -347,6 +361,9 @@ mod tests {
         for _ in 0..2 {
             queue.took(4 * SLICE, &mut quantum);
         }
-        assert_eq!([HOG, LIGHT].map(|tenant| Duration::from_nanos(queue.tickets.debt(tenant))), [3 * SLICE, SLICE]);
+        assert_eq!(
+            [HOG, LIGHT].map(|tenant| Duration::from_nanos(queue.tickets.debt(tenant))),
+            [3 * SLICE, SLICE]
+        );
     }
 }

@@ -54,8 +54,12 @@ struct TaggedFlow<C> {
 impl<T> FairQueue<T> {
     #[must_use]
     pub const fn new() -> Self {
-        let credentials =
-            Level { virtual_time: 0, flows: BTreeMap::new(), waiting: BTreeSet::new(), idle: BTreeSet::new() };
+        let credentials = Level {
+            virtual_time: 0,
+            flows: BTreeMap::new(),
+            waiting: BTreeSet::new(),
+            idle: BTreeSet::new(),
+        };
         Self { credentials, len: 0, size: 0 }
     }
 
@@ -96,8 +100,11 @@ impl<T> FairQueue<T> {
     #[must_use]
     pub fn debt(&self, tenant: Tenant) -> u64 {
         let Some(credential) = self.credentials.flows.get(&tenant.credential) else { return 0 };
-        let shared = credential.tag.saturating_sub(self.credentials.virtual_time) * u128::from(tenant.weight);
-        let own = self.flow(tenant).map_or(0, |flow| flow.tag.saturating_sub(credential.content.virtual_time));
+        let shared = credential.tag.saturating_sub(self.credentials.virtual_time)
+            * u128::from(tenant.weight);
+        let own = self
+            .flow(tenant)
+            .map_or(0, |flow| flow.tag.saturating_sub(credential.content.virtual_time));
         u64::try_from(shared.max(own) >> u16::BITS).unwrap_or(u64::MAX)
     }
 
@@ -133,7 +140,10 @@ impl<T> FairQueue<T> {
 
     /// Like `pop`, but skips the tenants whose first item `is_ready` rejects. They earn no credit meanwhile.
     /// Looks at the first few subjects of each credential only.
-    pub fn pop_where(&mut self, mut is_ready: impl FnMut(Tenant, &T) -> bool) -> Option<(Tenant, T)> {
+    pub fn pop_where(
+        &mut self,
+        mut is_ready: impl FnMut(Tenant, &T) -> bool,
+    ) -> Option<(Tenant, T)> {
         let tenant = self.heads().find(|item| is_ready(item.tenant, &item.value))?.tenant;
         self.credentials.advance_to(tenant.credential)?.advance_to(tenant.subject)?;
         self.take(tenant, VecDeque::pop_front)
@@ -144,15 +154,21 @@ impl<T> FairQueue<T> {
     /// While nothing waits, only the last charge remains as debt.
     pub fn charge(&mut self, tenant: Tenant, cost: u64) {
         let cost = u128::from(cost.max(1)) << u16::BITS;
-        self.credentials.charge(tenant.credential, cost / u128::from(tenant.weight.max(1)), |credential| {
-            let subjects = &mut credential.content;
-            // Subjects cost nothing to create. If new ones did not move the virtual time, a stream of them would starve
-            // the others, and no debt would ever end.
-            if !subjects.charge(tenant.subject, cost, |subject| std::mem::replace(&mut subject.was_charged, true)) {
-                subjects.virtual_time += cost / (2 * (subjects.waiting.len() as u128 + 1));
-            }
-            subjects.forget_settled();
-        });
+        self.credentials.charge(
+            tenant.credential,
+            cost / u128::from(tenant.weight.max(1)),
+            |credential| {
+                let subjects = &mut credential.content;
+                // Subjects cost nothing to create. If new ones did not move the virtual time, a stream of them would starve
+                // the others, and no debt would ever end.
+                if !subjects.charge(tenant.subject, cost, |subject| {
+                    std::mem::replace(&mut subject.was_charged, true)
+                }) {
+                    subjects.virtual_time += cost / (2 * (subjects.waiting.len() as u128 + 1));
+                }
+                subjects.forget_settled();
+            },
+        );
         self.credentials.forget_settled();
     }
 
@@ -165,10 +181,17 @@ impl<T> FairQueue<T> {
     /// Removes all items that `is_taken` selects, those of each tenant in order. Looks at every item.
     pub fn extract_if(&mut self, mut is_taken: impl FnMut(Tenant, &T) -> bool) -> Vec<(Tenant, T)> {
         let mut tenants = Vec::new();
-        let subjects = self.credentials.flows.values_mut().flat_map(|credential| credential.content.flows.values_mut());
+        let subjects = self
+            .credentials
+            .flows
+            .values_mut()
+            .flat_map(|credential| credential.content.flows.values_mut());
         for TaggedFlow { content: items, .. } in subjects {
             // The selected items move to the front.
-            let Some(first) = items.iter().position(|item| is_taken(item.tenant, &item.value)) else { continue };
+            let Some(first) = items.iter().position(|item| is_taken(item.tenant, &item.value))
+            else {
+                continue;
+            };
             let (mut taken, kept): (VecDeque<_>, VecDeque<_>) =
                 items.drain(first + 1..).partition(|item| is_taken(item.tenant, &item.value));
             if let Some(item) = items.pop_back() {
@@ -194,12 +217,19 @@ impl<T> FairQueue<T> {
         shed
     }
 
-    fn shed_one(&mut self, by_size: &mut BTreeMap<u64, BinaryHeap<(usize, Tenant)>>) -> Option<(Tenant, T)> {
+    fn shed_one(
+        &mut self,
+        by_size: &mut BTreeMap<u64, BinaryHeap<(usize, Tenant)>>,
+    ) -> Option<(Tenant, T)> {
         let (id, credential) = self.credentials.flows.iter().max_by_key(|(_, credential)| {
             let weight = credential.content.in_order().next()?.back()?.tenant.weight;
             Some(((credential.size as u128) << u16::BITS) / u128::from(weight.max(1)))
         })?;
-        let sizes = credential.content.flows.values().filter_map(|flow| Some((flow.size, flow.content.back()?.tenant)));
+        let sizes = credential
+            .content
+            .flows
+            .values()
+            .filter_map(|flow| Some((flow.size, flow.content.back()?.tenant)));
         let subjects = by_size.entry(*id).or_insert_with(|| sizes.collect());
         let (_, tenant) = subjects.pop()?;
         let item = self.discard(tenant, VecDeque::pop_back);
@@ -209,7 +239,11 @@ impl<T> FairQueue<T> {
 
     /// Returns all items, tenant by tenant.
     pub fn iter(&self) -> impl Iterator<Item = (Tenant, &T)> {
-        self.credentials.in_order().flat_map(Level::in_order).flatten().map(|item| (item.tenant, &item.value))
+        self.credentials
+            .in_order()
+            .flat_map(Level::in_order)
+            .flatten()
+            .map(|item| (item.tenant, &item.value))
     }
 
     /// Checks that the counts and the order agree with the items.
@@ -217,9 +251,9 @@ impl<T> FairQueue<T> {
     /// # Errors
     /// The first invariant that does not hold.
     pub fn check_invariants(&self) -> Result<(), Violation> {
-        let size = self
-            .credentials
-            .checked_size(|subjects| subjects.checked_size(|items| Ok(items.iter().map(|item| item.size).sum())))?;
+        let size = self.credentials.checked_size(|subjects| {
+            subjects.checked_size(|items| Ok(items.iter().map(|item| item.size).sum()))
+        })?;
         ensure_count("size of a fair queue", self.size, size)?;
         ensure_count("items of a fair queue", self.len, self.iter().count())
     }
@@ -229,7 +263,8 @@ impl<T> FairQueue<T> {
     }
 
     fn heads(&self) -> impl Iterator<Item = &Item<T>> {
-        let subjects = self.credentials.in_order().flat_map(|subjects| subjects.in_order().take(HEADS_MAX));
+        let subjects =
+            self.credentials.in_order().flat_map(|subjects| subjects.in_order().take(HEADS_MAX));
         subjects.filter_map(VecDeque::front)
     }
 
@@ -240,9 +275,9 @@ impl<T> FairQueue<T> {
     ) -> Option<(Tenant, T)> {
         let item = self.credentials.update(tenant.credential, |credential| {
             credential.content.forget_settled();
-            let item = credential
-                .content
-                .update(tenant.subject, |subject| pick(&mut subject.content).inspect(|item| subject.size -= item.size));
+            let item = credential.content.update(tenant.subject, |subject| {
+                pick(&mut subject.content).inspect(|item| subject.size -= item.size)
+            });
             item.inspect(|item| credential.size -= item.size)
         })?;
         self.len = self.len - 1;
@@ -300,7 +335,12 @@ impl<C: Default> Level<C> {
         Some(&mut flow.content)
     }
 
-    fn charge<R>(&mut self, id: u64, cost: u128, change: impl FnOnce(&mut TaggedFlow<C>) -> R) -> R {
+    fn charge<R>(
+        &mut self,
+        id: u64,
+        cost: u128,
+        change: impl FnOnce(&mut TaggedFlow<C>) -> R,
+    ) -> R {
         if self.waiting.is_empty() {
             self.advance_to(id);
         }
@@ -319,8 +359,15 @@ impl<C: Default> Level<C> {
         }
     }
 
-    fn checked_size(&self, size_of: impl Fn(&C) -> Result<usize, Violation>) -> Result<usize, Violation> {
-        ensure_count("flows of a fair queue", self.flows.len(), self.waiting.len() + self.idle.len())?;
+    fn checked_size(
+        &self,
+        size_of: impl Fn(&C) -> Result<usize, Violation>,
+    ) -> Result<usize, Violation> {
+        ensure_count(
+            "flows of a fair queue",
+            self.flows.len(),
+            self.waiting.len() + self.idle.len(),
+        )?;
         for (id, flow) in &self.flows {
             ensure_count("size of a flow", flow.size, size_of(&flow.content)?)?;
             let order = if flow.size > 0 { &self.waiting } else { &self.idle };

@@ -62,7 +62,11 @@ impl Budget {
         for (id, credential) in &*lock(&self.0.credentials) {
             let sum = sums.remove(id).unwrap_or_default();
             ensure_count("bytes of a credential", credential.held.load(Relaxed), sum.bytes)?;
-            ensure_count("requests of a credential", credential.requests_count.load(Relaxed), sum.requests_count)?;
+            ensure_count(
+                "requests of a credential",
+                credential.requests_count.load(Relaxed),
+                sum.requests_count,
+            )?;
             within += sum.bytes.min(credential_max(self.0.bytes_max));
         }
         ensure_count("bytes of the budget", self.held(), bytes)?;
@@ -98,10 +102,22 @@ mod tests {
 
     #[test]
     fn leaks_and_wrong_counters_are_reported() {
-        assert_eq!(broken(|account| _ = ManuallyDrop::new(account.reserve(1))), "bytes of an account");
+        assert_eq!(
+            broken(|account| _ = ManuallyDrop::new(account.reserve(1))),
+            "bytes of an account"
+        );
         assert_eq!(broken(|account| account.began()), "requests of an account");
-        assert_eq!(broken(|account| account.0.budget.held.store(0, Relaxed)), "bytes of the budget");
-        assert_eq!(broken(|account| account.0.budget.excess.store(0, Relaxed)), "excess of the budget");
-        assert_eq!(broken(|account| _ = account.begin_overdraft()), "an overdrawn account has one overdraft");
+        assert_eq!(
+            broken(|account| account.0.budget.held.store(0, Relaxed)),
+            "bytes of the budget"
+        );
+        assert_eq!(
+            broken(|account| account.0.budget.excess.store(0, Relaxed)),
+            "excess of the budget"
+        );
+        assert_eq!(
+            broken(|account| _ = account.begin_overdraft()),
+            "an overdrawn account has one overdraft"
+        );
     }
 }

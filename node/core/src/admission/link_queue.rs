@@ -23,7 +23,8 @@ impl<T> LinkQueue<T> {
     /// bytes have a reserve beyond that.
     #[must_use]
     pub fn admits(&self, bytes_max: usize, tenant: Option<Tenant>) -> bool {
-        self.is_empty() || self.messages.held(tenant.into()).admits(bytes_max, self.messages.size(), 1)
+        self.is_empty()
+            || self.messages.held(tenant.into()).admits(bytes_max, self.messages.size(), 1)
     }
 
     pub fn push(&mut self, tenant: Option<Tenant>, message: T, bytes: usize) {

@@ -34,7 +34,8 @@ impl Held {
         let with_reserve = pool_max.saturating_add(pool_max / RESERVE_PART);
         after <= pool_max
             || taken == 0
-            || (is_small(pool_max, self.subject.saturating_add(more)) && after <= credential_max(pool_max))
+            || (is_small(pool_max, self.subject.saturating_add(more))
+                && after <= credential_max(pool_max))
             || (is_small(pool_max, self.credential.saturating_add(more)) && after <= with_reserve)
     }
 }
@@ -75,7 +76,8 @@ impl Shares {
     /// Whether a tenant may take `more` of a pool of size `pool_max`.
     #[must_use]
     pub fn admits(&self, pool_max: usize, tenant: impl Into<Tenant>, more: usize) -> bool {
-        self.total.saturating_add(more) <= pool_max || self.of(tenant).admits(pool_max, self.total, more)
+        self.total.saturating_add(more) <= pool_max
+            || self.of(tenant).admits(pool_max, self.total, more)
     }
 
     pub fn add(&mut self, tenant: impl Into<Tenant>, amount: usize) {

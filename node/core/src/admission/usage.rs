@@ -100,14 +100,16 @@ impl CredentialAccount {
     fn register(&self, name: String, limits: TenantLimits) {
         let mut registration = lock(&self.registration);
         let kept = registration.take().filter(|old| old.limits.rate == limits.rate);
-        let operations = kept.map_or(TenantBuckets::new(Duration::from_secs(1)), |old| old.operations);
+        let operations =
+            kept.map_or(TenantBuckets::new(Duration::from_secs(1)), |old| old.operations);
         *registration = Some(Registration { name, limits, operations });
         self.weight.store(limits.weight, Relaxed);
         self.has_rate.store(limits.rate.is_some(), Relaxed);
     }
 
     fn usage(&self) -> Option<CredentialUsage> {
-        let (name, limits) = lock(&self.registration).as_ref().map(|known| (known.name.clone(), known.limits))?;
+        let (name, limits) =
+            lock(&self.registration).as_ref().map(|known| (known.name.clone(), known.limits))?;
         let read = |counter: &AtomicU64| counter.load(Relaxed);
         let totals = Totals {
             used: self.totals.used.each_ref().map(read),
@@ -118,14 +120,22 @@ impl CredentialAccount {
         let watches_count = self.open[Quota::Watches.index()].load(Relaxed);
         let connections_count = self.open[Quota::Connections.index()].load(Relaxed);
         let memory_bytes = self.held.load(Relaxed);
-        Some(CredentialUsage { name, limits, memory_bytes, watches_count, connections_count, totals })
+        Some(CredentialUsage {
+            name,
+            limits,
+            memory_bytes,
+            watches_count,
+            connections_count,
+            totals,
+        })
     }
 }
 
 impl Budget {
     /// Sets the limits of all valid credentials, by name. They apply to open connections at once.
     pub(crate) fn set_limits(&self, named: BTreeMap<String, TenantLimits>) {
-        let built_in = BUILT_IN_TENANTS.map(|(tenant, name)| (tenant, (name.to_owned(), TenantLimits::default())));
+        let built_in = BUILT_IN_TENANTS
+            .map(|(tenant, name)| (tenant, (name.to_owned(), TenantLimits::default())));
         let valid: BTreeMap<Tenant, _> = named
             .into_iter()
             .map(|(name, limits)| (Tenant::named(&name, None), (name, limits)))
@@ -144,7 +154,10 @@ impl Budget {
 
     /// Returns the use of each valid credential and of the built-in tenants, in the order of their names.
     pub(crate) fn usage(&self) -> Vec<CredentialUsage> {
-        let mut all: Vec<_> = lock(&self.0.credentials).values().filter_map(|credential| credential.usage()).collect();
+        let mut all: Vec<_> = lock(&self.0.credentials)
+            .values()
+            .filter_map(|credential| credential.usage())
+            .collect();
         all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         all
     }
@@ -155,18 +168,30 @@ impl Budget {
     }
 
     pub(super) fn credential(&self, tenant: Tenant) -> Arc<CredentialAccount> {
-        let new = || Arc::new(CredentialAccount { weight: tenant.weight.into(), ..CredentialAccount::default() });
+        let new = || {
+            Arc::new(CredentialAccount {
+                weight: tenant.weight.into(),
+                ..CredentialAccount::default()
+            })
+        };
         Arc::clone(lock(&self.0.credentials).entry(tenant.credential).or_insert_with(new))
     }
 }
 
 impl Account {
     /// Counts the operations of a request, if the credential's rate allows them.
-    pub(crate) fn admit_request(&self, now: Instant, request: &ClientRequest) -> Result<(), RequestError> {
+    pub(crate) fn admit_request(
+        &self,
+        now: Instant,
+        request: &ClientRequest,
+    ) -> Result<(), RequestError> {
         if let ClientRequest::Batch(items) = request {
             self.admit_operations(now, u32::try_from(items.len().max(1)).unwrap_or(u32::MAX))
         } else if let ClientRequest::Transaction(transaction) = request {
-            self.admit_operations(now, u32::try_from(transaction.actions.len().max(1)).unwrap_or(u32::MAX))
+            self.admit_operations(
+                now,
+                u32::try_from(transaction.actions.len().max(1)).unwrap_or(u32::MAX),
+            )
         } else if matches!(request, ClientRequest::Keyspace(KeyspaceRequest::Show { .. })) {
             // An operation over HTTP can begin with this request, which is served from memory.
             Ok(())
@@ -182,12 +207,18 @@ impl Account {
     pub fn admit_operations(&self, now: Instant, count: u32) -> Result<(), RequestError> {
         let credential = &self.0.credential;
         if credential.has_rate.load(Relaxed)
-            && let Some(Registration { name, limits, operations }) = &mut *lock(&credential.registration)
+            && let Some(Registration { name, limits, operations }) =
+                &mut *lock(&credential.registration)
             && let Some(rate) = limits.rate
-            && let Err(full) = operations.add(now, self.0.tenant, Duration::from_secs(count.into()) / rate.max(1))
+            && let Err(full) =
+                operations.add(now, self.0.tenant, Duration::from_secs(count.into()) / rate.max(1))
         {
             let quota = Quota::Rate { retry_after_ms: full.retry_after_ms().unwrap_or(0) };
-            return Err(RequestError::QuotaExceeded { quota, scope: name.clone(), limit: rate.into() });
+            return Err(RequestError::QuotaExceeded {
+                quota,
+                scope: name.clone(),
+                limit: rate.into(),
+            });
         }
         credential.totals.used[Used::Operations as usize].fetch_add(count.into(), Relaxed);
         Ok(())
@@ -197,7 +228,9 @@ impl Account {
     pub(crate) fn admit_further(&self, now: Instant, count: u32) -> Result<(), RequestError> {
         let mut result = self.admit_operations(now, count);
         // The next attempt begins with one operation again, which fills the bucket for up to a second.
-        if let Err(RequestError::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, .. }) = &mut result {
+        if let Err(RequestError::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, .. }) =
+            &mut result
+        {
             *retry_after_ms = retry_after_ms.saturating_add(1_000);
         }
         result
@@ -211,7 +244,8 @@ impl Account {
         // Counting first keeps two event loops from both taking the last place.
         self.change_open(Quota::Connections, 1);
         let counted = CountedConnection(self.clone());
-        self.check_open(Quota::Connections, 0, |limits| limits.connections).map_err(|error| self.refuse(error))?;
+        self.check_open(Quota::Connections, 0, |limits| limits.connections)
+            .map_err(|error| self.refuse(error))?;
         Ok(counted)
     }
 
@@ -258,8 +292,16 @@ impl Account {
 
     /// Checks a count against its quota. The last eighth is for subjects that hold little, so that one user of a signing
     /// key cannot lock out the others.
-    fn check_open(&self, quota: Quota, more: usize, of: fn(&TenantLimits) -> Option<u32>) -> Result<(), RequestError> {
-        let Some(Registration { name, limits, .. }) = &*lock(&self.0.credential.registration) else { return Ok(()) };
+    fn check_open(
+        &self,
+        quota: Quota,
+        more: usize,
+        of: fn(&TenantLimits) -> Option<u32>,
+    ) -> Result<(), RequestError> {
+        let Some(Registration { name, limits, .. }) = &*lock(&self.0.credential.registration)
+        else {
+            return Ok(());
+        };
         let Some(limit) = of(limits).map(|limit| limit as usize) else { return Ok(()) };
 
         let own = self.0.open[quota.index()].load(Relaxed) + more;
@@ -310,7 +352,8 @@ impl Meter {
     fn totals(&mut self, tenant: Tenant) -> Option<&Totals<AtomicU64>> {
         if self.last.as_ref().is_none_or(|(last, _)| *last != tenant.credential) {
             let budget = self.budget.as_ref()?;
-            let known = self.known.entry(tenant.credential).or_insert_with(|| budget.credential(tenant));
+            let known =
+                self.known.entry(tenant.credential).or_insert_with(|| budget.credential(tenant));
             self.last = Some((tenant.credential, Arc::clone(known)));
         }
         self.last.as_ref().map(|(_, credential)| &credential.totals)
@@ -351,11 +394,15 @@ mod tests {
     fn a_request_whose_further_operations_were_refused_passes_after_its_wait() {
         let budget = limited(TenantLimits { rate: Some(10), ..TenantLimits::default() });
         let app = budget.account("app");
-        let attempt = |now: Instant| app.admit_operations(now, 1).and_then(|()| app.admit_further(now, 30));
+        let attempt =
+            |now: Instant| app.admit_operations(now, 1).and_then(|()| app.admit_further(now, 30));
         assert_eq!(app.admit_operations(Instant(0), 10), Ok(()));
 
         let quota = Quota::Rate { retry_after_ms: 1_101 };
-        assert_eq!(attempt(Instant(0)), Err(RequestError::QuotaExceeded { quota, scope: "app".into(), limit: 10 }));
+        assert_eq!(
+            attempt(Instant(0)),
+            Err(RequestError::QuotaExceeded { quota, scope: "app".into(), limit: 10 })
+        );
         assert_eq!(attempt(Instant(1_101_000)), Ok(()));
         assert!(app.admit_operations(Instant(3_000_000), 1).is_err());
     }
@@ -363,7 +410,9 @@ mod tests {
     #[test]
     fn a_quota_holds_for_all_subjects_together_and_one_of_them_cannot_take_it_all() {
         let budget = limited(TenantLimits { connections: Some(16), ..TenantLimits::default() });
-        let connect = |subject| budget.account(Tenant { subject, ..Tenant::from("app") }).count_connection().ok();
+        let connect = |subject| {
+            budget.account(Tenant { subject, ..Tenant::from("app") }).count_connection().ok()
+        };
         let hog: Vec<_> = (0..100).filter_map(|_| connect(1)).collect();
         let others: Vec<_> = (2..100).filter_map(connect).collect();
         assert_eq!((hog.len(), others.len()), (14, 2));
@@ -378,8 +427,13 @@ mod tests {
         for credential in ["app", "unknown", "app"] {
             budget.meter().add(Tenant::named(credential, Some("ada")), Used::WrittenBytes, 5);
         }
-        let written =
-            || budget.usage().iter().map(|one| one.totals.used[Used::WrittenBytes as usize]).collect::<Vec<_>>();
+        let written = || {
+            budget
+                .usage()
+                .iter()
+                .map(|one| one.totals.used[Used::WrittenBytes as usize])
+                .collect::<Vec<_>>()
+        };
         assert_eq!(written(), [0, 0, 10]);
 
         budget.set_limits(BTreeMap::new());

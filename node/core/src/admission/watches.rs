@@ -39,7 +39,11 @@ impl WatchDemand {
     pub fn check(self, account: &Account, taken_count: usize) -> Result<(), RequestError> {
         let actual = (taken_count + self.count) as u64;
         let max = self.count_max(account) as u64;
-        if actual <= max { Ok(()) } else { Err(RequestError::Limit { limit: "watches".into(), actual, max }) }
+        if actual <= max {
+            Ok(())
+        } else {
+            Err(RequestError::Limit { limit: "watches".into(), actual, max })
+        }
     }
 
     fn count_max(self, account: &Account) -> usize {

@@ -67,7 +67,11 @@ pub(crate) struct DirectoryCheck<T> {
 impl<T: Copy> DirectoryCheck<T> {
     /// Opens the notes from the blob that the home store has kept, if any. `held` is how far each store is synced.
     /// The first input must be `Started`.
-    pub(crate) fn open(stored: Option<&[u8]>, boot_nonce: u64, held: Vec<Lsn>) -> Result<Self, NotesError> {
+    pub(crate) fn open(
+        stored: Option<&[u8]>,
+        boot_nonce: u64,
+        held: Vec<Lsn>,
+    ) -> Result<Self, NotesError> {
         Ok(Self {
             boot_nonce,
             witness: Witness::new(WitnessNotes::open(stored, boot_nonce, held)?),
@@ -104,8 +108,12 @@ impl<T: Copy> DirectoryCheck<T> {
             Input::Response(CheckPurpose::Confirmation, response) => {
                 self.on_confirmation_response(now, view, response, out)
             }
-            Input::Response(CheckPurpose::DuplicateClaim, response) => self.on_claim_probe_response(response, out),
-            Input::Response(CheckPurpose::DuplicateConnection, response) => self.on_connection_probe_response(response),
+            Input::Response(CheckPurpose::DuplicateClaim, response) => {
+                self.on_claim_probe_response(response, out)
+            }
+            Input::Response(CheckPurpose::DuplicateConnection, response) => {
+                self.on_connection_probe_response(response)
+            }
             Input::PeerDown(node) => {
                 self.forget_confirmation(node);
                 self.duplicate_claims.lose(node);
@@ -172,8 +180,11 @@ impl<T: Copy> DirectoryCheck<T> {
     /// Asks the connected process of a node whether it still runs. Returns the number of the request.
     fn probe_process(&mut self, check: CheckPurpose, to: NodeId, out: &mut Vec<Effect<T>>) -> u64 {
         // A claim without stores asks only this.
-        let request =
-            NodeRequest::ConfirmDirectory { stores: Vec::new(), boot_nonce: self.boot_nonce, earlier: Vec::new() };
+        let request = NodeRequest::ConfirmDirectory {
+            stores: Vec::new(),
+            boot_nonce: self.boot_nonce,
+            earlier: Vec::new(),
+        };
         let number = self.next_number();
         out.push(Effect::Request { to, check, number, within: GONE_AFTER, request });
         number

@@ -7,8 +7,8 @@
 //! twice in a row succeeds twice, and counts once.
 
 use shoal_protocol::group::{
-    AccessRow, GROUPS_COUNT_MAX, Group, GroupChange, GroupMember, GroupRefusal, INVITATIONS_COUNT_MAX, Invitation,
-    InvitationId, MEMBERS_COUNT_MAX, RowChange, UserGroups,
+    AccessRow, GROUPS_COUNT_MAX, Group, GroupChange, GroupMember, GroupRefusal,
+    INVITATIONS_COUNT_MAX, Invitation, InvitationId, MEMBERS_COUNT_MAX, RowChange, UserGroups,
 };
 use shoal_protocol::object::Value;
 use shoal_protocol::policy::{ADMIN_ROLE, GroupId, UserId};
@@ -17,17 +17,26 @@ use shoal_protocol::time::WallTime;
 use crate::rules::Rule;
 
 /// Returns the value of a row after a change.
-pub(crate) fn apply(value: Option<&Value>, change: &RowChange, wall: WallTime) -> Result<Value, GroupRefusal> {
+pub(crate) fn apply(
+    value: Option<&Value>,
+    change: &RowChange,
+    wall: WallTime,
+) -> Result<Value, GroupRefusal> {
     let user_row = || value.and_then(UserGroups::decode).unwrap_or_default();
     match change {
         RowChange::Create { kind, by } => create(value, kind, *by),
         RowChange::Change { by, email, change } => {
             // An absent group refuses like one without the caller.
-            let mut group = value.and_then(Group::decode).unwrap_or(Group { is_deleted: true, ..Group::default() });
-            group.invitations.retain(|_, open| wall < open.expires_at || Rule::InvitationsExpire.is_broken());
+            let mut group = value
+                .and_then(Group::decode)
+                .unwrap_or(Group { is_deleted: true, ..Group::default() });
+            group
+                .invitations
+                .retain(|_, open| wall < open.expires_at || Rule::InvitationsExpire.is_broken());
             permit(&group, *by, change)?;
             let needs_admin = by.is_some() && has_admin(&group);
-            GroupEdit { group: &mut group, by: *by, email: email.as_deref(), wall }.apply(change)?;
+            GroupEdit { group: &mut group, by: *by, email: email.as_deref(), wall }
+                .apply(change)?;
             check_admins(&mut group, needs_admin)?;
 
             let needed_count = group.invitations.values().map(|open| open.removals_count).max();
@@ -45,13 +54,18 @@ pub(crate) fn apply(value: Option<&Value>, change: &RowChange, wall: WallTime) -
 
 fn create(value: Option<&Value>, kind: &str, by: Option<UserId>) -> Result<Value, GroupRefusal> {
     if let Some(value) = value {
-        let is_repeated = Group::decode(value)
-            .is_some_and(|group| !group.is_deleted && by.is_none_or(|by| group.role_of(by).is_some()));
+        let is_repeated = Group::decode(value).is_some_and(|group| {
+            !group.is_deleted && by.is_none_or(|by| group.role_of(by).is_some())
+        });
         return if is_repeated { Ok(value.clone()) } else { Err(denial(by)) };
     }
     let admin = GroupMember { role: ADMIN_ROLE.into(), inviter: None };
-    Ok(Group { kind: kind.into(), members: by.map(|by| (by, admin)).into_iter().collect(), ..Group::default() }
-        .encode())
+    Ok(Group {
+        kind: kind.into(),
+        members: by.map(|by| (by, admin)).into_iter().collect(),
+        ..Group::default()
+    }
+    .encode())
 }
 
 fn permit(group: &Group, by: Option<UserId>, change: &GroupChange) -> Result<(), GroupRefusal> {
@@ -59,8 +73,12 @@ fn permit(group: &Group, by: Option<UserId>, change: &GroupChange) -> Result<(),
         GroupChange::Accept(_) | GroupChange::Leave => true,
         GroupChange::Remove(user) => by == Some(*user),
         // These two end the caller's own right to repeat them.
-        GroupChange::SetRole { user, role } => by == Some(*user) && group.role_of(*user) == Some(role),
-        GroupChange::Delete => group.is_deleted && group.members.keys().any(|last| by.is_none_or(|by| by == *last)),
+        GroupChange::SetRole { user, role } => {
+            by == Some(*user) && group.role_of(*user) == Some(role)
+        }
+        GroupChange::Delete => {
+            group.is_deleted && group.members.keys().any(|last| by.is_none_or(|by| by == *last))
+        }
         GroupChange::Invite { .. } | GroupChange::Withdraw(_) | GroupChange::Publish(_) => false,
     };
     if needs_no_admin || (!group.is_deleted && group.is_administered_by(by)) {
@@ -91,12 +109,16 @@ impl GroupEdit<'_> {
                     role: role.clone(),
                     inviter: self.by,
                     email: email.as_deref().map(str::to_ascii_lowercase),
-                    expires_at: WallTime(self.wall.0.saturating_add(u64::from(*expires_in_s) * 1_000)),
+                    expires_at: WallTime(
+                        self.wall.0.saturating_add(u64::from(*expires_in_s) * 1_000),
+                    ),
                     removals_count: 0,
                 });
             }
             GroupChange::Withdraw(invitation) => _ = invitations.remove(invitation),
-            GroupChange::SetRole { user, role } if self.by.is_none() && !members.contains_key(user) => {
+            GroupChange::SetRole { user, role }
+                if self.by.is_none() && !members.contains_key(user) =>
+            {
                 if members.len() >= MEMBERS_COUNT_MAX {
                     return Err(GroupRefusal::TooManyMembers);
                 }
@@ -105,7 +127,9 @@ impl GroupEdit<'_> {
             GroupChange::SetRole { user, role } => {
                 members.get_mut(user).ok_or(GroupRefusal::UnknownMember)?.role.clone_from(role);
             }
-            GroupChange::Remove(user) if self.by == Some(*user) || Rule::RemovalsEndLinks.is_broken() => {
+            GroupChange::Remove(user)
+                if self.by == Some(*user) || Rule::RemovalsEndLinks.is_broken() =>
+            {
                 members.remove(user);
             }
             GroupChange::Remove(user) => {
@@ -131,7 +155,11 @@ impl GroupEdit<'_> {
                 *is_deleted = true;
             }
         }
-        if invitations.len() > INVITATIONS_COUNT_MAX { Err(GroupRefusal::TooManyInvitations) } else { Ok(()) }
+        if invitations.len() > INVITATIONS_COUNT_MAX {
+            Err(GroupRefusal::TooManyInvitations)
+        } else {
+            Ok(())
+        }
     }
 
     fn accept(self, id: InvitationId) -> Result<(), GroupRefusal> {
@@ -142,15 +170,21 @@ impl GroupEdit<'_> {
         }
 
         let open = group.invitations.get(&id).filter(|open| admits(open, &group.removed, user));
-        let Invitation { role, inviter, email, .. } = open.cloned().ok_or(GroupRefusal::InvitationInvalid)?;
-        if email.is_some() && self.email != email.as_deref() && !Rule::InvitationsCheckAddresses.is_broken() {
+        let Invitation { role, inviter, email, .. } =
+            open.cloned().ok_or(GroupRefusal::InvitationInvalid)?;
+        if email.is_some()
+            && self.email != email.as_deref()
+            && !Rule::InvitationsCheckAddresses.is_broken()
+        {
             return Err(GroupRefusal::EmailRequired);
         }
         if group.members.len() >= MEMBERS_COUNT_MAX {
             return Err(GroupRefusal::TooManyMembers);
         }
         if !Rule::InvitationsAreUsedUp.is_broken() {
-            group.invitations.retain(|other, open| *other != id && (email.is_none() || open.email != email));
+            group
+                .invitations
+                .retain(|other, open| *other != id && (email.is_none() || open.email != email));
         }
         group.members.insert(user, GroupMember { role, inviter });
         Ok(())
@@ -165,11 +199,17 @@ fn admits(invitation: &Invitation, removed: &[UserId], user: UserId) -> bool {
 /// Checks that an admin is left if one is needed, and ends the invitations of former ones.
 fn check_admins(group: &mut Group, needs_admin: bool) -> Result<(), GroupRefusal> {
     let mut invitations = std::mem::take(&mut group.invitations);
-    invitations.retain(|_, open| group.is_administered_by(open.inviter) || Rule::InvitationsEndWithAdmins.is_broken());
+    invitations.retain(|_, open| {
+        group.is_administered_by(open.inviter) || Rule::InvitationsEndWithAdmins.is_broken()
+    });
     group.invitations = invitations;
 
     let is_orphaned = needs_admin && !has_admin(group) && !group.is_deleted;
-    if is_orphaned && !Rule::OneAdminStays.is_broken() { Err(GroupRefusal::LastAdmin) } else { Ok(()) }
+    if is_orphaned && !Rule::OneAdminStays.is_broken() {
+        Err(GroupRefusal::LastAdmin)
+    } else {
+        Ok(())
+    }
 }
 
 fn has_admin(group: &Group) -> bool {
@@ -196,7 +236,11 @@ fn note(
         *count += 1;
     }
     row.groups.insert(group, wall);
-    if row.groups.len() > GROUPS_COUNT_MAX { Err(GroupRefusal::TooManyGroups) } else { Ok(row.encode()) }
+    if row.groups.len() > GROUPS_COUNT_MAX {
+        Err(GroupRefusal::TooManyGroups)
+    } else {
+        Ok(row.encode())
+    }
 }
 
 /// Most removals that an invitation outlasts. With the other limits, the row fits into `ROW_BYTES_MAX`.
@@ -217,7 +261,11 @@ mod tests {
     }
 
     fn by(user: usize, change: GroupChange) -> RowChange {
-        RowChange::Change { by: Some(UserId(id(user))), email: Some("@".repeat(EMAIL_BYTES_MAX)), change }
+        RowChange::Change {
+            by: Some(UserId(id(user))),
+            email: Some("@".repeat(EMAIL_BYTES_MAX)),
+            change,
+        }
     }
 
     fn invite(secret: usize, role: &str) -> GroupChange {
@@ -265,8 +313,13 @@ mod tests {
 
         for before in [&joined, &left] {
             let removed = after(before, &[remove(1), invited(4), remove(9)]).unwrap();
-            for (user, expected) in [(1, [false, false, false, true]), (2, [false, false, true, true])] {
-                assert_eq!([1, 2, 3, 4].map(|secret| after(&removed, &[accept(user, secret)]).is_ok()), expected);
+            for (user, expected) in
+                [(1, [false, false, false, true]), (2, [false, false, true, true])]
+            {
+                assert_eq!(
+                    [1, 2, 3, 4].map(|secret| after(&removed, &[accept(user, secret)]).is_ok()),
+                    expected
+                );
             }
         }
 
@@ -293,9 +346,15 @@ mod tests {
         assert!(group.encode().bytes.len() <= ROW_BYTES_MAX);
         let refusal = |change| apply(Some(&group.encode()), &change, NOW).unwrap_err();
         let change = GroupChange::SetRole { user: UserId(id(999)), role: "viewer".into() };
-        assert_eq!(refusal(RowChange::Change { by: None, email: None, change }), GroupRefusal::TooManyMembers);
+        assert_eq!(
+            refusal(RowChange::Change { by: None, email: None, change }),
+            GroupRefusal::TooManyMembers
+        );
         assert_eq!(refusal(by(0, invite(999, "viewer"))), GroupRefusal::TooManyInvitations);
-        assert_eq!(refusal(by(999, GroupChange::Accept(InvitationSecret(id(0))))), GroupRefusal::TooManyMembers);
+        assert_eq!(
+            refusal(by(999, GroupChange::Accept(InvitationSecret(id(0))))),
+            GroupRefusal::TooManyMembers
+        );
     }
 
     #[test]
@@ -303,7 +362,10 @@ mod tests {
         let groups = (1..GROUPS_COUNT_MAX).map(|group| (GroupId(id(group)), NOW)).collect();
         let mut value = UserGroups { groups, ..UserGroups::default() }.encode();
         let mut refusal = |change| apply(Some(&value), &change, NOW).map(|next| value = next).err();
-        let create = |group| RowChange::Note { group: GroupId(id(group)), creation: Some(("project".into(), 1)) };
+        let create = |group| RowChange::Note {
+            group: GroupId(id(group)),
+            creation: Some(("project".into(), 1)),
+        };
         let join = |group| RowChange::Note { group: GroupId(id(group)), creation: None };
         let prune = |group| RowChange::Prune([(GroupId(id(group)), NOW)].into());
 

@@ -67,12 +67,17 @@ impl IndexExchanges {
             if !view.rings.older().is_empty() {
                 continue;
             }
-            let is_repaired = |node: &NodeId| evidence.contains(&IndexEvidence::Repaired(layout, *node));
-            let mut sets = partitions(class).flat_map(|partition| view.rings.target().sets(partition));
-            if sets.all(|set| set.primaries.iter().copied().filter(is_repaired).count() >= set.numbers.syncs()) {
+            let is_repaired =
+                |node: &NodeId| evidence.contains(&IndexEvidence::Repaired(layout, *node));
+            let mut sets =
+                partitions(class).flat_map(|partition| view.rings.target().sets(partition));
+            if sets.all(|set| {
+                set.primaries.iter().copied().filter(is_repaired).count() >= set.numbers.syncs()
+            }) {
                 out.push(IndexRepairEffect::Attest(id, IndexEvidence::Merged));
             } else if view.is_complete && !is_repaired(&view.me) {
-                let fenced = evidence.iter().copied().filter(|one| matches!(one, IndexEvidence::Fenced(_)));
+                let fenced =
+                    evidence.iter().copied().filter(|one| matches!(one, IndexEvidence::Fenced(_)));
                 basis.insert(id, (layout, fenced.collect::<BTreeSet<_>>()));
             }
         }
@@ -113,14 +118,21 @@ impl IndexExchanges {
         self.left = BTreeMap::new();
         self.request_at = view.now;
         let is_source = |node: &NodeId| {
-            *node != view.me && self.basis.values().all(|(_, fenced)| fenced.contains(&IndexEvidence::Fenced(*node)))
+            *node != view.me
+                && self
+                    .basis
+                    .values()
+                    .all(|(_, fenced)| fenced.contains(&IndexEvidence::Fenced(*node)))
         };
         for index in view.pending.iter().filter(|index| self.basis.contains_key(&index.id)) {
             for partition in partitions(index.class) {
                 let Some(set) = view.rings.target().set_of(partition, view.me) else { continue };
                 let needed = set.numbers.pulls().saturating_sub(1);
                 if needed > 0 && !Rule::EarlierWritesAreRepaired.is_broken() {
-                    self.left.insert(partition, (needed, set.primaries.iter().copied().filter(is_source).collect()));
+                    self.left.insert(
+                        partition,
+                        (needed, set.primaries.iter().copied().filter(is_source).collect()),
+                    );
                 }
             }
         }

@@ -89,7 +89,9 @@ impl PublicKey {
     #[must_use]
     pub fn id(&self, url: &str) -> CredentialId {
         let hash = blake3::hash(&codec::encode(&(url, self)));
-        CredentialId(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")))
+        CredentialId(u64::from_be_bytes(
+            *hash.as_bytes().first_chunk().expect("a hash has 32 bytes"),
+        ))
     }
 }
 
@@ -103,20 +105,27 @@ impl IssuerKeys {
 
     /// Reads the result of `stored`. Sets that cannot be read are fetched again.
     pub(crate) fn open(stored: &[u8]) -> Self {
-        let sets: Vec<(String, Option<String>, Option<KeySet>)> =
-            stored.strip_prefix(&[VERSION]).and_then(|bytes| codec::decode(bytes).ok()).unwrap_or_default();
-        let issuers =
-            sets.into_iter().map(|(url, pinned, set)| (url, IssuerState { pinned, set, ..Default::default() }));
+        let sets: Vec<(String, Option<String>, Option<KeySet>)> = stored
+            .strip_prefix(&[VERSION])
+            .and_then(|bytes| codec::decode(bytes).ok())
+            .unwrap_or_default();
+        let issuers = sets
+            .into_iter()
+            .map(|(url, pinned, set)| (url, IssuerState { pinned, set, ..Default::default() }));
         Self { issuers: issuers.collect(), ..Self::default() }
     }
 
     pub(crate) fn stored(&self) -> Bytes {
-        let sets: Vec<_> = self.issuers.iter().map(|(url, issuer)| (url, &issuer.pinned, &issuer.set)).collect();
+        let sets: Vec<_> =
+            self.issuers.iter().map(|(url, issuer)| (url, &issuer.pinned, &issuer.set)).collect();
         [&[VERSION][..], &codec::encode(&sets)].concat().into()
     }
 
     /// Takes over the issuers of a policy: the URL of each, and its pinned keys.
-    pub(crate) fn follow<'a>(&mut self, issuers: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) {
+    pub(crate) fn follow<'a>(
+        &mut self,
+        issuers: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
+    ) {
         let mut before = std::mem::take(&mut self.issuers);
         for (url, pinned) in issuers {
             let kept = before.remove(url).filter(|issuer| issuer.pinned.as_deref() == pinned);
@@ -127,7 +136,11 @@ impl IssuerKeys {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.issuers.values().filter(|issuer| issuer.in_flight.is_none()).map(|issuer| issuer.due).min()
+        self.issuers
+            .values()
+            .filter(|issuer| issuer.in_flight.is_none())
+            .map(|issuer| issuer.due)
+            .min()
     }
 
     /// Begins the fetches that are due.
@@ -139,7 +152,11 @@ impl IssuerKeys {
                 issuer.in_flight = Some(self.fetches_count);
                 issuer.began = now;
                 issuer.due = now.instant + FETCH_EVERY;
-                fetches.push(KeyFetch { number: self.fetches_count, url: url.clone(), pinned: issuer.pinned.clone() });
+                fetches.push(KeyFetch {
+                    number: self.fetches_count,
+                    url: url.clone(),
+                    pinned: issuer.pinned.clone(),
+                });
             }
         }
         fetches
@@ -147,13 +164,20 @@ impl IssuerKeys {
 
     /// Takes the outcome of a fetch. Returns whether there is a new set to store.
     pub(crate) fn take(&mut self, fetched: FetchedKeys) -> bool {
-        let found = self.issuers.iter_mut().find(|(_, issuer)| issuer.in_flight == Some(fetched.number));
+        let found =
+            self.issuers.iter_mut().find(|(_, issuer)| issuer.in_flight == Some(fetched.number));
         let Some((url, issuer)) = found else { return false };
         issuer.in_flight = None;
         match fetched.keys {
             Ok(keys) => {
-                if issuer.failure.take().is_some() || issuer.set.as_ref().is_none_or(|set| set.keys != keys) {
-                    tracing::info!(issuer = url, count = keys.len(), "fetched the keys of an issuer");
+                if issuer.failure.take().is_some()
+                    || issuer.set.as_ref().is_none_or(|set| set.keys != keys)
+                {
+                    tracing::info!(
+                        issuer = url,
+                        count = keys.len(),
+                        "fetched the keys of an issuer"
+                    );
                 }
                 issuer.set = Some(KeySet { date: issuer.began.wall, keys });
                 self.list_keys();
@@ -199,11 +223,15 @@ impl IssuerKeys {
     pub fn missing_key(&self, url: &str, issued_at: WallTime, now: WallTime) -> RequestError {
         let is_complete = |issuer: &IssuerState| {
             let published_by = issued_at.0.saturating_add(CLOCK_AHEAD_MS_MAX);
-            issuer.trusted(now).is_some_and(|set| issuer.pinned.is_some() || published_by <= set.date.0)
+            issuer
+                .trusted(now)
+                .is_some_and(|set| issuer.pinned.is_some() || published_by <= set.date.0)
         };
         let issuer = self.issuers.get(url);
         if issuer.is_some_and(is_complete) {
-            return RequestError::Unauthenticated { reason: format!("its key is not among those of {url}") };
+            return RequestError::Unauthenticated {
+                reason: format!("its key is not among those of {url}"),
+            };
         }
         let reason = match issuer.and_then(|issuer| issuer.failure.as_ref()) {
             Some(_) => format!("this node cannot fetch the keys of {url}; `shoal status` says why"),
@@ -213,9 +241,17 @@ impl IssuerKeys {
     }
 
     /// Checks that the key which has verified a token is still trusted; `None` if no issuer has that key.
-    pub(crate) fn check(&self, key: CredentialId, now: WallTime) -> Option<Result<(), RequestError>> {
-        let outdated = || RequestError::NotServing { reason: "this node's keys of the issuer are outdated".into() };
-        self.dates.get(&key).map(|date| if is_recent(*date, now) { Ok(()) } else { Err(outdated()) })
+    pub(crate) fn check(
+        &self,
+        key: CredentialId,
+        now: WallTime,
+    ) -> Option<Result<(), RequestError>> {
+        let outdated = || RequestError::NotServing {
+            reason: "this node's keys of the issuer are outdated".into(),
+        };
+        self.dates
+            .get(&key)
+            .map(|date| if is_recent(*date, now) { Ok(()) } else { Err(outdated()) })
     }
 
     /// Returns a warning for each issuer whose users cannot log in at this node, now or within a day.
@@ -229,18 +265,25 @@ impl IssuerKeys {
                 None => "it refuses all users of that issuer".to_owned(),
             };
             if let Some(reason) = &issuer.failure {
-                return Some(format!("{node} cannot fetch the keys of {url} ({reason}): {consequence}"));
+                return Some(format!(
+                    "{node} cannot fetch the keys of {url} ({reason}): {consequence}"
+                ));
             }
             let is_useless = !issuer.set.as_ref()?.is_usable();
-            is_useless.then(|| format!("{node} finds no key for RS256, ES256 or EdDSA at {url}: {consequence}"))
+            is_useless.then(|| {
+                format!("{node} finds no key for RS256, ES256 or EdDSA at {url}: {consequence}")
+            })
         };
         self.issuers.iter().filter_map(warning).collect()
     }
 
     pub(crate) fn metrics(&self, now: WallTime) -> [(&'static str, u64); 4] {
         let issuers = self.issuers.values();
-        let ages = issuers.clone().filter_map(|issuer| Some(age(issuer.set.as_ref()?.date, now).as_secs()));
-        let without_keys = issuers.filter(|issuer| !issuer.trusted(now).is_some_and(KeySet::is_usable));
+        let ages = issuers
+            .clone()
+            .filter_map(|issuer| Some(age(issuer.set.as_ref()?.date, now).as_secs()));
+        let without_keys =
+            issuers.filter(|issuer| !issuer.trusted(now).is_some_and(KeySet::is_usable));
         [
             ("issuer_fetches", self.fetches_count),
             ("issuer_fetch_failures", self.failures_count),
@@ -250,8 +293,11 @@ impl IssuerKeys {
     }
 
     fn list_keys(&mut self) {
-        let sets = self.issuers.iter().filter_map(|(url, issuer)| Some((url, issuer.set.as_ref()?)));
-        self.dates = sets.flat_map(|(url, set)| set.keys.iter().map(|one| (one.key.id(url), set.date))).collect();
+        let sets =
+            self.issuers.iter().filter_map(|(url, issuer)| Some((url, issuer.set.as_ref()?)));
+        self.dates = sets
+            .flat_map(|(url, set)| set.keys.iter().map(|one| (one.key.id(url), set.date)))
+            .collect();
     }
 }
 
@@ -318,12 +364,16 @@ mod tests {
     }
 
     fn verdict(issuers: &IssuerKeys, byte: u8, now: WallTime) -> Option<&'static str> {
-        issuers.check(key(byte).key.id(URL), now).map(|checked| checked.map_or_else(|error| error.code(), |()| "ok"))
+        issuers
+            .check(key(byte).key.id(URL), now)
+            .map(|checked| checked.map_or_else(|error| error.code(), |()| "ok"))
     }
 
     #[test]
     fn keys_are_fetched_every_10_minutes_and_for_unknown_ones_or_after_failures_every_10_seconds() {
-        for (is_flooded, byte, expected) in [(false, Some(1), 2), (true, Some(1), 120), (false, None, 120)] {
+        for (is_flooded, byte, expected) in
+            [(false, Some(1), 2), (true, Some(1), 120), (false, None, 120)]
+        {
             let mut issuers = started(&[]);
             for second in 0..1_200 {
                 if is_flooded {
@@ -346,14 +396,18 @@ mod tests {
         let mut issuers = started(&issuers.stored());
         assert!(fetch(&mut issuers, 60, None));
         assert!(
-            issuers.warnings("n1", at(60).wall)[0].ends_with("(down): it uses the cached keys for another 1439 min")
+            issuers.warnings("n1", at(60).wall)[0]
+                .ends_with("(down): it uses the cached keys for another 1439 min")
         );
         assert_eq!(
             (issuers.of(URL, at(86_399).wall), verdict(&issuers, 1, at(86_399).wall)),
             (&[key(1)][..], Some("ok"))
         );
         for now in [at(86_400).wall, WallTime(0)] {
-            assert_eq!((issuers.of(URL, now).len(), verdict(&issuers, 1, now)), (0, Some("not_serving")));
+            assert_eq!(
+                (issuers.of(URL, now).len(), verdict(&issuers, 1, now)),
+                (0, Some("not_serving"))
+            );
             assert_eq!(issuers.missing_key(URL, WallTime(0), now).code(), "not_serving");
             assert_eq!(issuers.metrics(now)[3], ("issuers_without_keys", 1));
         }
@@ -362,7 +416,9 @@ mod tests {
     #[test]
     fn only_a_set_that_is_newer_than_a_token_refuses_its_key() {
         let mut issuers = started(&[]);
-        let code = |issuers: &IssuerKeys, issued| issuers.missing_key(URL, at(issued).wall, at(200).wall).code();
+        let code = |issuers: &IssuerKeys, issued| {
+            issuers.missing_key(URL, at(issued).wall, at(200).wall).code()
+        };
         assert_eq!(code(&issuers, 0), "not_serving");
         fetch(&mut issuers, 100, Some(1));
         assert_eq!(

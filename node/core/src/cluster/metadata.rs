@@ -127,9 +127,10 @@ impl ClusterMetadata {
         note: Option<&[u8]>,
     ) -> Result<Self, StateError> {
         let (checkpoint, state) = MetadataCheckpoint::open(blobs)?;
-        let noted_spreading: Vec<KeyspaceId> = note.map_or(Ok(Vec::new()), codec::decode).map_err(|error| {
-            StateError::Malformed { reason: format!("cannot read the list of new keyspaces: {error}") }
-        })?;
+        let noted_spreading: Vec<KeyspaceId> =
+            note.map_or(Ok(Vec::new()), codec::decode).map_err(|error| StateError::Malformed {
+                reason: format!("cannot read the list of new keyspaces: {error}"),
+            })?;
         let node = config.node;
         let incarnation = config.incarnation;
         let mut changes = Changes::new(node, incarnation);
@@ -156,17 +157,27 @@ impl ClusterMetadata {
     /// `Tick`.
     pub fn handle(&mut self, now: Now, input: MetadataInput, out: &mut Vec<MetadataEffect>) {
         match input {
-            MetadataInput::PeerUp { node, role, incarnation } => self.peers.up(node, role, incarnation),
+            MetadataInput::PeerUp { node, role, incarnation } => {
+                self.peers.up(node, role, incarnation)
+            }
             MetadataInput::PeerDown(node) => self.peers.down(node),
             MetadataInput::Differs(node) => self.peers.differs(node),
             MetadataInput::SeedFound { seed, node } => self.formation.seed_found(seed, node),
-            MetadataInput::Request { from, request, body } => self.on_request(from, request, body, out),
-            MetadataInput::Response { from, round, response } => self.on_response(from, round, response, out),
+            MetadataInput::Request { from, request, body } => {
+                self.on_request(from, request, body, out)
+            }
+            MetadataInput::Response { from, round, response } => {
+                self.on_response(from, round, response, out)
+            }
             MetadataInput::Heard { from, state } => _ = self.learn(from, None, &state, out),
-            MetadataInput::Replaced { incarnation, is_intact } => self.replaced(incarnation, is_intact),
+            MetadataInput::Replaced { incarnation, is_intact } => {
+                self.replaced(incarnation, is_intact)
+            }
             MetadataInput::Proven => self.changes.proven(),
             MetadataInput::Fenced { layouts } => self.attest(|state, store| {
-                layouts.into_iter().fold(false, |new, layout| state.fence(Fenced { store, layout }) | new)
+                layouts
+                    .into_iter()
+                    .fold(false, |new, layout| state.fence(Fenced { store, layout }) | new)
             }),
             MetadataInput::Synced { from, to, class, stores } => {
                 self.attest(|state, store| state.sync(Synced { store, from, to, class, stores }));
@@ -175,12 +186,16 @@ impl ClusterMetadata {
                 let me = self.node;
                 self.attest(|state, store| is_partial && state.losses.partial.insert(store));
                 self.attest(|state, _| {
-                    may_vote && state.may_publish() && state.publish(&Intent::default(), |node| node == me)
+                    may_vote
+                        && state.may_publish()
+                        && state.publish(&Intent::default(), |node| node == me)
                 });
             }
             MetadataInput::Retire { layout } => self.attest(|state, _| state.retire(layout)),
             MetadataInput::Stability(news) => self.attest(|state, _| state.note_stability(&news)),
-            MetadataInput::Index(id, news) => self.attest(|state, _| state.note_index_evidence(id, news)),
+            MetadataInput::Index(id, news) => {
+                self.attest(|state, _| state.note_index_evidence(id, news))
+            }
             MetadataInput::Persisted { version } => self.persisted(version, out),
             MetadataInput::Change(change) => {
                 let request = change.request;
@@ -193,7 +208,9 @@ impl ClusterMetadata {
                 let request = change.request;
                 match self.intents.begin(change, &self.copies.working) {
                     Ok(()) => self.peers.all_differ(),
-                    Err(error) => out.push(MetadataEffect::Intended { request, result: Err(error) }),
+                    Err(error) => {
+                        out.push(MetadataEffect::Intended { request, result: Err(error) })
+                    }
                 }
             }
             MetadataInput::Tick => {}
@@ -205,7 +222,11 @@ impl ClusterMetadata {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let compare = self.peers.is_any_up().then_some(self.next_compare);
-        let parts = [self.peers.next_deadline(), self.changes.next_deadline(), self.joining.next_deadline()];
+        let parts = [
+            self.peers.next_deadline(),
+            self.changes.next_deadline(),
+            self.joining.next_deadline(),
+        ];
         parts.into_iter().chain([compare, self.intents.next_deadline()]).flatten().min()
     }
 
@@ -343,7 +364,9 @@ impl ClusterMetadata {
     /// Records a statement of this store in the state, if this is its node's newest store.
     fn attest(&mut self, change: impl FnOnce(&mut MetadataState, Actor) -> bool) {
         let working = &mut self.copies.working;
-        if working.incarnation(self.node) == Some(self.incarnation) && change(working, self.incarnation) {
+        if working.incarnation(self.node) == Some(self.incarnation)
+            && change(working, self.incarnation)
+        {
             self.copies.version += 1;
         }
     }
@@ -368,7 +391,9 @@ impl ClusterMetadata {
     }
 
     fn persisted(&mut self, version: u64, out: &mut Vec<MetadataEffect>) {
-        if let Some((_, state, encoded)) = self.copies.persisting.take_if(|(persisting, ..)| *persisting == version) {
+        if let Some((_, state, encoded)) =
+            self.copies.persisting.take_if(|(persisting, ..)| *persisting == version)
+        {
             self.copies.show(version, state, encoded);
             self.was_newest |= self.copies.durable.incarnation(self.node) == Some(self.incarnation);
             self.changes.stored(self.node, self.incarnation, &self.copies.durable);
@@ -405,8 +430,16 @@ impl ClusterMetadata {
             self.copies.version += 1;
         }
 
-        out.extend(verdicts.into_iter().map(|(request, verdict)| MetadataEffect::Verdict { request, verdict }));
-        out.extend(intended.into_iter().map(|(request, result)| MetadataEffect::Intended { request, result }));
+        out.extend(
+            verdicts
+                .into_iter()
+                .map(|(request, verdict)| MetadataEffect::Verdict { request, verdict }),
+        );
+        out.extend(
+            intended
+                .into_iter()
+                .map(|(request, result)| MetadataEffect::Intended { request, result }),
+        );
 
         if !self.changes.spreading().eq(self.noted_spreading.iter().copied()) {
             self.noted_spreading = self.changes.spreading().collect();

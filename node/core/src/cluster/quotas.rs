@@ -20,7 +20,9 @@ use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::error::{Quota, RequestError};
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 use shoal_protocol::object::{Object, merge};
-use shoal_protocol::quota::{QuotaInfo, QuotaScope, QuotaTarget, SEPARATORS, Subtree, SubtreeBytes, is_deleted};
+use shoal_protocol::quota::{
+    QuotaInfo, QuotaScope, QuotaTarget, SEPARATORS, Subtree, SubtreeBytes, is_deleted,
+};
 use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
@@ -84,7 +86,8 @@ impl Quotas {
             }
 
             // The removal of a few bytes can bring kilobytes about writes that never come.
-            let adds_little = merged.history_weight() <= current.history_weight() + FAR_HISTORY_BYTES_MAX;
+            let adds_little =
+                merged.history_weight() <= current.history_weight() + FAR_HISTORY_BYTES_MAX;
             let frees = delta.is_removal() && adds_little && current.is_reduced_by(delta);
             if let Some(Excess { error, is_far }) = excess {
                 let revives = is_live(&merged) && !is_live(current);
@@ -105,7 +108,11 @@ impl Quotas {
 
         // This must not exceed the true growth, or a write could be refused below its limit.
         let growth = if current.context().is_empty() {
-            if is_live(delta) { (key_bytes + live_bytes(delta, delta.encode().len())) as i64 } else { 0 }
+            if is_live(delta) {
+                (key_bytes + live_bytes(delta, delta.encode().len())) as i64
+            } else {
+                0
+            }
         } else if delta.is_removal() || delta.has_removed_parts() {
             i64::MIN
         } else {
@@ -124,19 +131,27 @@ impl Quotas {
         brings_content: bool,
     ) -> Result<(), RequestError> {
         let excess = self.excess(now, &self.limits_of(place), bytes);
-        excess.filter(|excess| brings_content || excess.is_far).map_or(Ok(()), |excess| Err(excess.error))
+        excess
+            .filter(|excess| brings_content || excess.is_far)
+            .map_or(Ok(()), |excess| Err(excess.error))
     }
 
     /// Notes a delta that another replica has admitted. A removal may have undone what this node has admitted.
     pub(crate) fn note_merged(&self, now: Instant, key: &RowKey, delta: &Object) {
-        if self.limits.contains_key(&key.keyspace()) && (delta.is_removal() || delta.has_removed_parts()) {
+        if self.limits.contains_key(&key.keyspace())
+            && (delta.is_removal() || delta.has_removed_parts())
+        {
             let limits = self.limits_of(&key.place());
             self.ledger().grow(now, &limits, i64::MIN);
         }
     }
 
     /// Replaces the limits. Returns whether they have changed; older clones must then be replaced.
-    pub(crate) fn set_limits(&mut self, now: Instant, limits: BTreeMap<KeyspaceId, KeyspaceQuotas>) -> bool {
+    pub(crate) fn set_limits(
+        &mut self,
+        now: Instant,
+        limits: BTreeMap<KeyspaceId, KeyspaceQuotas>,
+    ) -> bool {
         if *self.limits == limits {
             return false;
         }
@@ -185,7 +200,8 @@ impl Quotas {
         let info = |(keyspace, target, limit_bytes): (_, &QuotaTarget, _)| {
             let (fullest, exceeded, deleted_bytes) = ledger.summary(keyspace, target);
             let used_bytes = fullest.as_ref().map(|(bytes, _)| *bytes);
-            let fullest = fullest.map(|(_, name)| QuotaTarget::One(name)).filter(|fullest| fullest != target);
+            let fullest =
+                fullest.map(|(_, name)| QuotaTarget::One(name)).filter(|fullest| fullest != target);
             let fullest = fullest.map(|fullest| self.scope(keyspace, fullest));
             QuotaInfo {
                 scope: self.scope(keyspace, target.clone()),
@@ -211,9 +227,14 @@ impl Quotas {
             let used = self.ledger().attempt(now, limit, bytes as u64);
             Some((used.checked_sub(limit.bytes)? >= limit.bytes.max(FAR_BYTES_MIN), limit))
         });
-        let (is_far, SubtreeLimit { subtree, bytes, .. }) = reached.max_by_key(|(is_far, _)| *is_far)?;
-        let scope = self.scope(subtree.keyspace, QuotaTarget::One(subtree.collection.clone())).to_string();
-        Some(Excess { error: RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope, limit: *bytes }, is_far })
+        let (is_far, SubtreeLimit { subtree, bytes, .. }) =
+            reached.max_by_key(|(is_far, _)| *is_far)?;
+        let scope =
+            self.scope(subtree.keyspace, QuotaTarget::One(subtree.collection.clone())).to_string();
+        Some(Excess {
+            error: RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope, limit: *bytes },
+            is_far,
+        })
     }
 
     /// Returns the limits of all subtrees that contain a place, the outermost first.
@@ -221,26 +242,32 @@ impl Quotas {
         if !self.limits.contains_key(keyspace) {
             return Vec::new();
         }
-        let ends = (0..=collection.len())
-            .filter(|end| *end == 0 || collection.get(*end).is_none_or(|next| SEPARATORS.contains(next)));
-        ends.filter_map(|end| self.limit_of(&Subtree { keyspace: *keyspace, collection: collection.slice(..end) }))
-            .collect()
+        let ends = (0..=collection.len()).filter(|end| {
+            *end == 0 || collection.get(*end).is_none_or(|next| SEPARATORS.contains(next))
+        });
+        ends.filter_map(|end| {
+            self.limit_of(&Subtree { keyspace: *keyspace, collection: collection.slice(..end) })
+        })
+        .collect()
     }
 
     /// Returns the subtree's own limit, or else that of its pattern.
     fn limit_of(&self, subtree: &Subtree) -> Option<SubtreeLimit> {
         let limits = &self.limits.get(&subtree.keyspace)?.limits;
         let name = &subtree.collection;
-        let (target, bytes) = limits.get_key_value(&QuotaTarget::One(name.clone())).or_else(|| {
-            // A separator at the very beginning ends no segment.
-            let last = name.get(1..)?.iter().rposition(|byte| SEPARATORS.contains(byte));
-            limits.get_key_value(&QuotaTarget::Each(name.slice(..last.map_or(0, |at| at + 2))))
-        })?;
+        let (target, bytes) =
+            limits.get_key_value(&QuotaTarget::One(name.clone())).or_else(|| {
+                // A separator at the very beginning ends no segment.
+                let last = name.get(1..)?.iter().rposition(|byte| SEPARATORS.contains(byte));
+                limits.get_key_value(&QuotaTarget::Each(name.slice(..last.map_or(0, |at| at + 2))))
+            })?;
         Some(SubtreeLimit { subtree: subtree.clone(), target: target.clone(), bytes: *bytes })
     }
 
     fn each(&self) -> impl Iterator<Item = (KeyspaceId, &QuotaTarget, u64)> {
-        self.limits.iter().flat_map(|(id, one)| one.limits.iter().map(|(target, bytes)| (*id, target, *bytes)))
+        self.limits
+            .iter()
+            .flat_map(|(id, one)| one.limits.iter().map(|(target, bytes)| (*id, target, *bytes)))
     }
 
     fn scope(&self, keyspace: KeyspaceId, target: QuotaTarget) -> QuotaScope {

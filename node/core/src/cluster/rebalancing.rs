@@ -65,7 +65,13 @@ pub(crate) struct Rebalancing {
 
 impl Rebalancing {
     /// Handles one input, and appends the effects to `out` in order.
-    pub(crate) fn handle(&mut self, now: Instant, view: &RebalancingView<'_>, input: Input, out: &mut Vec<Effect>) {
+    pub(crate) fn handle(
+        &mut self,
+        now: Instant,
+        view: &RebalancingView<'_>,
+        input: Input,
+        out: &mut Vec<Effect>,
+    ) {
         match input {
             Input::Tick => {
                 if std::mem::take(&mut self.is_due) {
@@ -78,11 +84,15 @@ impl Rebalancing {
             }
             Input::Leased | Input::MemberDown => self.is_due = true,
             Input::Pulled { partition, from } => self.is_due |= self.pulls.done((partition, from)),
-            Input::NotPulled { partition, from } => self.is_due |= self.pulls.failed(now, (partition, from)),
+            Input::NotPulled { partition, from } => {
+                self.is_due |= self.pulls.failed(now, (partition, from))
+            }
             Input::LayoutsChanged => self.dropped.layouts_changed(view, out),
             Input::StoreReopened => dropped::search(view, out),
             Input::Listed(partitions) => self.dropped.listed(view, partitions, out),
-            Input::Equal { partition, with } => self.dropped.handed_over(view, partition, with, out),
+            Input::Equal { partition, with } => {
+                self.dropped.handed_over(view, partition, with, out)
+            }
             Input::LossNoted => self.dropped.drop_rows(view, out),
             Input::Dropping { cell, id, partition } => self.dropped.began(cell, id, partition),
             Input::Dropped { cell, id } => self.is_due |= self.dropped.finished(cell, id),

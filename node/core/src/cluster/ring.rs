@@ -52,7 +52,9 @@ impl Ring {
         let mut shared = BTreeMap::new();
         for number in intent.areas.keys().copied().chain([0]) {
             let regions = intent.regions_of(number);
-            let ring = shared.entry(regions.to_vec()).or_insert_with(|| Arc::new(AreaRing::new(intent, regions)));
+            let ring = shared
+                .entry(regions.to_vec())
+                .or_insert_with(|| Arc::new(AreaRing::new(intent, regions)));
             areas.insert(number, Arc::clone(ring));
         }
         let no_area = Arc::new(AreaRing::new(intent, &[]));
@@ -63,7 +65,9 @@ impl Ring {
     /// there, so it needs no quorum of its own, and nothing moves.
     fn adopt_new_areas(&mut self, target: &Self) {
         for (number, record) in &target.layout.intent().areas {
-            if self.layout.intent().areas.get(number).map_or(0, |own| own.generation) < record.generation {
+            if self.layout.intent().areas.get(number).map_or(0, |own| own.generation)
+                < record.generation
+            {
                 self.areas.insert(*number, Arc::clone(&target.areas[number]));
             }
         }
@@ -76,7 +80,9 @@ impl Ring {
     /// Returns whether the area of a class is newer than this layout. Its holders need not be members here.
     #[must_use]
     pub fn predates(&self, class: ReplicationClass, target: &Self) -> bool {
-        let generation = |ring: &Self| ring.layout.intent().areas.get(&class.area).map_or(0, |one| one.generation);
+        let generation = |ring: &Self| {
+            ring.layout.intent().areas.get(&class.area).map_or(0, |one| one.generation)
+        };
         generation(self) < generation(target)
     }
 
@@ -93,7 +99,10 @@ impl Ring {
     }
 
     /// Returns the replica sets of a partition, in the order of its area. There is at least one.
-    pub fn sets(&self, partition: Partition) -> impl ExactSizeIterator<Item = ReplicaSet<'_>> + Clone {
+    pub fn sets(
+        &self,
+        partition: Partition,
+    ) -> impl ExactSizeIterator<Item = ReplicaSet<'_>> + Clone {
         self.area(partition.class).sets(partition.class, partition.index)
     }
 

@@ -76,7 +76,8 @@ impl SetAside {
                 self.current.contains(&node)
                     && view.alive.contains(&node)
                     && view.gossip.member(node).is_some_and(|member| {
-                        member.condition == MemberCondition::Working || member.incarnation() == named
+                        member.condition == MemberCondition::Working
+                            || member.incarnation() == named
                     })
             };
             for partition in view.metadata.state().classes().into_iter().flat_map(partitions) {
@@ -85,7 +86,8 @@ impl SetAside {
                 if holders.len() == 1 {
                     return only_copy();
                 }
-                let complete_count = |nodes: &[NodeId]| nodes.iter().filter(|node| is_complete(**node)).count();
+                let complete_count =
+                    |nodes: &[NodeId]| nodes.iter().filter(|node| is_complete(**node)).count();
                 is_covered &= if needs_all {
                     let is_short = ring.is_short(partition, own, |node| node != view.me);
                     let sources = ring.recovery_sources(partition, view.me, is_short);
@@ -100,8 +102,10 @@ impl SetAside {
         if rings.target().layout().members().iter().all(|node| *node == view.me) {
             return only_copy();
         }
-        (is_covered && !self.current.is_empty())
-            .then(|| Ending::SetAside { is_refilled: rings.lists(view.me), damaged: self.damaged.clone() })
+        (is_covered && !self.current.is_empty()).then(|| Ending::SetAside {
+            is_refilled: rings.lists(view.me),
+            damaged: self.damaged.clone(),
+        })
     }
 }
 

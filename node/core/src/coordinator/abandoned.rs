@@ -57,7 +57,10 @@ impl AbandonedPages {
 impl<T: Copy> Coordinator<T> {
     /// Cancels the requests that a watch has made under an earlier view. It asks again, and they would wait for minutes.
     pub(crate) fn abandon_outdated_poll(&mut self, cluster: ClusterView<'_>, id: OpId) {
-        if self.ops.get(&id).is_some_and(|entry| matches!(entry.op, Op::Watch(_)) && entry.view != cluster.view)
+        if self
+            .ops
+            .get(&id)
+            .is_some_and(|entry| matches!(entry.op, Op::Watch(_)) && entry.view != cluster.view)
             && let Some(entry) = self.ops.remove(&id)
         {
             self.abandon_requests(cluster.now.instant, &entry);
@@ -96,13 +99,21 @@ impl<T: Copy> Coordinator<T> {
                     horizon: sent.horizon,
                     caller: ended.caller,
                 });
-            } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_) | Op::Watch(_)) {
+            } else if matches!(
+                ended.op,
+                Op::Read(_) | Op::Write(_) | Op::Proposing(_) | Op::Watch(_)
+            ) {
                 self.flow.withdraw(request_id);
-            } else if matches!(ended.op, Op::Scan(_)) && !self.flow.withdraw(request_id) && is_abandoned {
+            } else if matches!(ended.op, Op::Scan(_))
+                && !self.flow.withdraw(request_id)
+                && is_abandoned
+            {
                 let mut reservation = ended.reservation.account().reservation();
                 reservation.set(page_bytes);
                 let until = ended.deadline.max(now + RESPONSE_WITHIN);
-                self.abandoned.0.insert(request_id, AbandonedPage { replica: sent.to, until, reservation });
+                self.abandoned
+                    .0
+                    .insert(request_id, AbandonedPage { replica: sent.to, until, reservation });
             }
         }
     }

@@ -17,7 +17,9 @@ use shoal_protocol::transaction::Transaction;
 
 use self::queued::PendingCall;
 use self::shedding::{Permit, RequestClass};
-use super::{Call, ClusterView, Coordinator, Effect, GroupCall, OP_BYTES, OVERLOADED, Origin, ReplySlot};
+use super::{
+    Call, ClusterView, Coordinator, Effect, GroupCall, OP_BYTES, OVERLOADED, Origin, ReplySlot,
+};
 use crate::admission::{Account, QUANTUM_BYTES, WatchDemand};
 use crate::quorum::op::Op;
 use crate::quorum::validate;
@@ -29,7 +31,13 @@ use crate::task::{Execution, Task};
 
 impl<T: Copy> Coordinator<T> {
     /// Starts a request of a client. For a batch, see `start_batch`.
-    pub fn start(&mut self, cluster: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
+    pub fn start(
+        &mut self,
+        cluster: ClusterView<'_>,
+        from: T,
+        call: Call,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let reply = match RequestClass::of(&call.request, cluster.keyspaces) {
             Some(class) => self.reply_slot(cluster.now.instant, class, from, &call),
             None => Some(ReplySlot::outside(from, &call.account)),
@@ -52,7 +60,12 @@ impl<T: Copy> Coordinator<T> {
             return out.push(shed(from, &client.account));
         };
         match check_batch(&items) {
-            Ok(()) => self.start_task(cluster, reply, client.with(Task::Batch(Box::new(Batch::new(items)))), out),
+            Ok(()) => self.start_task(
+                cluster,
+                reply,
+                client.with(Task::Batch(Box::new(Batch::new(items)))),
+                out,
+            ),
             Err(error) => self.deliver(cluster, reply, Err(error), out),
         }
     }
@@ -66,7 +79,9 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let (client, transaction) = call.split();
-        let Some(reply) = self.reply_slot(cluster.now.instant, RequestClass::Transaction, from, &client) else {
+        let Some(reply) =
+            self.reply_slot(cluster.now.instant, RequestClass::Transaction, from, &client)
+        else {
             return out.push(shed(from, &client.account));
         };
         self.quantum.spend(client.account.tenant(), transaction.written_bytes());
@@ -85,20 +100,35 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let (client, request) = call.split();
-        let Some(reply) = self.reply_slot(cluster.now.instant, RequestClass::Proposal, from, &client) else {
+        let Some(reply) =
+            self.reply_slot(cluster.now.instant, RequestClass::Proposal, from, &client)
+        else {
             return out.push(shed(from, &client.account));
         };
         match GroupTask::new(request, client.rights.user()) {
-            Ok(task) => self.start_task(cluster, reply, client.with(Task::Group(Box::new(task))), out),
+            Ok(task) => {
+                self.start_task(cluster, reply, client.with(Task::Group(Box::new(task))), out)
+            }
             Err(error) => self.deliver(cluster, reply, Err(error), out),
         }
     }
 
     /// Returns the place for the response to a client's new request; `None` if the request is shed.
-    fn reply_slot<R>(&mut self, now: Instant, class: RequestClass, from: T, call: &Call<R>) -> Option<ReplySlot<T>> {
-        let abandoned_count = |tenant| self.abandoned.bytes_of(tenant).div_ceil(self.budget.merged_response_bytes());
+    fn reply_slot<R>(
+        &mut self,
+        now: Instant,
+        class: RequestClass,
+        from: T,
+        call: &Call<R>,
+    ) -> Option<ReplySlot<T>> {
+        let abandoned_count =
+            |tenant| self.abandoned.bytes_of(tenant).div_ceil(self.budget.merged_response_bytes());
         let permit = self.shedding.admit(now, class, call, abandoned_count)?;
-        Some(ReplySlot { origin: Origin::Outside(Some(permit)), caller: from, reservation: call.account.reservation() })
+        Some(ReplySlot {
+            origin: Origin::Outside(Some(permit)),
+            caller: from,
+            reservation: call.account.reservation(),
+        })
     }
 
     /// Returns the permits of the selected client requests that have no response yet.
@@ -128,7 +158,12 @@ impl<T: Copy> Coordinator<T> {
         {
             self.quantum.spend(call.account.tenant(), call.request.written_bytes());
             let (client, request) = call.split();
-            return self.start_task(cluster, reply, client.with(Task::Gated(Box::new(Gated::new(need, request)))), out);
+            return self.start_task(
+                cluster,
+                reply,
+                client.with(Task::Gated(Box::new(Gated::new(need, request)))),
+                out,
+            );
         }
 
         // A scan takes its memory in `start_waiting`.
@@ -158,13 +193,19 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts a request that has waited in the backlog. Refuses it if its deadline has passed, or if it is a
     /// read and the response of its batch is full.
-    fn start_late(&mut self, cluster: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
+    fn start_late(
+        &mut self,
+        cluster: ClusterView<'_>,
+        late: PendingCall<T>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let PendingCall { reply, call, .. } = late;
         self.quantum.spend(call.account.tenant(), 0);
         let refusal = if call.deadline <= cluster.now.instant {
             Some(RequestError::overloaded(Resource::Cpu))
         } else {
-            self.refusal_of_batch(reply.origin).filter(|_| matches!(call.request, DataRequest::Get(_)))
+            self.refusal_of_batch(reply.origin)
+                .filter(|_| matches!(call.request, DataRequest::Get(_)))
         };
         match refusal {
             Some(error) => self.deliver(cluster, reply, Err(error), out),
@@ -173,7 +214,13 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Checks a request and starts its operation or task.
-    fn start_one(&mut self, cluster: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
+    fn start_one(
+        &mut self,
+        cluster: ClusterView<'_>,
+        reply: ReplySlot<T>,
+        call: Call,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let (client, mut request) = call.split();
         // Checking a request takes time, also if it is refused.
         self.quantum.spend(client.account.tenant(), start_bytes(&request));

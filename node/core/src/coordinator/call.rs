@@ -53,13 +53,25 @@ impl<T: Copy> ReplySlot<T> {
 
 impl<T: Copy> Coordinator<T> {
     /// Gives the caller the response that a step has found, and drops the operation if it has ended.
-    pub(super) fn respond_once(&mut self, cluster: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
+    pub(super) fn respond_once(
+        &mut self,
+        cluster: ClusterView<'_>,
+        id: OpId,
+        step: Step,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let parent = self.ops.get(&id).and_then(|entry| entry.origin?.task());
-        let parent = parent.and_then(|id| self.origin_of_settling(id).map_or(Some(id), |origin| origin.task()));
+        let parent = parent
+            .and_then(|id| self.origin_of_settling(id).map_or(Some(id), |origin| origin.task()));
         let is_for_page = parent.is_some_and(|scan| self.ops.get(&scan).is_some());
         let (Some(entry), now) = (self.ops.get_mut(&id), cluster.now.instant) else { return };
-        let (step, is_refused) = size::reserve(&mut entry.reservation, &entry.op, step, is_for_page);
-        let blocked = if let Op::Proposing(proposing) = &entry.op { proposing.blocked(cluster, &step) } else { None };
+        let (step, is_refused) =
+            size::reserve(&mut entry.reservation, &entry.op, step, is_for_page);
+        let blocked = if let Op::Proposing(proposing) = &entry.op {
+            proposing.blocked(cluster, &step)
+        } else {
+            None
+        };
         if matches!(step, Step::Respond(Ok(_))) && !matches!(entry.origin, Some(Origin::Relay(_))) {
             self.metrics.reached(&entry.op, now.since(entry.began));
         }
@@ -79,15 +91,25 @@ impl<T: Copy> Coordinator<T> {
             let reservation = std::mem::replace(&mut entry.reservation, rest);
             let reply = ReplySlot { origin, caller: entry.caller, reservation };
             let deadline = entry.deadline;
-            let read_after = if let Op::Write(write) = &mut entry.op { write.read_after.take() } else { None };
+            let read_after =
+                if let Op::Write(write) = &mut entry.op { write.read_after.take() } else { None };
             match (entry.op.unconfirmed_keyspace(), read_after, result) {
                 (_, Some((place, scope)), Ok(ClientResponse::Written(written))) => {
                     let task = ReadAfterWrite::new(*place, scope, written, entry.op.is_relaxed());
                     let node = Call::of_node(reply.reservation.account().clone(), deadline);
-                    self.start_task(cluster, reply, node.with(Task::ReadAfterWrite(Box::new(task))), out);
+                    self.start_task(
+                        cluster,
+                        reply,
+                        node.with(Task::ReadAfterWrite(Box::new(task))),
+                        out,
+                    );
                 }
                 (Some(keyspace), _, Ok(response)) => {
-                    let task = Task::Confirming(Box::new(Confirming::new(keyspace, entry.op.is_pinned(), response)));
+                    let task = Task::Confirming(Box::new(Confirming::new(
+                        keyspace,
+                        entry.op.is_pinned(),
+                        response,
+                    )));
                     let deadline = if entry.op.is_round() { now + READ_WITHIN } else { deadline };
                     let node = Call::of_node(reply.reservation.account().clone(), deadline);
                     self.start_task(cluster, reply, node.with(task), out);
@@ -113,7 +135,8 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let (node, blocked) = call.split();
-        let Some(id) = reply.origin.task().filter(|id| self.origin_of_settling(*id).is_some()) else {
+        let Some(id) = reply.origin.task().filter(|id| self.origin_of_settling(*id).is_some())
+        else {
             let task = Task::Settling(Box::new(IntentSettling::new(cluster.now.instant, blocked)));
             return self.start_task(cluster, reply, node.with(task), out);
         };
@@ -157,7 +180,11 @@ impl<T: Copy> Coordinator<T> {
                 // The scan has reserved memory for its whole page.
                 drop(reservation);
                 self.step(cluster, id, out, |op, cx| {
-                    if let Op::Scan(scan) = op { scan.on_read(cx, index, result) } else { Step::Pending }
+                    if let Op::Scan(scan) = op {
+                        scan.on_read(cx, index, result)
+                    } else {
+                        Step::Pending
+                    }
                 });
             }
             Origin::Task { id, index } => self.step_task(cluster, id, out, |task, cx| {
@@ -173,8 +200,14 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Begins further reads of the keys of a scan. A client with many requests gets one read at a time.
-    pub(super) fn read_rows(&mut self, cluster: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
-        while let Some(RunningOp { op: Op::Scan(scan), reservation, caller, deadline, .. }) = self.ops.get_mut(&id)
+    pub(super) fn read_rows(
+        &mut self,
+        cluster: ClusterView<'_>,
+        id: OpId,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        while let Some(RunningOp { op: Op::Scan(scan), reservation, caller, deadline, .. }) =
+            self.ops.get_mut(&id)
             && let is_busy = reservation.account().requests_count() >= CONFIRMED_ROWS_MAX
             && let Some((index, get)) = scan.begin_read(is_busy, self.budget.response_bytes_max())
         {
@@ -182,7 +215,8 @@ impl<T: Copy> Coordinator<T> {
             // The rights were checked for the scan.
             let call = Call::of_node(reservation.account().clone(), *deadline).with(read);
             let origin = Origin::Task { id, index };
-            let reply = ReplySlot { origin, caller: *caller, reservation: call.account.reservation() };
+            let reply =
+                ReplySlot { origin, caller: *caller, reservation: call.account.reservation() };
             self.admit(cluster, reply, call, out);
         }
     }

@@ -84,7 +84,11 @@ impl WindowCounts {
     fn include(&mut self, other: Self) {
         let own = self.at(other.index);
         let other = other.at(self.index);
-        *self = Self { current: own.current + other.current, previous: own.previous + other.previous, ..own };
+        *self = Self {
+            current: own.current + other.current,
+            previous: own.previous + other.previous,
+            ..own
+        };
     }
 }
 
@@ -92,25 +96,38 @@ impl Counter {
     fn report(&self, count: u64, all_count: u64) -> HotCollection {
         let name = Bytes::copy_from_slice(&self.name);
         let (collection, key) = if self.is_key { (Bytes::new(), Some(name)) } else { (name, None) };
-        HotCollection { keyspace: self.keyspace, collection, key, share: count as f64 / all_count.max(1) as f64 }
+        HotCollection {
+            keyspace: self.keyspace,
+            collection,
+            key,
+            share: count as f64 / all_count.max(1) as f64,
+        }
     }
 }
 
 impl HotCollections {
     /// Counts a request. `collection` and `key` are empty if it names none.
-    pub(super) fn note(&mut self, now: Instant, keyspace: KeyspaceId, collection: &[u8], key: &[u8]) {
+    pub(super) fn note(
+        &mut self,
+        now: Instant,
+        keyspace: KeyspaceId,
+        collection: &[u8],
+        key: &[u8],
+    ) {
         let recent = WindowCounts::one(now);
         let is_key = collection.is_empty();
         let requested = if is_key { key } else { collection };
         self.requests_count += 1;
         self.recent.include(recent);
-        let is_its = |counter: &&mut Counter| counter.keyspace == keyspace && counter.name == requested;
+        let is_its =
+            |counter: &&mut Counter| counter.keyspace == keyspace && counter.name == requested;
         if let Some(counter) = self.counters.iter_mut().find(is_its) {
             counter.count += 1;
             counter.recent.include(recent);
         } else if !requested.is_empty() {
             // Most requests for keys get here, so the memory of the name is used again.
-            let (error, mut name) = self.make_room().map(|old| (old.count, old.name)).unwrap_or_default();
+            let (error, mut name) =
+                self.make_room().map(|old| (old.count, old.name)).unwrap_or_default();
             requested.clone_into(&mut name);
             self.counters.push(Counter { keyspace, name, is_key, count: error + 1, error, recent });
         }
@@ -130,7 +147,9 @@ impl HotCollections {
             sum.requests_count += one.requests_count;
             sum.recent.include(one.recent);
             for added in &one.counters {
-                let is_its = |known: &&mut Counter| (known.keyspace, &known.name) == (added.keyspace, &added.name);
+                let is_its = |known: &&mut Counter| {
+                    (known.keyspace, &known.name) == (added.keyspace, &added.name)
+                };
                 match sum.counters.iter_mut().find(is_its) {
                     Some(known) => {
                         known.count = known.count + added.count;
@@ -146,7 +165,8 @@ impl HotCollections {
 
     /// Returns the collections with the largest shares, the hottest first.
     pub(super) fn hottest(&self) -> Vec<HotCollection> {
-        let mut sure: Vec<_> = self.counters.iter().map(|one| (one.count.saturating_sub(one.error), one)).collect();
+        let mut sure: Vec<_> =
+            self.counters.iter().map(|one| (one.count.saturating_sub(one.error), one)).collect();
         sure.sort_by_key(|(count, _)| Reverse(*count));
         let shown = sure.into_iter().filter(|(count, _)| *count > 0).take(SHOWN_COUNT);
         shown.map(|(count, one)| one.report(count, self.requests_count)).collect()
@@ -157,7 +177,8 @@ impl HotCollections {
         let last = |counts: WindowCounts| counts.at(WindowCounts::one(now).index).previous;
         let all_count = last(self.recent);
         let counts = self.counters.iter().map(|one| (last(one.recent), one));
-        let hot = counts.filter(|(count, _)| *count >= HOT_PER_S_MIN * WINDOW_S && 3 * count > all_count);
+        let hot =
+            counts.filter(|(count, _)| *count >= HOT_PER_S_MIN * WINDOW_S && 3 * count > all_count);
         hot.map(|(count, one)| one.report(count, all_count)).collect()
     }
 
@@ -190,7 +211,12 @@ mod tests {
         let name = |hot: &HotCollections| hot.hottest().first().map(|one| one.collection.clone());
         for i in 0..100_000u32 {
             let other = i.to_be_bytes();
-            hot.note(Instant(0), KeyspaceId(1), if i.is_multiple_of(4) { b"everybody" } else { &other }, b"");
+            hot.note(
+                Instant(0),
+                KeyspaceId(1),
+                if i.is_multiple_of(4) { b"everybody" } else { &other },
+                b"",
+            );
         }
         assert_eq!(name(&hot).as_deref(), Some(&b"everybody"[..]));
         let share = hot.hottest()[0].share;
@@ -199,7 +225,11 @@ mod tests {
             hot.note(Instant(0), KeyspaceId(2), b"somebody", b"");
         }
         assert_eq!(name(&hot).as_deref(), Some(&b"somebody"[..]));
-        assert!(hot.hottest().iter().all(|one| one.keyspace == KeyspaceId(2)), "{:?}", hot.hottest());
+        assert!(
+            hot.hottest().iter().all(|one| one.keyspace == KeyspaceId(2)),
+            "{:?}",
+            hot.hottest()
+        );
     }
 
     #[test]
@@ -209,12 +239,19 @@ mod tests {
             let mut hot = HotCollections::default();
             for i in 0..requests_count {
                 let other = i.to_be_bytes();
-                hot.note(at(5), KeyspaceId(1), b"", if i.is_multiple_of(every) { b"star" } else { &other });
+                hot.note(
+                    at(5),
+                    KeyspaceId(1),
+                    b"",
+                    if i.is_multiple_of(every) { b"star" } else { &other },
+                );
             }
             HotCollections::sum([&hot, &hot].into_iter()).hot_spots(at(window))
         };
         assert_eq!(spots(1_000, 2, 6)[0].key.as_deref(), Some(&b"star"[..]));
-        assert!([spots(1_000, 2, 7), spots(900, 2, 6), spots(9_000, 4, 6)].iter().all(Vec::is_empty));
+        assert!(
+            [spots(1_000, 2, 7), spots(900, 2, 6), spots(9_000, 4, 6)].iter().all(Vec::is_empty)
+        );
     }
 
     #[test]

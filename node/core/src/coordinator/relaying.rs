@@ -23,25 +23,38 @@ impl<T: Copy> Coordinator<T> {
             Ok(write) => {
                 let mut reservation = call.account.reservation();
                 reservation.set(OP_BYTES + write.payload_bytes());
-                let reply = ReplySlot { origin: Origin::Relay(number), caller: self.no_caller, reservation };
+                let reply = ReplySlot {
+                    origin: Origin::Relay(number),
+                    caller: self.no_caller,
+                    reservation,
+                };
                 let id = self.insert(cluster, reply, call.deadline, Op::Write(Box::new(write)));
                 self.step(cluster, id, out, Op::start);
             }
-            Err(error) => {
-                out.push(Effect::Relayed { number, response: PeerResponse::Refused(Refusal::Request(error)) })
-            }
+            Err(error) => out.push(Effect::Relayed {
+                number,
+                response: PeerResponse::Refused(Refusal::Request(error)),
+            }),
         }
     }
 
     /// Gives up a relay that waits for a full window, unless the quorum can need it. Its region gets a handoff instead.
-    pub(super) fn shed_relay(&mut self, cluster: ClusterView<'_>, id: OpId, out: &mut Vec<Effect<T>>) {
+    pub(super) fn shed_relay(
+        &mut self,
+        cluster: ClusterView<'_>,
+        id: OpId,
+        out: &mut Vec<Effect<T>>,
+    ) {
         if self.flow.next_deadline().is_none() {
             return;
         }
-        let Some(RunningOp { op: Op::Write(write), request_ids, .. }) = self.ops.get(&id) else { return };
+        let Some(RunningOp { op: Op::Write(write), request_ids, .. }) = self.ops.get(&id) else {
+            return;
+        };
         let withdraw = |request_id: &RequestId| {
             let to = self.in_flight.get(request_id)?.to;
-            let is_optional = write.awaits_relay(to) && (write.has_responded() || !write.tally.lists(to));
+            let is_optional =
+                write.awaits_relay(to) && (write.has_responded() || !write.tally.lists(to));
             (is_optional && self.flow.withdraw(*request_id)).then_some((*request_id, to))
         };
         if let Some((request_id, to)) = request_ids.iter().find_map(withdraw) {

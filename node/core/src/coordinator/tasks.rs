@@ -43,7 +43,10 @@ impl<T: Copy> Coordinator<T> {
         let id = OpId(self.next_id);
         let (client, task) = call.split();
         let steps = VecDeque::new();
-        self.tasks.insert(id, RunningTask { reply, task, watch: None, wake: None, client, steps, is_running: false });
+        self.tasks.insert(
+            id,
+            RunningTask { reply, task, watch: None, wake: None, client, steps, is_running: false },
+        );
         self.step_task(cluster, id, out, Task::start);
     }
 
@@ -57,7 +60,10 @@ impl<T: Copy> Coordinator<T> {
     ) {
         let response_bytes_max = self.budget.response_bytes_max();
         let Self { tasks, limits, quantum, gate, pauses, shared_polls, .. } = self;
-        let Some(RunningTask { reply, task, client, steps, is_running, .. }) = tasks.get_mut(&id) else { return };
+        let Some(RunningTask { reply, task, client, steps, is_running, .. }) = tasks.get_mut(&id)
+        else {
+            return;
+        };
         let reservation = &mut reply.reservation;
         let mut cx = TaskContext {
             cluster,
@@ -87,21 +93,26 @@ impl<T: Copy> Coordinator<T> {
             };
             let caller = running.reply.caller;
             let reservation = running.client.account.reservation();
-            let reply = move |index| ReplySlot { origin: Origin::Task { id, index }, caller, reservation };
+            let reply =
+                move |index| ReplySlot { origin: Origin::Task { id, index }, caller, reservation };
 
             match step {
                 TaskStep::Request(index, call) => self.admit(cluster, reply(index), *call, out),
-                TaskStep::Fail(index, error) => self.deliver(cluster, reply(index), Err(error), out),
+                TaskStep::Fail(index, error) => {
+                    self.deliver(cluster, reply(index), Err(error), out)
+                }
                 TaskStep::Run { op, view, deadline } => {
                     // If the view has changed since, `step` adds its quorums.
                     let op = self.insert(ClusterView { view, ..cluster }, reply(0), deadline, op);
                     self.step(cluster, op, out, Op::start);
                 }
-                TaskStep::Decide(gated, verdict) => self.step_task(cluster, gated, out, |task, cx| {
-                    if let Task::Gated(gated) = task {
-                        gated.follow(cx, verdict);
-                    }
-                }),
+                TaskStep::Decide(gated, verdict) => {
+                    self.step_task(cluster, gated, out, |task, cx| {
+                        if let Task::Gated(gated) = task {
+                            gated.follow(cx, verdict);
+                        }
+                    })
+                }
                 TaskStep::Wake { watch, bytes, failure } => {
                     if let Some(RunningOp { op: Op::Watch(watch), .. }) = self.ops.get_mut(&watch) {
                         watch.failure = failure.map(Box::new);
@@ -117,7 +128,8 @@ impl<T: Copy> Coordinator<T> {
                 TaskStep::Respond(result, validity) => {
                     let Some(reply) = self.remove_task(cluster.now.instant, id) else { return };
                     if let (Some(validity), Origin::Task { id, index }) = (validity, reply.origin)
-                        && let Some(RunningTask { task: Task::Batch(batch), .. }) = self.tasks.get_mut(&id)
+                        && let Some(RunningTask { task: Task::Batch(batch), .. }) =
+                            self.tasks.get_mut(&id)
                     {
                         batch.limit_result(index, validity);
                     }
@@ -144,7 +156,11 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Ends the tasks of clients that have gone. Returns those that go on: transactions that have begun, and their own tasks.
-    pub(super) fn forget_tasks(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) -> BTreeSet<OpId> {
+    pub(super) fn forget_tasks(
+        &mut self,
+        now: Instant,
+        is_gone: impl Fn(T) -> bool,
+    ) -> BTreeSet<OpId> {
         let selected = self.tasks.select(|_, running| is_gone(running.reply.caller));
         // A task has a greater id than the one that has started it.
         let ids: BTreeSet<OpId> = selected.into_iter().map(|(id, _)| *id).collect();
@@ -169,7 +185,11 @@ impl<T: Copy> Coordinator<T> {
     /// Handles some of the timers of tasks, of the gate and of shared polls that are due.
     pub(super) fn wake_tasks(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         for _ in 0..TASKS_PER_TICK {
-            let Some(&(at, id)) = self.task_timers.first().filter(|(at, _)| *at <= cluster.now.instant) else { break };
+            let Some(&(at, id)) =
+                self.task_timers.first().filter(|(at, _)| *at <= cluster.now.instant)
+            else {
+                break;
+            };
             self.task_timers.remove(&(at, id));
             if let Some(running) = self.tasks.get_mut(&id) {
                 running.wake = None;
@@ -180,18 +200,27 @@ impl<T: Copy> Coordinator<T> {
         for _ in 0..GATE_TIMERS_PER_TICK {
             match self.gate.pop_timer(cluster.now.instant) {
                 None => break,
-                Some(GateTimer::Request(number)) => self.step_task(cluster, OpId(number), out, Task::woken),
+                Some(GateTimer::Request(number)) => {
+                    self.step_task(cluster, OpId(number), out, Task::woken)
+                }
                 Some(GateTimer::Read(group)) => {
                     let payer = self.gate.begin_read(cluster, group, self.next_id + 1);
                     if let Some(ReadPayer { account, is_member }) = payer {
-                        self.start_own_task(cluster, account, Task::GroupFetch(GroupFetch { group, is_member }), out);
+                        self.start_own_task(
+                            cluster,
+                            account,
+                            Task::GroupFetch(GroupFetch { group, is_member }),
+                            out,
+                        );
                     }
                 }
             }
         }
 
         for _ in 0..POLLS_PER_TICK {
-            let Some((poll, task)) = self.shared_polls.pop_timer(cluster.now.instant) else { break };
+            let Some((poll, task)) = self.shared_polls.pop_timer(cluster.now.instant) else {
+                break;
+            };
             if let Some(id) = task.filter(|id| self.tasks.get(id).is_some()) {
                 self.step_task(cluster, id, out, Task::woken);
             } else if let Some(account) = self.shared_polls.account_of(poll) {
@@ -216,12 +245,23 @@ impl<T: Copy> Coordinator<T> {
                 records,
             )));
             // The task begins by sleeping, so it has no effects yet.
-            self.start_own_task(cluster, self.budget.account(Tenant::BACKGROUND), task, &mut Vec::new());
+            self.start_own_task(
+                cluster,
+                self.budget.account(Tenant::BACKGROUND),
+                task,
+                &mut Vec::new(),
+            );
         }
     }
 
     /// Starts a task that serves many clients. It chooses the deadlines of its requests, and has no response.
-    fn start_own_task(&mut self, cluster: ClusterView<'_>, payer: Account, task: Task, out: &mut Vec<Effect<T>>) {
+    fn start_own_task(
+        &mut self,
+        cluster: ClusterView<'_>,
+        payer: Account,
+        task: Task,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let reply = ReplySlot::outside(self.no_caller, &payer);
         self.start_task(cluster, reply, Call::of_node(payer, cluster.now.instant).with(task), out);
     }

@@ -9,8 +9,8 @@ use shoal_protocol::access::Rights;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, Dot, EncodedContext};
 use shoal_protocol::client::{
-    self, BatchItem, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec,
-    QuorumMode,
+    self, BatchItem, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceKind, KeyspaceLayout,
+    KeyspaceSpec, QuorumMode,
 };
 use shoal_protocol::distance::Distance;
 use shoal_protocol::error::{RequestError, Resource};
@@ -84,12 +84,21 @@ struct Scene {
 impl Scene {
     fn new() -> Self {
         let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
-        let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
+        let stores =
+            (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
         let spec = KeyspaceSpec {
             class: CLASS,
-            ..KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings))
+            ..KeyspaceSpec::new(
+                KeyspaceLayout::Collection,
+                KeyspaceKind::merging(Conflict::Siblings),
+            )
         };
-        let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec, area: None };
+        let info = KeyspaceInfo {
+            id: KeyspaceId(7),
+            name: KeyspaceName::new("app").unwrap(),
+            spec,
+            area: None,
+        };
 
         Self {
             coordinator: Coordinator::new(0, Budget::new(256 << 20), Limits::default()),
@@ -118,7 +127,10 @@ impl Scene {
         }
     }
 
-    fn run(&mut self, act: impl FnOnce(&mut Coordinator<u8>, ClusterView<'_>, &mut Vec<Effect<u8>>)) {
+    fn run(
+        &mut self,
+        act: impl FnOnce(&mut Coordinator<u8>, ClusterView<'_>, &mut Vec<Effect<u8>>),
+    ) {
         let cluster = ClusterView {
             now: self.now,
             clock_ahead_ms: 0,
@@ -176,7 +188,13 @@ impl Scene {
 
     fn call<R>(&self, request: R) -> Call<R> {
         let account = self.coordinator.budget.account(self.tenant);
-        Call { session: SESSION, rights: Rights::ALL, account, deadline: self.now.instant + self.deadline, request }
+        Call {
+            session: SESSION,
+            rights: Rights::ALL,
+            account,
+            deadline: self.now.instant + self.deadline,
+            request,
+        }
     }
 
     fn start(&mut self, request: impl Into<DataRequest>) {
@@ -191,7 +209,8 @@ impl Scene {
 
     /// Responds to the newest replica request to `node`.
     fn respond(&mut self, node: u64, response: PeerResponse) {
-        let request_id = self.requests.iter().rev().find(|(_, to)| to.0 == node).expect("it got a request").0;
+        let request_id =
+            self.requests.iter().rev().find(|(_, to)| to.0 == node).expect("it got a request").0;
         self.trace.push_str(&format!("  {node} says {}\n", said(&response)));
         self.run(|c, cluster, out| c.on_response(cluster, request_id, response, out));
     }
@@ -209,7 +228,10 @@ impl Scene {
     }
 
     fn state(&self, object: &Object) -> PeerResponse {
-        PeerResponse::State { object: object.encode(), digest: object.digest(&self.digest_key, &place()) }
+        PeerResponse::State {
+            object: object.encode(),
+            digest: object.digest(&self.digest_key, &place()),
+        }
     }
 }
 
@@ -252,12 +274,24 @@ fn applied() -> PeerResponse {
 /// Returns an ack of a store of this generation. `known` has the generations of other nodes' stores that it
 /// names.
 fn applied_under(generation: u64, known: &[(u64, u64)]) -> PeerResponse {
-    let known = known.iter().map(|&(node, generation)| (NodeId(node), store_generation(generation))).collect();
-    PeerResponse::Applied(Applied { store: store_generation(generation), cell: 0, lsn: Lsn(1), known })
+    let known = known
+        .iter()
+        .map(|&(node, generation)| (NodeId(node), store_generation(generation)))
+        .collect();
+    PeerResponse::Applied(Applied {
+        store: store_generation(generation),
+        cell: 0,
+        lsn: Lsn(1),
+        known,
+    })
 }
 
 fn store_generation(generation: u64) -> StoreGeneration {
-    StoreGeneration { generation, incarnation: Actor::incarnation(1), refill: RefillCount::default() }
+    StoreGeneration {
+        generation,
+        incarnation: Actor::incarnation(1),
+        refill: RefillCount::default(),
+    }
 }
 
 const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
@@ -311,7 +345,11 @@ fn large_contexts_are_refused_before_they_are_decoded() {
     for request in [DataRequest::OperateOnCopy(on_copy), DataRequest::Get(get)] {
         let mut scene = Scene::new();
         scene.start(request);
-        assert!(matches!(scene.response, Some(Err(RequestError::Limit { .. }))), "{:?}", scene.response);
+        assert!(
+            matches!(scene.response, Some(Err(RequestError::Limit { .. }))),
+            "{:?}",
+            scene.response
+        );
     }
 }
 
@@ -350,7 +388,8 @@ fn a_suspect_is_not_read_from_while_another_can_be() {
         scene.start(get(None));
         let fresh = scene.state(&put(1));
         scene.respond(1, fresh);
-        let requested = |node| scene.requests.iter().any(|(_, requested)| *requested == NodeId(node));
+        let requested =
+            |node| scene.requests.iter().any(|(_, requested)| *requested == NodeId(node));
         assert!(requested(other) && !requested(suspect), "{:?}", scene.requests);
     }
 }
@@ -387,7 +426,11 @@ fn a_batch_responds_once_with_every_verdict() {
     let nothing = scene.state(&Object::default());
     scene.respond(1, nothing);
     assert_eq!(scene.trace.matches("response 9").count(), 1);
-    assert!(scene.trace.contains(&format!("{:?}", RequestError::TooFewNodes { requested: 4, nodes: 3 })));
+    assert!(
+        scene
+            .trace
+            .contains(&format!("{:?}", RequestError::TooFewNodes { requested: 4, nodes: 3 }))
+    );
     assert_eq!(scene.coordinator.in_flight(), 0);
 }
 

@@ -13,7 +13,8 @@ impl<T: Copy> Coordinator<T> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.queued.next_deadline()];
+        let queues =
+            [self.flow.next_deadline(), self.waiting.next_deadline(), self.queued.next_deadline()];
         queues
             .into_iter()
             .chain([
@@ -33,7 +34,8 @@ impl<T: Copy> Coordinator<T> {
         // iteration.
         let mut work_bytes = 0;
         while work_bytes < QUANTUM_BYTES
-            && let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= cluster.now.instant)
+            && let Some(&(at, id)) =
+                self.timers.first().filter(|(at, _)| *at <= cluster.now.instant)
         {
             self.timers.remove(&(at, id));
             let Some(entry) = self.ops.get_mut(&id) else { continue };
@@ -52,13 +54,19 @@ impl<T: Copy> Coordinator<T> {
                     reservation.set(reservation.bytes() + OP_BYTES);
                 }
             } else if entry.deadline <= cluster.now.instant {
-                let joined_bytes = if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
+                let joined_bytes =
+                    if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
                 self.quantum.spend(entry.reservation.account().tenant(), joined_bytes);
                 work_bytes += joined_bytes;
 
                 // A scan without memory has waited for it until now, and has asked no replica.
                 let waits = matches!(entry.op, Op::Scan(_)) && entry.reservation.bytes() == 0;
-                self.step(cluster, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });
+                self.step(
+                    cluster,
+                    id,
+                    out,
+                    |op, cx| if waits { overloaded() } else { op.expired(cx) },
+                );
                 self.remove(cluster.now.instant, id);
             } else if let Op::Scan(scan) = &entry.op {
                 let bytes = if scan.is_yielding() { QUANTUM_BYTES } else { scan.unmerged_bytes() };
@@ -79,7 +87,11 @@ impl<T> RunningOp<T> {
     /// Returns the deadline of the operation's replica requests. A replica drops a late request in silence, and a write
     /// without any ack costs its partition an anti-entropy exchange. So a client cannot shorten a write's deadline at will.
     pub(super) fn deadline_at_replicas(&self) -> Instant {
-        if matches!(self.op, Op::Write(_)) { self.deadline.max(self.began + ACKS_WITHIN) } else { self.deadline }
+        if matches!(self.op, Op::Write(_)) {
+            self.deadline.max(self.began + ACKS_WITHIN)
+        } else {
+            self.deadline
+        }
     }
 }
 

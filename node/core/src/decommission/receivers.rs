@@ -41,19 +41,27 @@ impl Decommission {
 
         // This node cannot wait for the target.
         let stays = |node: &NodeId| {
-            let member = view.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
+            let member =
+                view.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
             view.alive.contains(node) && member.is_some() && !rings.is_owner(*node, partition)
         };
-        let fallbacks =
-            if Rule::HintsStayInArea.is_broken() { rings.target().layout().members() } else { set.fallbacks };
+        let fallbacks = if Rule::HintsStayInArea.is_broken() {
+            rings.target().layout().members()
+        } else {
+            set.fallbacks
+        };
         if let Some(fallback) = fallbacks.iter().copied().find(stays).filter(|_| !has_ended()) {
             return Receivers { nodes: vec![fallback], hint_for: Some(target) };
         }
 
         // On fewer holders, the write would be on fewer disks than were acknowledged.
-        let is_near = |node: &NodeId| rings.iter().any(|ring| ring.own_set(partition, region).primaries.contains(node));
-        let holders: Vec<NodeId> =
-            rings.each_owner(partition).filter(|node| view.alive.contains(node) && is_near(node)).collect();
+        let is_near = |node: &NodeId| {
+            rings.iter().any(|ring| ring.own_set(partition, region).primaries.contains(node))
+        };
+        let holders: Vec<NodeId> = rings
+            .each_owner(partition)
+            .filter(|node| view.alive.contains(node) && is_near(node))
+            .collect();
         let is_enough = holders.len() >= usize::from(set.numbers.w);
         Receivers { nodes: if is_enough { holders } else { Vec::new() }, hint_for: None }
     }

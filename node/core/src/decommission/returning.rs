@@ -40,7 +40,12 @@ impl Returning {
     }
 
     /// Tells repair which peers are getting pending handoffs, if that has changed.
-    pub(super) fn notify_repair(&mut self, now: Instant, view: &DecommissionView<'_>, out: &mut Vec<Effect>) {
+    pub(super) fn notify_repair(
+        &mut self,
+        now: Instant,
+        view: &DecommissionView<'_>,
+        out: &mut Vec<Effect>,
+    ) {
         let put_off = self.put_off(now, view);
         if put_off != self.told {
             self.told = put_off.clone();
@@ -50,9 +55,14 @@ impl Returning {
 
     /// Returns the peers that are getting pending handoffs, and are exempt from anti-entropy meanwhile.
     pub(super) fn put_off(&self, now: Instant, view: &DecommissionView<'_>) -> BTreeSet<NodeId> {
-        let is_settled = view.rings.is_some_and(|rings| rings.older().is_empty()) && view.data.is_synced;
+        let is_settled =
+            view.rings.is_some_and(|rings| rings.older().is_empty()) && view.data.is_synced;
         let is_back = |node: &NodeId| !view.replaced.contains_key(node) && self.is_back(now, *node);
-        view.handoff.pending_handoff_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
+        view.handoff
+            .pending_handoff_targets()
+            .into_iter()
+            .filter(|node| is_settled && is_back(node))
+            .collect()
     }
 
     /// Returns whether a peer came back so recently that it may still be getting pending handoffs, or is still away.

@@ -36,8 +36,11 @@ impl Closing {
         let Some(layout) = view.only_layout() else { return };
         let day = view.metadata.calendar().closed();
         let is_member = layout.lists(view.me);
-        let has_leftovers = view.own.has_leftovers || is_member && view.past_owners().next().is_some();
-        if is_member && day <= view.closed_by(view.me) || has_leftovers && !Rule::LeftoversFirst.is_broken() {
+        let has_leftovers =
+            view.own.has_leftovers || is_member && view.past_owners().next().is_some();
+        if is_member && day <= view.closed_by(view.me)
+            || has_leftovers && !Rule::LeftoversFirst.is_broken()
+        {
             return;
         }
 
@@ -47,7 +50,10 @@ impl Closing {
             *self = Self { searched, ..Self::default() };
             return out.push(Effect::SearchLeftovers);
         }
-        let is_delivered = view.own.oldest_hint.is_none_or(|oldest| is_member && self.has_lapped(view.now, oldest));
+        let is_delivered = view
+            .own
+            .oldest_hint
+            .is_none_or(|oldest| is_member && self.has_lapped(view.now, oldest));
         if !is_delivered && !Rule::HintsFirst.is_broken() {
             tracing::debug!(day = day.0, "tombstone GC: waiting for hinted handoff");
             return;

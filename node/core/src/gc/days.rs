@@ -22,27 +22,40 @@ pub(super) struct Days {
 
 impl Days {
     /// Begins a day in `news` if one is due.
-    pub(super) fn advance(&mut self, view: &GcView<'_>, config: GcConfig, record: &mut Record, news: &mut Stability) {
+    pub(super) fn advance(
+        &mut self,
+        view: &GcView<'_>,
+        config: GcConfig,
+        record: &mut Record,
+        news: &mut Stability,
+    ) {
         self.note_time(view, news);
 
         let today = news.today;
         let tomorrow = news.today.plus(1);
-        let waits = view.members().any(|node| node == view.me) && view.progress(view.me).ready < tomorrow;
+        let waits =
+            view.members().any(|node| node == view.me) && view.progress(view.me).ready < tomorrow;
         if waits && has_known_for_a_day(view, config, record) {
             news.members.entry(view.me).or_default().ready = tomorrow;
         }
 
-        let is_ready = |node: &NodeId| news.members.get(node).is_some_and(|member| member.ready >= tomorrow);
+        let is_ready =
+            |node: &NodeId| news.members.get(node).is_some_and(|member| member.ready >= tomorrow);
         let has_lasted = 2 * view.members().filter(is_ready).count() > view.members().count();
         let date = view.passed.map_or(Day::NONE, |passed| Day::of(passed).min(DATE_MAX));
-        let is_due = if today.is_none() { has_lasted && news.noted.is_some() } else { has_lasted || date > today };
+        let is_due = if today.is_none() {
+            has_lasted && news.noted.is_some()
+        } else {
+            has_lasted || date > today
+        };
         if is_due && today < Day::LAST {
             news.today = tomorrow.max(date).max(news.formed_on.plus(1));
         }
     }
 
     fn note_time(&mut self, view: &GcView<'_>, news: &mut Stability) {
-        let is_due = news.noted.is_none_or(|noted| noted.wall.0.abs_diff(view.wall.0) >= NOTE_PERIOD_MS);
+        let is_due =
+            news.noted.is_none_or(|noted| noted.wall.0.abs_diff(view.wall.0) >= NOTE_PERIOD_MS);
         if is_due && view.is_wall_trusted && self.note_at <= view.now {
             self.note_at = view.now + NOTE_PAUSE;
             if news.noted.is_none() {

@@ -51,10 +51,12 @@ pub struct RecordError {
 impl Record {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         match bytes.split_first() {
-            Some((&VERSION, body)) => codec::decode(body).map_err(|error| RecordError { reason: error.to_string() }),
-            Some((version, _)) => {
-                Err(RecordError { reason: format!("unsupported version {version}; this build reads {VERSION}") })
+            Some((&VERSION, body)) => {
+                codec::decode(body).map_err(|error| RecordError { reason: error.to_string() })
             }
+            Some((version, _)) => Err(RecordError {
+                reason: format!("unsupported version {version}; this build reads {VERSION}"),
+            }),
             None => Err(RecordError { reason: "empty".into() }),
         }
     }
@@ -78,7 +80,9 @@ impl Record {
         }
         if self.followed.is_none() {
             self.emptied = unlisted;
-        } else if let Some(settled) = self.settled.as_ref().filter(|settled| settled.day >= horizon.day) {
+        } else if let Some(settled) =
+            self.settled.as_ref().filter(|settled| settled.day >= horizon.day)
+        {
             self.flushed.clone_from(&settled.flushed);
         } else if horizon.revisions.get(&me).copied() > self.emptied {
             // A node that has joined since the round has no role in it, or the one under which it was empty.
@@ -90,7 +94,8 @@ impl Record {
 
     /// Takes how far the rows of each store go after it was opened, and forgets the rounds that they lack.
     pub(super) fn check_rows(&mut self, flushed: &[Lsn]) {
-        let is_older = |noted: &[Lsn]| flushed.iter().zip(noted).any(|(found, noted)| found < noted);
+        let is_older =
+            |noted: &[Lsn]| flushed.iter().zip(noted).any(|(found, noted)| found < noted);
         self.settled.take_if(|settled| is_older(&settled.flushed));
         if is_older(&self.flushed) {
             tracing::warn!(
@@ -138,8 +143,15 @@ mod tests {
             partitions: BTreeSet::new(),
             flushed: vec![Lsn(5), Lsn(9)],
         });
-        let mut record = Record { followed: Some(Day(9)), flushed: vec![Lsn(5), Lsn(7)], settled, ..Record::default() };
-        for (lsn, followed, settled) in [(9, Day(9), Day(10)), (7, Day(9), Day::NONE), (6, Day::NONE, Day::NONE)] {
+        let mut record = Record {
+            followed: Some(Day(9)),
+            flushed: vec![Lsn(5), Lsn(7)],
+            settled,
+            ..Record::default()
+        };
+        for (lsn, followed, settled) in
+            [(9, Day(9), Day(10)), (7, Day(9), Day::NONE), (6, Day::NONE, Day::NONE)]
+        {
             record.check_rows(&[Lsn(60), Lsn(lsn)]);
             assert_eq!((record.followed, record.settled_day()), (Some(followed), settled));
         }
@@ -148,9 +160,12 @@ mod tests {
     #[test]
     fn a_node_that_joins_as_a_round_ends_is_outdated_only_if_it_had_rows_before() {
         let me = NodeId(1);
-        for (unlisted, in_round, follows) in
-            [(None, None, true), (Some(2), Some(2), true), (Some(2), Some(3), false), (None, Some(1), false)]
-        {
+        for (unlisted, in_round, follows) in [
+            (None, None, true),
+            (Some(2), Some(2), true),
+            (Some(2), Some(3), false),
+            (None, Some(1), false),
+        ] {
             let mut record = Record::default();
             assert!(record.follow(&Horizon { day: Day(9), ..Horizon::default() }, me, unlisted));
             let revisions = in_round.map(|revision| (me, revision)).into_iter().collect();

@@ -29,13 +29,18 @@ impl Round {
     pub(super) fn of(view: &GcView<'_>) -> Option<Self> {
         let layout = view.only_layout()?;
         let state = view.metadata.state();
-        let members = view.members().filter(|node| !Rule::AllMembersSettle.is_broken() || view.reaches(*node));
+        let members = view
+            .members()
+            .filter(|node| !Rule::AllMembersSettle.is_broken() || view.reaches(*node));
         let stores: BTreeMap<_, _> =
             members.map(|node| Some((node, state.incarnation(node)?))).collect::<Option<_>>()?;
         let classes = state.classes();
 
-        let conditions = codec::encode(&(&view.stability().horizon, layout.id(), &stores, &classes));
-        let id = u64::from_be_bytes(*blake3::hash(&conditions).as_bytes().first_chunk().expect("a hash has 32 bytes"));
+        let conditions =
+            codec::encode(&(&view.stability().horizon, layout.id(), &stores, &classes));
+        let id = u64::from_be_bytes(
+            *blake3::hash(&conditions).as_bytes().first_chunk().expect("a hash has 32 bytes"),
+        );
         let day = stores.keys().map(|node| view.closed_by(*node)).min()?;
         Some(Self { id: RoundId(id), day, stores, classes })
     }
@@ -45,12 +50,15 @@ impl Round {
         let mut settled = self.stores.keys().map(|node| view.progress(*node).settled);
         let (day, id) = settled.next()??;
         let is_agreed = id == self.id && settled.all(|other| other == Some((day, id)));
-        let revisions = view.only_layout()?.intent().nodes.iter().map(|(node, role)| (*node, role.revision));
+        let revisions =
+            view.only_layout()?.intent().nodes.iter().map(|(node, role)| (*node, role.revision));
         is_agreed.then(|| Horizon { day, revisions: revisions.collect() })
     }
 }
 
 /// Returns all partitions of these replication classes.
-pub(super) fn partitions_of(classes: &BTreeSet<ReplicationClass>) -> impl Iterator<Item = Partition> {
+pub(super) fn partitions_of(
+    classes: &BTreeSet<ReplicationClass>,
+) -> impl Iterator<Item = Partition> {
     classes.iter().copied().flat_map(partitions)
 }

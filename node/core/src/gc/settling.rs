@@ -58,8 +58,12 @@ impl Settling {
                 tracing::debug!(day = running.round.day.0, "tombstone GC: settled a day");
                 let partitions = std::mem::take(&mut running.partitions);
                 let flushed = view.own.flushed.clone();
-                record.settled =
-                    Some(Settlement { day: running.round.day, round: running.round.id, partitions, flushed });
+                record.settled = Some(Settlement {
+                    day: running.round.day,
+                    round: running.round.id,
+                    partitions,
+                    flushed,
+                });
                 self.running = None;
             }
         } else if running.request_at <= view.now {
@@ -76,7 +80,10 @@ impl Settling {
     /// Notes that an anti-entropy exchange has made a partition equal to a peer's. Returns whether it was the last one.
     pub(super) fn exchanged(&mut self, partition: Partition, with: NodeId) -> bool {
         let Some(RoundExchanges { left, .. }) = &mut self.running else { return false };
-        if left.get_mut(&with).is_some_and(|partitions| partitions.remove(&partition) && partitions.is_empty()) {
+        if left
+            .get_mut(&with)
+            .is_some_and(|partitions| partitions.remove(&partition) && partitions.is_empty())
+        {
             left.remove(&with);
         }
         left.is_empty()
@@ -93,11 +100,17 @@ impl RoundExchanges {
             is_flushing: false,
         };
         let Some(rings) = view.rings else { return exchanges };
-        for partition in partitions_of(&round.classes).filter(|partition| rings.is_owner(view.me, *partition)) {
+        for partition in
+            partitions_of(&round.classes).filter(|partition| rings.is_owner(view.me, *partition))
+        {
             exchanges.partitions.insert(partition);
-            let is_skipped =
-                |node| Rule::SettlesAcrossRegions.is_broken() && rings.region_of(node) != rings.region_of(view.me);
-            let is_peer = |node: &NodeId| *node != view.me && round.stores.contains_key(node) && !is_skipped(*node);
+            let is_skipped = |node| {
+                Rule::SettlesAcrossRegions.is_broken()
+                    && rings.region_of(node) != rings.region_of(view.me)
+            };
+            let is_peer = |node: &NodeId| {
+                *node != view.me && round.stores.contains_key(node) && !is_skipped(*node)
+            };
             for peer in rings.owners(partition).into_iter().filter(is_peer) {
                 exchanges.left.entry(peer).or_default().insert(partition);
             }

@@ -58,7 +58,10 @@ impl GcView<'_> {
 
     /// Returns the nodes that have left, and that the horizon still waits for.
     pub(super) fn past_owners(&self) -> impl Iterator<Item = NodeId> {
-        self.metadata.target().into_iter().flat_map(move |layout| self.stability().past_owners(layout))
+        self.metadata
+            .target()
+            .into_iter()
+            .flat_map(move |layout| self.stability().past_owners(layout))
     }
 
     /// Returns the layout, unless it is changing.

@@ -71,18 +71,23 @@ impl Principal {
         match request {
             // Users and anonymous callers are untrusted. These requests describe the nodes, and most load them all.
             ClientRequest::Cluster(
-                ClusterRequest::Status | ClusterRequest::Explain { .. } | ClusterRequest::PauseTransactions { .. },
+                ClusterRequest::Status
+                | ClusterRequest::Explain { .. }
+                | ClusterRequest::PauseTransactions { .. },
             )
-            | ClientRequest::Keyspace(KeyspaceRequest::Indexes { request: IndexRequest::List, .. })
-                if rights.policy().is_some() =>
-            {
-                rights.check_everywhere(Right::Read)
-            }
+            | ClientRequest::Keyspace(KeyspaceRequest::Indexes {
+                request: IndexRequest::List,
+                ..
+            }) if rights.policy().is_some() => rights.check_everywhere(Right::Read),
             ClientRequest::Keyspace(request) => match request {
-                KeyspaceRequest::Indexes { name, request: IndexRequest::Create { .. } | IndexRequest::Drop { .. } }
+                KeyspaceRequest::Indexes {
+                    name,
+                    request: IndexRequest::Create { .. } | IndexRequest::Drop { .. },
+                }
                 | KeyspaceRequest::Set { name, .. }
                 | KeyspaceRequest::Drop { name } => rights.check(Right::Admin, name, None),
-                KeyspaceRequest::Show { name } | KeyspaceRequest::Indexes { name, request: IndexRequest::List } => {
+                KeyspaceRequest::Show { name }
+                | KeyspaceRequest::Indexes { name, request: IndexRequest::List } => {
                     if rights.reach(name) {
                         Ok(())
                     } else if rights.is_anonymous() {
@@ -108,12 +113,16 @@ impl Principal {
                 | ClusterRequest::Drain { .. }
                 | ClusterRequest::SetRepairRate(_)
                 | ClusterRequest::Regions(Some(_))
-                | ClusterRequest::Quotas(QuotaRequest::Set { .. }) => rights.check_everywhere(Right::Admin),
+                | ClusterRequest::Quotas(QuotaRequest::Set { .. }) => {
+                    rights.check_everywhere(Right::Admin)
+                }
                 ClusterRequest::PauseTransactions { keyspaces, .. } => {
                     keyspaces.iter().try_for_each(|name| rights.check(Right::Read, name, None))
                 }
                 // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
-                ClusterRequest::Routes { .. } | ClusterRequest::Status | ClusterRequest::Explain { .. } => Ok(()),
+                ClusterRequest::Routes { .. }
+                | ClusterRequest::Status
+                | ClusterRequest::Explain { .. } => Ok(()),
             },
             ClientRequest::Access(AccessRequest::Caller) => Ok(()),
             // A backup needs it, and it holds no secret.
@@ -121,12 +130,19 @@ impl Principal {
             ClientRequest::Access(AccessRequest::Group(_)) if rights.user().is_some() => Ok(()),
             // Such a caller could read or forge the rows of groups in any case.
             ClientRequest::Access(AccessRequest::Group(request)) if !rights.is_anonymous() => {
-                let access = KeyspaceName::new(ACCESS_KEYSPACE).expect("the constant is a valid name");
-                rights.check(if request.is_write() { Right::Write } else { Right::Read }, &access, None)
+                let access =
+                    KeyspaceName::new(ACCESS_KEYSPACE).expect("the constant is a valid name");
+                rights.check(
+                    if request.is_write() { Right::Write } else { Right::Read },
+                    &access,
+                    None,
+                )
             }
             ClientRequest::Access(_) => rights.check_everywhere(Right::Admin),
             // The coordinator checks requests for data.
-            ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_) => Ok(()),
+            ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_) => {
+                Ok(())
+            }
         }
     }
 }
@@ -179,11 +195,13 @@ impl Node {
     /// `not_serving`: the client can try again, here or at another node.
     pub fn knows_credentials(&self) -> Result<(), RequestError> {
         let Some(target) = self.cluster.metadata.target() else { return Err(self.not_serving()) };
-        let is_heard = |node: &&NodeId| **node == self.config.node || self.cluster.metadata.has_met(**node);
+        let is_heard =
+            |node: &&NodeId| **node == self.config.node || self.cluster.metadata.has_met(**node);
         if target.members().iter().filter(is_heard).count() >= target.majority() {
             return Ok(());
         }
-        let reason = "this node has not learned the credentials from a majority of the members yet".into();
+        let reason =
+            "this node has not learned the credentials from a majority of the members yet".into();
         Err(RequestError::NotServing { reason })
     }
 
@@ -197,21 +215,29 @@ impl Node {
         if principal.expires_at.is_some_and(|end| end <= now.wall) {
             return outdated("the token has expired");
         }
-        if principal
-            .rights
-            .policy()
-            .is_some_and(|policy| !std::ptr::eq(policy, &**self.policy()) && *policy != **self.policy())
-        {
-            return Err(RequestError::NotServing { reason: "the policy has changed: connect again".into() });
+        if principal.rights.policy().is_some_and(|policy| {
+            !std::ptr::eq(policy, &**self.policy()) && *policy != **self.policy()
+        }) {
+            return Err(RequestError::NotServing {
+                reason: "the policy has changed: connect again".into(),
+            });
         }
         if let Some(id) = principal.credential.filter(|id| self.credential(*id).is_none()) {
-            self.cluster.issuers.check(id, now.wall).unwrap_or_else(|| outdated("the token was revoked"))?;
+            self.cluster
+                .issuers
+                .check(id, now.wall)
+                .unwrap_or_else(|| outdated("the token was revoked"))?;
         }
         Ok(())
     }
 
     /// Checks a caller's token, and its rights for a request that is not about data.
-    pub(super) fn permit(&self, now: Now, principal: &Principal, request: &ClientRequest) -> Result<(), RequestError> {
+    pub(super) fn permit(
+        &self,
+        now: Now,
+        principal: &Principal,
+        request: &ClientRequest,
+    ) -> Result<(), RequestError> {
         self.check_proof(now, principal)?;
         principal.check_rights(request)
     }
@@ -226,8 +252,12 @@ impl Node {
 
     /// Returns the keyspaces that a caller with these rights may see, sorted by name.
     pub(super) fn keyspaces_for(&self, rights: &Rights) -> Vec<KeyspaceInfo> {
-        let all =
-            self.cluster.metadata.keyspaces().values().filter(|info| !self.cluster.metadata.is_spreading(info.id));
+        let all = self
+            .cluster
+            .metadata
+            .keyspaces()
+            .values()
+            .filter(|info| !self.cluster.metadata.is_spreading(info.id));
         let mut found: Vec<_> = all.filter(|info| rights.reach(&info.name)).cloned().collect();
         found.sort_by(|one, other| one.name.cmp(&other.name));
         found

@@ -15,7 +15,12 @@ use super::Node;
 
 impl Node {
     /// Returns the ack of a delta that is synced here.
-    pub(super) fn ack(&self, partition: Partition, lsn: Lsn, minted: Option<Bytes>) -> PeerResponse {
+    pub(super) fn ack(
+        &self,
+        partition: Partition,
+        lsn: Lsn,
+        minted: Option<Bytes>,
+    ) -> PeerResponse {
         let applied = self.applied(partition, lsn);
         match minted {
             Some(delta) => PeerResponse::Minted { delta, applied },
@@ -27,25 +32,33 @@ impl Node {
     pub(super) fn applied(&self, partition: Partition, lsn: Lsn) -> Applied {
         // The ack of a hint names the holders of the partition that the hint belongs to.
         let partition = data_partition(partition);
-        let known =
-            self.co_owners(partition).filter_map(|node| Some((node, self.later_store_generation(node, partition)?)));
+        let known = self
+            .co_owners(partition)
+            .filter_map(|node| Some((node, self.later_store_generation(node, partition)?)));
         let CellId(cell) = CellPlace::of(partition, self.cells.count());
         Applied { store: self.own_store_generation(partition), cell, lsn, known: known.collect() }
     }
 
     pub(super) fn own_store_generation(&self, partition: Partition) -> StoreGeneration {
         let incarnation = self.cells.incarnation();
-        let generation = self.cluster.metadata.store_generation().map_or(0, |store| store.generation);
+        let generation =
+            self.cluster.metadata.store_generation().map_or(0, |store| store.generation);
         let refill = self.cells.refills().count(self.config.node, partition, incarnation);
         StoreGeneration { generation, incarnation, refill }
     }
 
     /// Returns the newest store generation of another holder, or `None` if it still has its first one.
-    fn later_store_generation(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
+    fn later_store_generation(
+        &self,
+        node: NodeId,
+        partition: Partition,
+    ) -> Option<StoreGeneration> {
         let newest = self.cluster.metadata.store_generation_of(node)?;
         // A store that comes back from a copy has a new generation, and may have lost its refill counts.
-        let is_newest = |noted: &StoreGeneration| StoreGeneration { refill: newest.refill, ..*noted } == newest;
-        let store = self.cells.refills().latest(node, partition).filter(is_newest).unwrap_or(newest);
+        let is_newest =
+            |noted: &StoreGeneration| StoreGeneration { refill: newest.refill, ..*noted } == newest;
+        let store =
+            self.cells.refills().latest(node, partition).filter(is_newest).unwrap_or(newest);
         (store.generation > 0 || store.refill.0 > 0).then_some(store)
     }
 

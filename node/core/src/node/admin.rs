@@ -12,7 +12,9 @@ use super::clients::{self, WaitingClient};
 use super::indexes::IndexClient;
 use super::metadata::Report;
 use super::{ClientTag, Effect, Node};
-use crate::cluster::metadata::{IntentCall, IntentCommand, KeyspaceCall, KeyspaceCommand, MetadataInput};
+use crate::cluster::metadata::{
+    IntentCall, IntentCommand, KeyspaceCall, KeyspaceCommand, MetadataInput,
+};
 use crate::coordinator::Call;
 
 impl Node {
@@ -25,12 +27,17 @@ impl Node {
     ) {
         let Call { rights, deadline, request, .. } = call;
         let command = match request {
-            KeyspaceRequest::Create { name, spec, area } => KeyspaceCommand::Create { name, spec, area },
+            KeyspaceRequest::Create { name, spec, area } => {
+                KeyspaceCommand::Create { name, spec, area }
+            }
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
-            KeyspaceRequest::Show { name } => return clients::respond(tag, self.show_keyspace(name), out),
+            KeyspaceRequest::Show { name } => {
+                return clients::respond(tag, self.show_keyspace(name), out);
+            }
             KeyspaceRequest::Indexes { name: keyspace, request } => {
-                let client = IndexClient { waiting: WaitingClient { tag, deadline }, keyspace, rights };
+                let client =
+                    IndexClient { waiting: WaitingClient { tag, deadline }, keyspace, rights };
                 return self.manage_indexes(now, client, request, out);
             }
             KeyspaceRequest::List => {
@@ -41,7 +48,11 @@ impl Node {
 
         let request = self.routing.calls.fresh(Owner::Metadata);
         self.routing.metadata_calls.changes.insert(request, tag);
-        self.notify_metadata(now, MetadataInput::Change(KeyspaceCall { request, deadline, command }), out);
+        self.notify_metadata(
+            now,
+            MetadataInput::Change(KeyspaceCall { request, deadline, command }),
+            out,
+        );
     }
 
     /// Describes a keyspace to a client.
@@ -58,17 +69,21 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         let command = match change {
-            LayoutChange::Set { node, role, staged } => Ok(IntentCommand::Set { node, change: role, staged }),
-            LayoutChange::AcceptDataLoss => {
-                Ok(IntentCommand::AcceptLoss(self.operator_view().unaccepted_losses().into_values().collect()))
+            LayoutChange::Set { node, role, staged } => {
+                Ok(IntentCommand::Set { node, change: role, staged })
             }
+            LayoutChange::AcceptDataLoss => Ok(IntentCommand::AcceptLoss(
+                self.operator_view().unaccepted_losses().into_values().collect(),
+            )),
             LayoutChange::Commit => Ok(IntentCommand::Commit),
             LayoutChange::SetArea(area) => Ok(IntentCommand::SetArea(area)),
             LayoutChange::NameRegion(region) => Ok(IntentCommand::NameRegion(region)),
             LayoutChange::RemoveRegion { region, accept_data_loss } => {
                 self.operator_view().region_removal(region, accept_data_loss)
             }
-            LayoutChange::Remove { node, accept_data_loss } => self.operator_view().removal(node, accept_data_loss),
+            LayoutChange::Remove { node, accept_data_loss } => {
+                self.operator_view().removal(node, accept_data_loss)
+            }
         };
         match command {
             Err(error) => clients::respond(client.tag, Err(error), out),
@@ -78,7 +93,13 @@ impl Node {
 
     /// Passes a command to the cluster metadata. The client gets its response when the state has accepted or refused
     /// it.
-    pub(super) fn intend(&mut self, now: Now, client: WaitingClient, command: IntentCommand, out: &mut Vec<Effect>) {
+    pub(super) fn intend(
+        &mut self,
+        now: Now,
+        client: WaitingClient,
+        command: IntentCommand,
+        out: &mut Vec<Effect>,
+    ) {
         let WaitingClient { tag, deadline } = client;
         let request = self.routing.calls.fresh(Owner::Metadata);
         let report: Report = match command {
@@ -89,7 +110,9 @@ impl Node {
                 |node| ClientResponse::RepairRate(node.cluster.metadata.state().repair_rate())
             }
             IntentCommand::RecordBackup(_) => |_| ClientResponse::BackupRecorded,
-            IntentCommand::SetQuota { .. } => |node| ClientResponse::Quotas(node.cluster.quotas.report()),
+            IntentCommand::SetQuota { .. } => {
+                |node| ClientResponse::Quotas(node.cluster.quotas.report())
+            }
             IntentCommand::Set { .. }
             | IntentCommand::Remove(_)
             | IntentCommand::Commit
@@ -102,6 +125,10 @@ impl Node {
             | IntentCommand::AcceptLoss(_) => |node| ClientResponse::Layouts(node.layouts_report()),
         };
         self.routing.metadata_calls.intents.insert(request, (tag, report));
-        self.notify_metadata(now, MetadataInput::Intend(IntentCall { request, deadline, command }), out);
+        self.notify_metadata(
+            now,
+            MetadataInput::Intend(IntentCall { request, deadline, command }),
+            out,
+        );
     }
 }

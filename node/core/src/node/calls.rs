@@ -85,29 +85,47 @@ impl CallNumbers {
 
 impl Node {
     /// Passes a peer's response to the module that sent the request.
-    pub(super) fn on_peer_response(&mut self, now: Now, id: CallId, received: ReceivedResponse, out: &mut Vec<Effect>) {
+    pub(super) fn on_peer_response(
+        &mut self,
+        now: Now,
+        id: CallId,
+        received: ReceivedResponse,
+        out: &mut Vec<Effect>,
+    ) {
         let CallId { owner, number } = id;
         let from = received.from;
         let about_check = |check| {
-            directory_check::Input::Response(check, CheckResponse { from, number, response: &received.response })
+            directory_check::Input::Response(
+                check,
+                CheckResponse { from, number, response: &received.response },
+            )
         };
 
         match owner {
             Owner::Repair => self.repair(
                 now,
-                RepairInput::Response { request_id: RequestId(number), response: received.response },
+                RepairInput::Response {
+                    request_id: RequestId(number),
+                    response: received.response,
+                },
                 out,
             ),
             Owner::Metadata => self.on_metadata_response(now, received, out),
-            Owner::DirectoryCheck => self.notify_directory(now, about_check(CheckPurpose::Confirmation), out),
-            Owner::DuplicateClaims => self.notify_directory(now, about_check(CheckPurpose::DuplicateClaim), out),
+            Owner::DirectoryCheck => {
+                self.notify_directory(now, about_check(CheckPurpose::Confirmation), out)
+            }
+            Owner::DuplicateClaims => {
+                self.notify_directory(now, about_check(CheckPurpose::DuplicateClaim), out)
+            }
             Owner::DuplicateConnections => {
                 self.notify_directory(now, about_check(CheckPurpose::DuplicateConnection), out)
             }
             Owner::Lookups => self.on_lookup_response(now, received, out),
-            Owner::Gatherings => {
-                self.run_operator(now, report::Input::Response { from, number, response: received.response }, out)
-            }
+            Owner::Gatherings => self.run_operator(
+                now,
+                report::Input::Response { from, number, response: received.response },
+                out,
+            ),
             Owner::Quotas => self.on_usage_response(now.instant, from, number, &received.response),
             Owner::SetAside => self.on_probe_response(now.instant, &received, out),
             Owner::Handoff => self.on_handoff_response(now, received, out),
@@ -127,12 +145,16 @@ impl Node {
                 }
                 Owner::Repair => self.repair(now, RepairInput::PeerDown(node), out),
                 Owner::Proposer => {
-                    self.in_each_worker(now, out, |worker, cx| worker.run_proposer(cx, ProposerInput::PeerDown(node)));
+                    self.in_each_worker(now, out, |worker, cx| {
+                        worker.run_proposer(cx, ProposerInput::PeerDown(node))
+                    });
                 }
                 // These requests never leave the node.
                 Owner::Batches => {}
                 Owner::Metadata => self.metadata_lost(now, node, out),
-                Owner::DirectoryCheck => self.notify_directory(now, directory_check::Input::PeerDown(node), out),
+                Owner::DirectoryCheck => {
+                    self.notify_directory(now, directory_check::Input::PeerDown(node), out)
+                }
                 Owner::Lookups => self.lookups_lost(now, node, out),
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),

@@ -16,7 +16,9 @@ use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Actor, Partition, ViewId};
 use shoal_protocol::object::Limits;
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, CellPlace, IndexStats, Memory, PersistId, Store, StoreEffect, UsageTask, WriteVolume};
+use shoal_storage::{
+    CellId, CellPlace, IndexStats, Memory, PersistId, Store, StoreEffect, UsageTask, WriteVolume,
+};
 
 use super::work::Work;
 use super::worker::WorkerWork;
@@ -59,7 +61,12 @@ impl Cells {
         let mut groups: Vec<Vec<_>> = (0..workers_count).map(|_| Vec::new()).collect();
         for (cell, store) in (0..).map(CellId).zip(stores) {
             let WorkerId(worker) = WorkerId::of_cell(cell, workers_count);
-            groups[usize::from(worker)].push(Replica::new(process, store, limits, refills.filter(|_| cell.is_home()))?);
+            groups[usize::from(worker)].push(Replica::new(
+                process,
+                store,
+                limits,
+                refills.filter(|_| cell.is_home()),
+            )?);
         }
         let home = &groups[0][0];
         let incarnation = home.store().leases().incarnation;
@@ -127,7 +134,9 @@ impl Cells {
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (CellId, &mut Replica<Requester>)> {
         let count = self.count;
         let step = usize::from(self.workers_count);
-        (0..).zip(&mut self.groups).flat_map(move |(first, cells)| (first..count).step_by(step).map(CellId).zip(cells))
+        (0..)
+            .zip(&mut self.groups)
+            .flat_map(move |(first, cells)| (first..count).step_by(step).map(CellId).zip(cells))
     }
 
     pub(super) fn of(&mut self, partition: Partition) -> (CellId, &mut Replica<Requester>) {
@@ -209,19 +218,29 @@ impl Cells {
             has_slow_disk: self.replicas().any(|cell| cell.has_slow_disk(now)),
             waiting_count: self.waiting_count(),
             pressure: self.replicas().map(|cell| cell.store().pressure()).fold(0.0, f32::max),
-            disk_space: self.replicas().map(|cell| cell.store().free_space()).max().unwrap_or_default(),
+            disk_space: self
+                .replicas()
+                .map(|cell| cell.store().free_space())
+                .max()
+                .unwrap_or_default(),
             writes_near_limits: self.replicas().map(Replica::writes_near_limits).sum(),
             written: WriteVolume::default(),
             wal_bytes: 0,
             memory: Memory::default(),
             repaired: Repaired::default(),
             keyspaces: BTreeMap::new(),
-            largest: self.replicas().flat_map(|cell| cell.store().row_stats().largest.iter().cloned()).collect(),
+            largest: self
+                .replicas()
+                .flat_map(|cell| cell.store().row_stats().largest.iter().cloned())
+                .collect(),
             purged: Amount::default(),
             indexes: IndexStats::default(),
             files_count: self.replicas().map(|cell| cell.store().row_stats().files_count).sum(),
             files_bytes: self.replicas().map(|cell| cell.store().row_stats().files_bytes).sum(),
-            reclaimable_bytes: self.replicas().map(|cell| cell.store().row_stats().reclaimable_bytes).sum(),
+            reclaimable_bytes: self
+                .replicas()
+                .map(|cell| cell.store().row_stats().reclaimable_bytes)
+                .sum(),
         };
 
         for cell in self.replicas() {
@@ -253,7 +272,11 @@ impl Cells {
             let mut effects = Vec::new();
             cell.view_changed(&mut effects);
             let worker = WorkerId::of_cell(id, workers_count);
-            out.extend(effects.into_iter().map(|effect| Work::Worker(worker, WorkerWork::Replica(id, effect))));
+            out.extend(
+                effects
+                    .into_iter()
+                    .map(|effect| Work::Worker(worker, WorkerWork::Replica(id, effect))),
+            );
         }
     }
 }
@@ -311,9 +334,15 @@ mod tests {
 
         rig.stored(1, StoreDone::Failed(StoreFailure::Full));
         get_from(&mut rig, keyspace, 1);
-        assert_eq!((std::mem::take(&mut rig.refusals), rig.reads.len()), (vec![Refusal::Storage], 0));
+        assert_eq!(
+            (std::mem::take(&mut rig.refusals), rig.reads.len()),
+            (vec![Refusal::Storage], 0)
+        );
         get_from(&mut rig, keyspace, 2);
-        assert_eq!((rig.refusals.len(), std::mem::take(&mut rig.reads)), (0, BTreeSet::from([CellId(2)])));
+        assert_eq!(
+            (rig.refusals.len(), std::mem::take(&mut rig.reads)),
+            (0, BTreeSet::from([CellId(2)]))
+        );
         let status = rig.status();
         assert!(status.serving.unwrap_err().contains("1 of 3") && status.members[0].is_reachable());
         assert_eq!(status.under_replicated_partitions, 256);
@@ -353,7 +382,10 @@ mod tests {
         assert_eq!(status.incarnation, of(&rig, 0));
         // There is no other node to pull from. So the next layout names the new store, and a warning tells of
         // the loss.
-        assert!(!status.members[0].catching_up && status.warnings.iter().any(|warning| warning.contains("are gone")));
+        assert!(
+            !status.members[0].catching_up
+                && status.warnings.iter().any(|warning| warning.contains("are gone"))
+        );
     }
 
     /// A new holder may have pulled from this node once the node was fenced. It would miss a write minted
@@ -387,6 +419,9 @@ mod tests {
             staged: false,
         })))
         .unwrap();
-        assert_eq!((rig.refusals.as_slice(), rig.node.cells.waiting_count()), (&[Refusal::UnknownView][..], 1));
+        assert_eq!(
+            (rig.refusals.as_slice(), rig.node.cells.waiting_count()),
+            (&[Refusal::UnknownView][..], 1)
+        );
     }
 }

@@ -12,7 +12,8 @@ use rand_core::Rng;
 use shoal_protocol::access::Right;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
-    AccessRequest, ClientHello, ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS, SessionGrant, Welcome,
+    AccessRequest, ClientHello, ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS,
+    SessionGrant, Welcome,
 };
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::feature::Features;
@@ -38,7 +39,12 @@ impl Node {
     ///
     /// # Errors
     /// If there is no common protocol version, and for the reasons given at `check_session`.
-    pub fn welcome(&mut self, now: Now, hello: &ClientHello, principal: &Principal) -> Result<Welcome, RequestError> {
+    pub fn welcome(
+        &mut self,
+        now: Now,
+        hello: &ClientHello,
+        principal: &Principal,
+    ) -> Result<Welcome, RequestError> {
         let low = hello.versions.0.max(PROTOCOL_VERSIONS.0);
         let high = hello.versions.1.min(PROTOCOL_VERSIONS.1);
         if low > high {
@@ -71,12 +77,21 @@ impl Node {
     /// # Errors
     /// If the session belongs to another cluster or another principal, if its operations are no longer
     /// accepted, or if this node does not serve yet.
-    pub fn check_session(&self, now: Now, grant: SessionGrant, principal: &Principal) -> Result<(), RequestError> {
+    pub fn check_session(
+        &self,
+        now: Now,
+        grant: SessionGrant,
+        principal: &Principal,
+    ) -> Result<(), RequestError> {
         let (key, today) = self.session_key(now)?;
         if !constant_time_eq_16(&grant.mac, &mac(&key, grant.actor, principal)) {
             // A client that has only lost its token must keep its session, and the writes that it has bound.
             let is_anonymous = principal.rights.is_anonymous();
-            return Err(if is_anonymous { RequestError::token_needed() } else { RequestError::SessionExpired });
+            return Err(if is_anonymous {
+                RequestError::token_needed()
+            } else {
+                RequestError::SessionExpired
+            });
         }
         // After its last day of minting, a session can still repeat the operations that it bound before.
         session_lives(grant.actor, today)
@@ -86,7 +101,11 @@ impl Node {
     ///
     /// # Errors
     /// If this node does not serve yet.
-    pub fn grant_session(&mut self, now: Now, principal: &Principal) -> Result<SessionGrant, RequestError> {
+    pub fn grant_session(
+        &mut self,
+        now: Now,
+        principal: &Principal,
+    ) -> Result<SessionGrant, RequestError> {
         let (key, today) = self.session_key(now)?;
         let actor = Actor::session(today.plus(Actor::BIND_DAYS).0, self.rng.next_u64());
         let lag_days = Day::of(now.wall).0.saturating_sub(today.0);
@@ -100,7 +119,13 @@ impl Node {
     }
 
     /// Carries out an admitted request, or first looks up the keyspaces that it names.
-    pub(super) fn client_call(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
+    pub(super) fn client_call(
+        &mut self,
+        now: Now,
+        tag: ClientTag,
+        call: Call<ClientRequest>,
+        out: &mut Vec<Effect>,
+    ) {
         if self.names_unknown(&call.request) {
             self.look_up(now, tag, call, out);
         } else {
@@ -109,7 +134,13 @@ impl Node {
     }
 
     /// Carries out a request after its keyspaces were looked up.
-    pub(super) fn begin(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
+    pub(super) fn begin(
+        &mut self,
+        now: Now,
+        tag: ClientTag,
+        call: Call<ClientRequest>,
+        out: &mut Vec<Effect>,
+    ) {
         let (client, request) = call.split();
         let waiting = WaitingClient { tag, deadline: client.deadline };
         match request {
@@ -122,20 +153,30 @@ impl Node {
                 self.in_worker(id, |worker| worker.begin(&mut cx, tag, client.with(request)));
                 self.route(cx);
             }
-            ClientRequest::Keyspace(request) => self.manage_keyspaces(now, tag, client.with(request), out),
-            ClientRequest::Cluster(request) => self.manage_cluster(now, tag, client.with(request), out),
-            ClientRequest::Access(AccessRequest::List) => respond(tag, Ok(self.credentials_report()), out),
+            ClientRequest::Keyspace(request) => {
+                self.manage_keyspaces(now, tag, client.with(request), out)
+            }
+            ClientRequest::Cluster(request) => {
+                self.manage_cluster(now, tag, client.with(request), out)
+            }
+            ClientRequest::Access(AccessRequest::List) => {
+                respond(tag, Ok(self.credentials_report()), out)
+            }
             ClientRequest::Access(AccessRequest::Add(credential)) => {
                 self.intend(now, waiting, IntentCommand::Register(credential), out);
             }
-            ClientRequest::Access(AccessRequest::Policy) => respond(tag, Ok(self.policy_report()), out),
+            ClientRequest::Access(AccessRequest::Policy) => {
+                respond(tag, Ok(self.policy_report()), out)
+            }
             ClientRequest::Access(AccessRequest::SetPolicy(json)) => {
                 self.intend(now, waiting, IntentCommand::SetPolicy(json), out);
             }
             ClientRequest::Access(AccessRequest::Caller) => {
                 respond(tag, Ok(ClientResponse::Caller(Box::new(client.rights.describe()))), out);
             }
-            ClientRequest::Access(AccessRequest::Limits) => respond(tag, Ok(self.limits_report()), out),
+            ClientRequest::Access(AccessRequest::Limits) => {
+                respond(tag, Ok(self.limits_report()), out)
+            }
             ClientRequest::Access(AccessRequest::SetLimits { name, change }) => {
                 self.intend(now, waiting, IntentCommand::SetLimits(name, change), out);
             }
@@ -145,10 +186,21 @@ impl Node {
         }
     }
 
-    fn manage_cluster(&mut self, now: Now, tag: ClientTag, call: Call<ClusterRequest>, out: &mut Vec<Effect>) {
+    fn manage_cluster(
+        &mut self,
+        now: Now,
+        tag: ClientTag,
+        call: Call<ClusterRequest>,
+        out: &mut Vec<Effect>,
+    ) {
         let (client, request) = call.split();
         let waiting = WaitingClient { tag, deadline: client.deadline };
-        let about = |topic, reservation| GatherRequest { tag, deadline: client.deadline, topic, reservation };
+        let about = |topic, reservation| GatherRequest {
+            tag,
+            deadline: client.deadline,
+            topic,
+            reservation,
+        };
 
         match request {
             // Only a client that may ask for the views of all members can make this node ask them. A status is
@@ -162,9 +214,11 @@ impl Node {
                 let deadline = client.deadline.min(now.instant + self.status_timeout());
                 self.gather(now, GatherRequest { tag, deadline, topic, reservation: None }, out);
             }
-            ClusterRequest::Status => {
-                respond(tag, Ok(ClientResponse::Status(Box::new(self.status_for(now.instant, &client.rights)))), out)
-            }
+            ClusterRequest::Status => respond(
+                tag,
+                Ok(ClientResponse::Status(Box::new(self.status_for(now.instant, &client.rights)))),
+                out,
+            ),
             ClusterRequest::MemberViews => self.gather(now, about(Topic::Members, None), out),
             ClusterRequest::Repair => self.gather(now, about(Topic::Repair, None), out),
             ClusterRequest::WeighLayouts => self.gather(now, about(Topic::Sizes, None), out),
@@ -180,9 +234,13 @@ impl Node {
             ClusterRequest::PauseTransactions { keyspaces, command } => {
                 respond(tag, self.pause_cluster(now.instant, &keyspaces, command, out), out);
             }
-            ClusterRequest::Layouts => respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
+            ClusterRequest::Layouts => {
+                respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out)
+            }
             ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
-            ClusterRequest::SetRepairRate(rate) => self.intend(now, waiting, IntentCommand::SetRepairRate(rate), out),
+            ClusterRequest::SetRepairRate(rate) => {
+                self.intend(now, waiting, IntentCommand::SetRepairRate(rate), out)
+            }
             ClusterRequest::RecordBackup(began_at) => {
                 self.intend(now, waiting, IntentCommand::RecordBackup(began_at.min(now.wall)), out);
             }
@@ -212,7 +270,12 @@ impl Node {
     }
 
     /// Checks that a client may read a key, and reserves memory for what its replicas show.
-    fn topic_of(&self, now: Instant, client: &Call<()>, place: Place) -> Result<(Topic, Reservation), RequestError> {
+    fn topic_of(
+        &self,
+        now: Instant,
+        client: &Call<()>,
+        place: Place,
+    ) -> Result<(Topic, Reservation), RequestError> {
         let gone = RequestError::KeyspaceGone { id: place.keyspace };
         let info = self.cluster.metadata.keyspace_by_id(place.keyspace).ok_or(gone)?;
         names(&place.collection, &place.key)?;
@@ -224,7 +287,8 @@ impl Node {
         let partition = place.partition(info.spec.class);
         // The response contains the object of each replica.
         let reservation = client.account.reserve(self.budget.merged_response_bytes());
-        let reservation = reservation.filter(|_| self.gatherings.admits_key(now, client.account.tenant()));
+        let reservation =
+            reservation.filter(|_| self.gatherings.admits_key(now, client.account.tenant()));
         let reservation = reservation.ok_or(RequestError::overloaded(Resource::Requests))?;
         Ok((Topic::Key(place, partition), reservation))
     }
@@ -242,27 +306,45 @@ impl Node {
 
     /// Adds the addresses of a few nodes to a `wrong_region` error, the reachable and near ones first.
     fn redirect(&self, error: &mut RequestError) {
-        let (RequestError::WrongRegion { regions, addresses }, Some(rings)) = (error, &self.cluster.rings) else {
+        let (RequestError::WrongRegion { regions, addresses }, Some(rings)) =
+            (error, &self.cluster.rings)
+        else {
             return;
         };
         let peers = &self.cluster.peers;
         let mut members: Vec<_> = peers.gossip.members().map(|(member, _)| member).collect();
-        members
-            .retain(|member| rings.lists(member.node) && regions.iter().any(|one| one == rings.region_of(member.node)));
-        members
-            .sort_by_key(|member| (!peers.alive.contains(&member.node), peers.gossip.far().get(&member.node).copied()));
-        *addresses =
-            members.iter().take(REDIRECT_NODES_MAX).flat_map(|member| member.advertise_client.clone()).collect();
+        members.retain(|member| {
+            rings.lists(member.node)
+                && regions.iter().any(|one| one == rings.region_of(member.node))
+        });
+        members.sort_by_key(|member| {
+            (!peers.alive.contains(&member.node), peers.gossip.far().get(&member.node).copied())
+        });
+        *addresses = members
+            .iter()
+            .take(REDIRECT_NODES_MAX)
+            .flat_map(|member| member.advertise_client.clone())
+            .collect();
     }
 
     pub(super) fn not_serving(&self) -> RequestError {
-        let reason = report::formation_progress(&self.cluster.metadata, &self.cluster.peers.failed_seeds);
+        let reason =
+            report::formation_progress(&self.cluster.metadata, &self.cluster.peers.failed_seeds);
         RequestError::NotServing { reason }
     }
 }
 
-pub(super) fn respond(tag: ClientTag, result: Result<ClientResponse, RequestError>, out: &mut Vec<Effect>) {
-    out.push(Effect::RespondToClient { connection: tag.connection, request: tag.request, result, reservation: None });
+pub(super) fn respond(
+    tag: ClientTag,
+    result: Result<ClientResponse, RequestError>,
+    out: &mut Vec<Effect>,
+) {
+    out.push(Effect::RespondToClient {
+        connection: tag.connection,
+        request: tag.request,
+        result,
+        reservation: None,
+    });
 }
 
 /// Returns the proof that this cluster granted a session to a principal of this name.
@@ -305,12 +387,18 @@ mod tests {
                 deadline: now().instant + STATUS_DEADLINE,
                 request: ClientRequest::Cluster(ClusterRequest::Status),
             };
-            rig.node.begin(now(), ClientTag { connection, request: RequestId(1) }, client, &mut Vec::new());
+            rig.node.begin(
+                now(),
+                ClientTag { connection, request: RequestId(1) },
+                client,
+                &mut Vec::new(),
+            );
             let is_open = rig.node.gatherings.len() > 0;
             rig.node.gatherings.forget(|_| true);
             is_open
         };
-        let confirmed_count = (0..1_000).filter(|number| is_confirmed(ConnectionId(*number))).count();
+        let confirmed_count =
+            (0..1_000).filter(|number| is_confirmed(ConnectionId(*number))).count();
         assert!((100..500).contains(&confirmed_count), "{confirmed_count}");
     }
 
@@ -323,13 +411,23 @@ mod tests {
         rig.handle(Input::PeerUp { hello: Box::new(hello) });
         assert!(rig.status().members[1].linked);
 
-        let call = ClientCall { deadline_ms: 60_000, request: ClientRequest::Cluster(ClusterRequest::Status) };
+        let call = ClientCall {
+            deadline_ms: 60_000,
+            request: ClientRequest::Cluster(ClusterRequest::Status),
+        };
         let caller = Caller::operator(Actor::session(30_000, 1));
-        rig.handle(Input::ClientCall { connection: ConnectionId(1), request: RequestId(1), caller, call });
+        rig.handle(Input::ClientCall {
+            connection: ConnectionId(1),
+            request: RequestId(1),
+            caller,
+            call,
+        });
         let mut out = Vec::new();
         let later = Now { instant: now().instant + STATUS_DEADLINE / 2, ..now() };
         rig.node.run_operator(later, report::Input::Tick, &mut out);
-        let Some(Effect::RespondToClient { result: Ok(ClientResponse::Status(status)), .. }) = out.first() else {
+        let Some(Effect::RespondToClient { result: Ok(ClientResponse::Status(status)), .. }) =
+            out.first()
+        else {
             panic!("{:?}", rig.client_responses)
         };
         assert!(status.members[0].linked && !status.members[1].linked);

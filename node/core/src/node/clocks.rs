@@ -84,7 +84,14 @@ impl Clocks {
     pub(super) fn started(now: Now) -> Self {
         let shows = at_zero(now.wall, now.instant);
         let own = NodeClock { shows, ..NodeClock::default() };
-        Self { own, last: now, reached: shows, welcomed: shows, rejoins_until: Some(Instant(0)), ..Self::default() }
+        Self {
+            own,
+            last: now,
+            reached: shows,
+            welcomed: shows,
+            rejoins_until: Some(Instant(0)),
+            ..Self::default()
+        }
     }
 
     /// Takes a reading of this node's clocks, and returns the time to use.
@@ -177,12 +184,18 @@ impl Clocks {
 
     /// Returns whether a stored value may have a date that this node's time has not reached.
     pub(super) fn differed_lately(&self, now: Instant) -> bool {
-        self.differs || now < self.rejoins_until() || self.differed_at.is_some_and(|at| now.since(at) < DATES_AHEAD_FOR)
+        self.differs
+            || now < self.rejoins_until()
+            || self.differed_at.is_some_and(|at| now.since(at) < DATES_AHEAD_FOR)
     }
 
     /// Returns until when this node may lack writes that were dated while it had no link to a majority.
     pub(super) fn rejoins_until(&self) -> Instant {
-        if Rule::RejoinersCheckDates.is_broken() { Instant(0) } else { self.rejoins_until.unwrap_or(Instant(u64::MAX)) }
+        if Rule::RejoinersCheckDates.is_broken() {
+            Instant(0)
+        } else {
+            self.rejoins_until.unwrap_or(Instant(u64::MAX))
+        }
     }
 
     /// Updates the trusted time. `noted` is the one in the cluster metadata; a new cluster has none, and trusts its clocks.
@@ -190,7 +203,8 @@ impl Clocks {
         let has_majority = 2 * (self.others.len() + 1) > members_count;
         if let Some(noted) = noted {
             self.trusted.get_or_insert(TrustedTime::new(at_zero(noted, now)));
-            self.rejoins_until = has_majority.then(|| self.rejoins_until.unwrap_or(now + DATES_AHEAD_FOR));
+            self.rejoins_until =
+                has_majority.then(|| self.rejoins_until.unwrap_or(now + DATES_AHEAD_FOR));
         }
         if has_majority && self.dispute_ms.is_none() {
             let used = self.used();
@@ -210,7 +224,8 @@ impl Clocks {
 
     /// Returns whether the time in use is the trusted time, and this node has links to a majority.
     pub(super) fn is_trusted(&self) -> bool {
-        self.trusted.is_some_and(|trusted| trusted.clock == self.used()) && self.rejoins_until.is_some()
+        self.trusted.is_some_and(|trusted| trusted.clock == self.used())
+            && self.rejoins_until.is_some()
     }
 
     /// Returns how far the time in use is from the trusted time; see `TrustedTime::large_step_ms`.
@@ -223,7 +238,11 @@ impl Clocks {
     /// Hiding a value too early can be undone, but deleting it cannot.
     pub(super) fn passed(&self, now: Instant, members_count: usize) -> Option<WallTime> {
         let reached = wall_at(self.reached, now).min(self.trusted(now)?);
-        if members_count > 1 { self.confirmed_until.map(|until| until.min(reached)) } else { Some(reached) }
+        if members_count > 1 {
+            self.confirmed_until.map(|until| until.min(reached))
+        } else {
+            Some(reached)
+        }
     }
 
     const fn used(&self) -> i64 {
@@ -243,10 +262,13 @@ impl Clocks {
         }
 
         let earlier: Vec<i64> = self.all().filter_map(|clock| clock.agreed).collect();
-        let is_backed = |clock: &i64| earlier.iter().any(|agreed| agreed.abs_diff(*clock) <= OFF_MS);
-        let right = majority(&all).or_else(|| majority(&all.iter().copied().filter(is_backed).collect::<Vec<_>>()));
+        let is_backed =
+            |clock: &i64| earlier.iter().any(|agreed| agreed.abs_diff(*clock) <= OFF_MS);
+        let right = majority(&all)
+            .or_else(|| majority(&all.iter().copied().filter(is_backed).collect::<Vec<_>>()));
 
-        let ahead_ms = right.map(|right| own - right).filter(|ms| ms.unsigned_abs() > OFF_MS).unwrap_or(0);
+        let ahead_ms =
+            right.map(|right| own - right).filter(|ms| ms.unsigned_abs() > OFF_MS).unwrap_or(0);
         let spread_ms = all[all.len() - 1].abs_diff(all[0]);
         let dispute_ms = (right.is_none() && spread_ms > CLOCK_AHEAD_MS_MAX).then_some(spread_ms);
         if right.is_some() {
@@ -342,7 +364,10 @@ mod tests {
     fn a_clock_that_differs_from_the_majority_is_not_used_until_it_is_right_again() {
         let mut clocks = clocks(&[1_000_000, 1_000_400]);
         assert_eq!(clocks.read(now(8_000_000)).wall, WallTime(1_000_400));
-        assert_eq!((clocks.is_off_by_ms(), clocks.report().wall), (Some(6_999_600), WallTime(8_000_000)));
+        assert_eq!(
+            (clocks.is_off_by_ms(), clocks.report().wall),
+            (Some(6_999_600), WallTime(8_000_000))
+        );
         assert_eq!(clocks.read(now(1_000_100)).wall, WallTime(1_000_100));
         assert_eq!(clocks.is_off_by_ms(), None);
         assert_eq!(clocks.read(now(10)).wall, WallTime(1_000_000), "a clock may be behind, too");
@@ -358,8 +383,11 @@ mod tests {
                 }
             }
             let mut hear_late = |after: Duration| {
-                let report =
-                    ClockReport { wall: WallTime(992_000 + after.as_millis() as u64), agreed: None, trusted: None };
+                let report = ClockReport {
+                    wall: WallTime(992_000 + after.as_millis() as u64),
+                    agreed: None,
+                    trusted: None,
+                };
                 for node in [2, 3] {
                     clocks.heard(NodeId(node), report, now(0).instant + after);
                 }
@@ -384,15 +412,21 @@ mod tests {
     fn one_recent_report_keeps_the_time_running_in_a_large_cluster() {
         let mut clocks = clocks(&[1_000_000; 99]);
         let later = now(0).instant + Duration::from_secs(60);
-        clocks.heard(NodeId(2), ClockReport { wall: WallTime(1_060_000), agreed: None, trusted: None }, later);
+        clocks.heard(
+            NodeId(2),
+            ClockReport { wall: WallTime(1_060_000), agreed: None, trusted: None },
+            later,
+        );
         assert_eq!(clocks.passed(later, 100), Some(WallTime(1_060_000)));
     }
 
     #[test]
     fn a_jump_of_the_monotonic_clock_does_not_advance_the_clocks_of_other_nodes() {
         let mut clocks = clocks(&[1_000_000, 1_000_000]);
-        let jumped =
-            clocks.read(Now { instant: now(0).instant + Duration::from_secs(7_200), wall: WallTime(8_200_000) });
+        let jumped = clocks.read(Now {
+            instant: now(0).instant + Duration::from_secs(7_200),
+            wall: WallTime(8_200_000),
+        });
         assert_eq!(clocks.passed(jumped.instant, 3), Some(WallTime(1_010_000)));
     }
 
@@ -426,9 +460,16 @@ mod tests {
         clocks.read(now(50_000_000));
         for node in [2, 3] {
             clocks.forget(NodeId(node));
-            assert_eq!((clocks.read(now(50_000_000)).wall, clocks.dispute_ms()), (WallTime(1_000_000), None));
+            assert_eq!(
+                (clocks.read(now(50_000_000)).wall, clocks.dispute_ms()),
+                (WallTime(1_000_000), None)
+            );
         }
-        assert_eq!(clocks.read(now(1_000_200)).wall, WallTime(1_000_200), "the clock was corrected");
+        assert_eq!(
+            clocks.read(now(1_000_200)).wall,
+            WallTime(1_000_200),
+            "the clock was corrected"
+        );
     }
 
     #[test]
@@ -443,7 +484,10 @@ mod tests {
 
         let mut right = clocks(&[1_000_000]);
         hear(&mut right, 2, 50_000_000, None);
-        assert_eq!((right.read(now(1_000_000)).wall, right.dispute_ms()), (WallTime(1_000_000), None));
+        assert_eq!(
+            (right.read(now(1_000_000)).wall, right.dispute_ms()),
+            (WallTime(1_000_000), None)
+        );
         assert!(!right.take_jump());
     }
 

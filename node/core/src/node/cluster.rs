@@ -55,7 +55,13 @@ pub(super) struct Membership {
 }
 
 impl ClusterState {
-    pub(super) fn new(me: NodeId, metadata: ClusterMetadata, gossip: Gossip, stored_keys: &[u8], now: Now) -> Self {
+    pub(super) fn new(
+        me: NodeId,
+        metadata: ClusterMetadata,
+        gossip: Gossip,
+        stored_keys: &[u8],
+        now: Now,
+    ) -> Self {
         let peers = Membership {
             gossip,
             linked: BTreeMap::new(),
@@ -127,7 +133,8 @@ impl ClusterState {
 
     /// Returns the calendar, with the date of the trusted time.
     pub(super) fn calendar(&self, now: Instant) -> Calendar {
-        let trusted = self.peers.clocks.trusted(now).filter(|_| !Rule::ActorsEndByTrustedTime.is_broken());
+        let trusted =
+            self.peers.clocks.trusted(now).filter(|_| !Rule::ActorsEndByTrustedTime.is_broken());
         Calendar { trusted: trusted.map(Day::of), ..self.metadata.calendar() }
     }
 

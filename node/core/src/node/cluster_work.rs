@@ -102,29 +102,44 @@ mod tests {
     #[test]
     fn only_an_operator_can_change_keyspaces_without_a_rate_limit() {
         let mut rig = Rig::start(1);
-        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("mine").unwrap() });
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop {
+            name: KeyspaceName::new("mine").unwrap(),
+        });
         let mut is_throttled = |name: &str, grant: &str, count| {
             let rights = Rights::of(&[grant.parse().unwrap()]);
             let principal = Principal { rights, ..Principal::named(name, None) };
             (0..count).any(|_| {
-                matches!(rig.request_as(principal.clone(), drop.clone()), Err(RequestError::Overloaded { .. }))
+                matches!(
+                    rig.request_as(principal.clone(), drop.clone()),
+                    Err(RequestError::Overloaded { .. })
+                )
             })
         };
         assert!(is_throttled("hog", "admin:mine", 30));
-        assert!(!is_throttled("other", "admin:mine", 10) && !is_throttled("operator", "admin:*", 30));
+        assert!(
+            !is_throttled("other", "admin:mine", 10) && !is_throttled("operator", "admin:*", 30)
+        );
     }
 
     #[test]
     fn a_reader_can_request_costly_reports_only_now_and_then() {
         use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
         let rights = Rights::of(&["read:*".parse().unwrap()]);
-        let principal = Arc::new(Principal { name: "monitor".into(), rights, ..Principal::operator() });
-        for (request, admitted_count) in [(WeighLayouts, 3), (Repair, 201), (MemberViews, 201), (Layouts, 201)] {
+        let principal =
+            Arc::new(Principal { name: "monitor".into(), rights, ..Principal::operator() });
+        for (request, admitted_count) in
+            [(WeighLayouts, 3), (Repair, 201), (MemberViews, 201), (Layouts, 201)]
+        {
             let mut rig = Rig::with(NodeConfig { workers_count: 2, ..config() }, 2);
             for number in 1..=300 {
-                let caller =
-                    Caller { principal: Arc::clone(&principal), ..Caller::operator(Actor::session(30_000, 1)) };
-                let call = ClientCall { deadline_ms: 100, request: ClientRequest::Cluster(request.clone()) };
+                let caller = Caller {
+                    principal: Arc::clone(&principal),
+                    ..Caller::operator(Actor::session(30_000, 1))
+                };
+                let call = ClientCall {
+                    deadline_ms: 100,
+                    request: ClientRequest::Cluster(request.clone()),
+                };
                 // The connections alternate between the workers.
                 let input = Input::ClientCall {
                     connection: ConnectionId(number % 2),
@@ -138,7 +153,8 @@ mod tests {
                     input,
                     &mut out,
                 );
-                let is_refused = matches!(out[..], [Effect::RespondToClient { result: Err(_), .. }]);
+                let is_refused =
+                    matches!(out[..], [Effect::RespondToClient { result: Err(_), .. }]);
                 assert_eq!(is_refused, number > admitted_count, "{request:?} {number}");
             }
         }

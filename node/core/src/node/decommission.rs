@@ -26,7 +26,13 @@ impl Node {
 
     /// Handles an operator's command to drain a node. If the command is lost on its way to the node, that
     /// does no harm: the client repeats it until the node is ready.
-    pub(super) fn let_drain(&mut self, now: Now, tag: ClientTag, node: NodeId, out: &mut Vec<Effect>) {
+    pub(super) fn let_drain(
+        &mut self,
+        now: Now,
+        tag: ClientTag,
+        node: NodeId,
+        out: &mut Vec<Effect>,
+    ) {
         if node == self.config.node {
             self.run_decommission(now, decommission::Input::Drain, out);
         } else if self.cluster.peers.alive.contains(&node) {
@@ -40,29 +46,47 @@ impl Node {
     }
 
     /// Passes an input to the decommission module, and delivers everything that follows from it.
-    pub(super) fn run_decommission(&mut self, now: Now, input: decommission::Input, out: &mut Vec<Effect>) {
+    pub(super) fn run_decommission(
+        &mut self,
+        now: Now,
+        input: decommission::Input,
+        out: &mut Vec<Effect>,
+    ) {
         let mut cx = self.begin_step(now, out);
         self.notify_decommission(&mut cx, input);
         self.route(cx);
     }
 
     /// Passes an input to the decommission module, and performs the effects.
-    pub(super) fn notify_decommission(&mut self, cx: &mut StepContext<'_>, input: decommission::Input) {
+    pub(super) fn notify_decommission(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        input: decommission::Input,
+    ) {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, &self.repairs.handoff, self.own_data());
         self.decommission.handle(cx.now.instant, &view, input, &mut effects);
 
         for effect in effects {
             match effect {
-                decommission::Effect::PassHintsOn(passes_on) => self.repairs.handoff.hand_on(cx.now.instant, passes_on),
+                decommission::Effect::PassHintsOn(passes_on) => {
+                    self.repairs.handoff.hand_on(cx.now.instant, passes_on)
+                }
                 decommission::Effect::Describe => self.describe(cx.now, cx.out),
-                decommission::Effect::PutOff(peers) => self.notify_repair(cx, RepairInput::GivenTo(peers)),
+                decommission::Effect::PutOff(peers) => {
+                    self.notify_repair(cx, RepairInput::GivenTo(peers))
+                }
             }
         }
     }
 
     /// Returns whether a peer has to repeat this request later.
-    pub(super) fn is_put_off(&mut self, cx: &mut StepContext<'_>, from: NodeId, request: &RepairRequest) -> bool {
+    pub(super) fn is_put_off(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        from: NodeId,
+        request: &RepairRequest,
+    ) -> bool {
         if !matches!(request, RepairRequest::Roots { .. }) {
             return false;
         }
@@ -82,8 +106,9 @@ impl Node {
         let me = self.config.node;
         let stability = self.cluster.metadata.state().stability();
         let left = self.cluster.rings.as_ref().filter(|rings| !rings.lists(me));
-        let is_awaited =
-            left.is_some_and(|rings| stability.past_owners(rings.target().layout()).any(|node| node == me));
+        let is_awaited = left.is_some_and(|rings| {
+            stability.past_owners(rings.target().layout()).any(|node| node == me)
+        });
         OwnData {
             is_synced: self.is_synced(),
             is_searching_hints: self.repairs.handoff_calls.is_searching(),
@@ -93,7 +118,12 @@ impl Node {
     }
 }
 
-fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, handoff: &'a Handoff, data: OwnData) -> DecommissionView<'a> {
+fn view_of<'a>(
+    me: NodeId,
+    cluster: &'a ClusterState,
+    handoff: &'a Handoff,
+    data: OwnData,
+) -> DecommissionView<'a> {
     DecommissionView {
         me,
         rings: cluster.rings.as_ref(),
@@ -128,7 +158,8 @@ mod tests {
         let place = place_in(rig.keyspace(), 0, 1);
         let value = Value::json("x".repeat(1 << 20));
         for n in 1..=10 {
-            let mint = Mint { dot: Dot { actor: Actor(7), n }, prev: n - 1, hlc: Hlc(n), total: None };
+            let mint =
+                Mint { dot: Dot { actor: Actor(7), n }, prev: n - 1, hlc: Hlc(n), total: None };
             let sibling = Operation::AddSibling { value: value.clone() };
             let delta = bind(&sibling, &mint, &Object::default()).unwrap().encode();
             rig.peer_request(PeerRequest::Replica(ReplicaRequest::StoreHint {
@@ -162,8 +193,12 @@ mod tests {
             assert_eq!((status.members[0].presence, status.serving.is_err()), (presence, true));
             rig.peer_request(PeerRequest::Replica(store_hint));
             assert_eq!(rig.refusals, [Refusal::NotReplica]);
-            let refused =
-                rig.request(ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None, level: None })));
+            let refused = rig.request(ClientRequest::Data(DataRequest::Get(Get {
+                place,
+                r: None,
+                min_ctx: None,
+                level: None,
+            })));
             assert!(matches!(refused, Err(RequestError::NotServing { .. })), "{refused:?}");
         }
     }

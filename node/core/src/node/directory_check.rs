@@ -24,18 +24,25 @@ impl Node {
     /// # Errors
     /// Those of `check_peer`. `DuplicateNode`: another process of its node is connected and stays. `NotServing`:
     /// this is not known yet, and the process can try again.
-    pub fn greet(&mut self, now: Now, hello: &PeerHello, out: &mut Vec<Effect>) -> Result<(), RequestError> {
+    pub fn greet(
+        &mut self,
+        now: Now,
+        hello: &PeerHello,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), RequestError> {
         self.check_peer(hello)?;
         let mut effects = Vec::new();
         let view = directory_view(&self.config, &self.cluster, &self.cells);
-        let accepted = self.directory_check.accept_process(now.instant, &view, &hello.member, &mut effects);
+        let accepted =
+            self.directory_check.accept_process(now.instant, &view, &hello.member, &mut effects);
         self.perform_directory(now, effects, out);
         accepted
     }
 
     /// Returns whether this node serves relaxed requests, whether or not its data directory is confirmed.
     pub(super) fn serves_relaxed(&self) -> bool {
-        self.directory_check.is_proven() || (self.directory_check.lacks_majority() && self.is_synced())
+        self.directory_check.is_proven()
+            || (self.directory_check.lacks_majority() && self.is_synced())
     }
 
     /// Passes an input to the check, and performs the effects.
@@ -54,7 +61,12 @@ impl Node {
         self.perform_directory(now, effects, out);
     }
 
-    fn perform_directory(&mut self, now: Now, effects: Vec<directory_check::Effect<PeerTag>>, out: &mut Vec<Effect>) {
+    fn perform_directory(
+        &mut self,
+        now: Now,
+        effects: Vec<directory_check::Effect<PeerTag>>,
+        out: &mut Vec<Effect>,
+    ) {
         for effect in effects {
             match effect {
                 directory_check::Effect::Request { to, check, number, within, request } => {
@@ -63,13 +75,20 @@ impl Node {
                         CheckPurpose::DuplicateClaim => Owner::DuplicateClaims,
                         CheckPurpose::DuplicateConnection => Owner::DuplicateConnections,
                     };
-                    out.push(self.call(to, CallId { owner, number }.into(), within, PeerRequest::Node(request)));
+                    out.push(self.call(
+                        to,
+                        CallId { owner, number }.into(),
+                        within,
+                        PeerRequest::Node(request),
+                    ));
                 }
                 directory_check::Effect::Respond { to, response } => out.push(to.respond(response)),
                 directory_check::Effect::Persist(bytes) => {
                     self.routing.notes_write = Some(self.cells.persist(PROCESSES_BLOB, bytes, out))
                 }
-                directory_check::Effect::Proven => self.notify_metadata(now, MetadataInput::Proven, out),
+                directory_check::Effect::Proven => {
+                    self.notify_metadata(now, MetadataInput::Proven, out)
+                }
                 directory_check::Effect::Renew(cells) => self.begin_incarnations(cells, out),
                 directory_check::Effect::RenewIntact => {
                     self.begin_incarnations((0..self.cells.count()).map(CellId), out);
@@ -80,7 +99,12 @@ impl Node {
     }
 
     /// Handles a blob that has become durable, if it is the one with the notes.
-    pub(super) fn notes_persisted(&mut self, now: Now, persist_id: PersistId, out: &mut Vec<Effect>) {
+    pub(super) fn notes_persisted(
+        &mut self,
+        now: Now,
+        persist_id: PersistId,
+        out: &mut Vec<Effect>,
+    ) {
         if self.routing.notes_write.take_if(|open| *open == persist_id).is_some() {
             self.notify_directory(now, directory_check::Input::Persisted, out);
         }
@@ -96,7 +120,11 @@ impl Node {
                 self.notify_directory(now, directory_check::Input::HomeRenewed, out);
                 self.restart_walks(now, out);
                 let is_intact = self.cells.is_intact;
-                self.notify_metadata(now, MetadataInput::Replaced { incarnation: durable, is_intact }, out);
+                self.notify_metadata(
+                    now,
+                    MetadataInput::Replaced { incarnation: durable, is_intact },
+                    out,
+                );
                 for cell in 1..self.cells.count() {
                     self.renew_again(CellId(cell), out);
                 }
@@ -113,7 +141,11 @@ impl Node {
     /// The home store always gets one, too, because acks and views name only its incarnation. So a loss in
     /// any cell makes the whole node catch up. That is more than necessary, but the protocol needs only one
     /// incarnation per node.
-    pub(super) fn begin_incarnations(&mut self, cells: impl IntoIterator<Item = CellId>, out: &mut Vec<Effect>) {
+    pub(super) fn begin_incarnations(
+        &mut self,
+        cells: impl IntoIterator<Item = CellId>,
+        out: &mut Vec<Effect>,
+    ) {
         self.cells.is_intact = false;
         let cells: BTreeSet<CellId> = cells.into_iter().chain([CellId::HOME]).collect();
         for cell in cells {
@@ -124,7 +156,12 @@ impl Node {
     }
 
     /// Handles the loss of acknowledged writes in a cell's WAL.
-    pub(super) fn found_damaged(&mut self, cell: CellId, damaged_records: usize, out: &mut Vec<Effect>) {
+    pub(super) fn found_damaged(
+        &mut self,
+        cell: CellId,
+        damaged_records: usize,
+        out: &mut Vec<Effect>,
+    ) {
         let store = self.place(cell);
         tracing::error!(
             %store, damaged_records,
@@ -142,7 +179,8 @@ impl Node {
         if !cell.is_home() && self.cells.renewing.contains_key(&CellId::HOME) {
             return;
         }
-        self.cells.run_store(cell, out, |store, effects| store.begin_incarnation(incarnation, effects));
+        self.cells
+            .run_store(cell, out, |store, effects| store.begin_incarnation(incarnation, effects));
     }
 
     /// Returns the number of a cell together with the number of cells, for log messages.
@@ -151,7 +189,11 @@ impl Node {
     }
 }
 
-fn directory_view<'a>(config: &'a NodeConfig, cluster: &'a ClusterState, cells: &'a Cells) -> DirectoryView<'a> {
+fn directory_view<'a>(
+    config: &'a NodeConfig,
+    cluster: &'a ClusterState,
+    cells: &'a Cells,
+) -> DirectoryView<'a> {
     DirectoryView {
         me: config.node,
         name: &config.name,

@@ -37,7 +37,9 @@ impl Node {
 
     fn perform_gc(&mut self, cx: &mut StepContext<'_>, effect: gc::Effect) {
         match effect {
-            gc::Effect::Attest(news) => self.notify_metadata(cx.now, MetadataInput::Stability(news), cx.out),
+            gc::Effect::Attest(news) => {
+                self.notify_metadata(cx.now, MetadataInput::Stability(news), cx.out)
+            }
             gc::Effect::Persist(record) => {
                 self.routing.record_write = Some(self.cells.persist(GC_BLOB, record, cx.out));
             }
@@ -48,10 +50,14 @@ impl Node {
             }
             gc::Effect::SearchLeftovers => self.list_partitions(cx, ListedFor::Gc),
             gc::Effect::RestartAntiEntropy => self.notify_repair(cx, RepairInput::Restart),
-            gc::Effect::AntiEntropy(wanted) => self.notify_repair(cx, RepairInput::AntiEntropy(wanted)),
+            gc::Effect::AntiEntropy(wanted) => {
+                self.notify_repair(cx, RepairInput::AntiEntropy(wanted))
+            }
             gc::Effect::Purge(horizon, partitions) => {
                 let partitions = Arc::new(partitions);
-                self.each_store(cx, |store, effects| store.purge(horizon, Arc::clone(&partitions), effects));
+                self.each_store(cx, |store, effects| {
+                    store.purge(horizon, Arc::clone(&partitions), effects)
+                });
             }
             gc::Effect::Flush => self.each_store(cx, Store::set_barrier),
             gc::Effect::SetAside => _ = self.set_aside.get_or_insert_default(),
@@ -59,9 +65,14 @@ impl Node {
     }
 
     /// Handles the sizes of a store's partitions, which tombstone GC has asked for.
-    pub(super) fn listed_for_gc(&mut self, cx: &mut StepContext<'_>, sizes: &BTreeMap<Partition, Amount>) {
+    pub(super) fn listed_for_gc(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        sizes: &BTreeMap<Partition, Amount>,
+    ) {
         // A partition that was dropped keeps its counts.
-        let filled = sizes.iter().filter(|(_, size)| size.keys > 0).map(|(partition, _)| *partition);
+        let filled =
+            sizes.iter().filter(|(_, size)| size.keys > 0).map(|(partition, _)| *partition);
         self.notify_rebalancing(cx, rebalancing::Input::Listed(filled.collect()));
         self.notify_gc(cx, gc::Input::Changed);
     }
@@ -81,7 +92,11 @@ impl Node {
         view_of(self.config.node, &self.cluster, now, self.own_stores()).missing_sources()
     }
 
-    fn each_store(&mut self, cx: &mut StepContext<'_>, run: impl Fn(&mut Store, &mut Vec<StoreEffect>)) {
+    fn each_store(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        run: impl Fn(&mut Store, &mut Vec<StoreEffect>),
+    ) {
         for (cell, replica) in self.cells.iter_mut() {
             let mut effects = Vec::new();
             run(replica.store_mut(), &mut effects);
@@ -96,12 +111,16 @@ impl Node {
         let has_all = self.is_synced() && self.rebalancing.lost_votes().nodes.is_empty();
         StoreReadiness {
             incarnation: self.cells.incarnation(),
-            is_complete: self.directory_check.is_proven() && has_all && stores().all(Store::is_serving) && knows_hints,
+            is_complete: self.directory_check.is_proven()
+                && has_all
+                && stores().all(Store::is_serving)
+                && knows_hints,
             is_flushed: stores().all(Store::is_past_barrier),
             flushed: stores().map(Store::flushed_through).collect(),
             purged: stores().map(Store::purged).min().unwrap_or_default(),
             oldest_hint: self.repairs.handoff.pending_hints().1,
-            has_leftovers: !self.routing.lists.is_empty() || !self.rebalancing.has_dropped_leftovers(),
+            has_leftovers: !self.routing.lists.is_empty()
+                || !self.rebalancing.has_dropped_leftovers(),
         }
     }
 }

@@ -14,12 +14,14 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, Tenant};
 use shoal_protocol::member::Presence;
 use shoal_protocol::object::{Digest, Object};
-use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{
+    ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
+};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::{
-    CellId, CellPlace, DiskSpace, DropId, FeedContent, FeedId, FeedRequest, HintGroup, HintKey, RepairEvent, RowKey,
-    ScanId, ScanPage, data_partition, hint_partition,
+    CellId, CellPlace, DiskSpace, DropId, FeedContent, FeedId, FeedRequest, HintGroup, HintKey,
+    RepairEvent, RowKey, ScanId, ScanPage, data_partition, hint_partition,
 };
 
 use super::calls::{Owner, ReceivedResponse};
@@ -28,7 +30,8 @@ use super::{Effect, Node, Requester};
 use crate::coordinator::PendingHandoff;
 use crate::decommission::{self, Receivers};
 use crate::repair::{
-    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffNotice, HandoffRow, HintsPage, JobId, Notices, RepairInput,
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffNotice, HandoffRow, HintsPage, JobId,
+    Notices, RepairInput,
 };
 
 /// The requests of handoff that wait for a response.
@@ -80,7 +83,9 @@ impl Node {
         partition: Partition,
         after: Option<Lsn>,
     ) {
-        if let Some(after) = after.filter(|_| !self.repairs.anti_entropy.is_in_other_set(partition, target)) {
+        if let Some(after) =
+            after.filter(|_| !self.repairs.anti_entropy.is_in_other_set(partition, target))
+        {
             self.repairs.handoff.note_pending_handoff(cx.now.instant, target, partition, after);
         } else {
             let partitions = BTreeSet::from([partition]);
@@ -97,8 +102,13 @@ impl Node {
     pub(super) fn prune_pending_handoffs(&mut self) {
         let Some(rings) = &self.cluster.rings else { return };
         // They stay noted if this node no longer holds the partition itself: it may be the only one that has them.
-        self.repairs.handoff.retain_pending_handoffs(|target, partition| rings.is_owner(target, partition));
-        self.repairs.handoff_calls.notices.retain(|node, partition| rings.is_owner(node, partition));
+        self.repairs
+            .handoff
+            .retain_pending_handoffs(|target, partition| rings.is_owner(target, partition));
+        self.repairs
+            .handoff_calls
+            .notices
+            .retain(|node, partition| rings.is_owner(node, partition));
     }
 
     /// Handles another node's notice that this node has writes which `target` missed.
@@ -109,7 +119,8 @@ impl Node {
         partition: Partition,
         after: Option<Lsn>,
     ) -> PeerResponse {
-        let holds = |node| self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(node, partition));
+        let holds =
+            |node| self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(node, partition));
         if !holds(self.config.node) || !holds(target) {
             return PeerResponse::Refused(Refusal::NotReplica);
         }
@@ -150,7 +161,8 @@ impl Node {
         self.run_cell(cx, cell, |replica, _| stored_bytes = replica.object_weight(&key));
         let keys = self.cluster.metadata.keys().ok_or(Refusal::NotSynced)?;
         let digest = Digest::of_encoded(&keys.digest, place, &[]);
-        let stored_bytes = stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(digest));
+        let stored_bytes =
+            stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(digest));
         // A hint without a tenant was accepted earlier, and is handed on by a node that drains or leaves.
         let bytes_max = self.config.limits.objects.object_bytes_max;
         if stored_bytes >= bytes_max || of.is_some() && delta.len() > bytes_max {
@@ -172,7 +184,12 @@ impl Node {
     }
 
     /// Searches a store for the hints that it contains, page by page.
-    pub(super) fn search_hints(&mut self, cell: CellId, after: Option<&RowKey>, out: &mut Vec<Effect>) {
+    pub(super) fn search_hints(
+        &mut self,
+        cell: CellId,
+        after: Option<&RowKey>,
+        out: &mut Vec<Effect>,
+    ) {
         let id = self.cells.run_store(cell, out, |store, effects| store.scan_hints(after, effects));
         self.repairs.handoff_calls.searches.insert(cell, id);
     }
@@ -184,12 +201,19 @@ impl Node {
         calls.scans.retain(|(of, _), _| *of != cell);
         calls.drops.retain(|(of, _), _| *of != cell);
         let count = self.cells.count();
-        self.repairs.handoff.reopened(now.instant, |partition| CellPlace::of(partition, count) == cell);
+        self.repairs
+            .handoff
+            .reopened(now.instant, |partition| CellPlace::of(partition, count) == cell);
         self.search_hints(cell, None, out);
     }
 
     /// Handles the result of a store's work.
-    pub(super) fn handoff_stored(&mut self, cx: &mut StepContext<'_>, cell: CellId, event: RepairEvent) {
+    pub(super) fn handoff_stored(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        cell: CellId,
+        event: RepairEvent,
+    ) {
         let mut effects = Vec::new();
         match event {
             RepairEvent::Feed { id, page } => {
@@ -197,7 +221,9 @@ impl Node {
                     self.repairs.handoff.feed_read(cx.now.instant, job, page, &mut effects);
                 }
             }
-            RepairEvent::Scanned { id, page } if self.repairs.handoff_calls.searches.get(&cell) == Some(&id) => {
+            RepairEvent::Scanned { id, page }
+                if self.repairs.handoff_calls.searches.get(&cell) == Some(&id) =>
+            {
                 self.found_hints(cx.now, cell, &page, cx.out);
             }
             RepairEvent::Scanned { id, page } => {
@@ -227,12 +253,26 @@ impl Node {
     }
 
     /// Handles the response to a request of handoff.
-    pub(super) fn on_handoff_response(&mut self, now: Now, received: ReceivedResponse, out: &mut Vec<Effect>) {
+    pub(super) fn on_handoff_response(
+        &mut self,
+        now: Now,
+        received: ReceivedResponse,
+        out: &mut Vec<Effect>,
+    ) {
         let ReceivedResponse { from, request, response } = received;
-        let is_confirmed = matches!(response, PeerResponse::HandoffNoted | PeerResponse::Refused(Refusal::NotReplica));
+        let is_confirmed = matches!(
+            response,
+            PeerResponse::HandoffNoted | PeerResponse::Refused(Refusal::NotReplica)
+        );
         self.repairs.handoff_calls.notices.on_response(now.instant, from, request, is_confirmed);
 
-        let Some((id, _)) = self.repairs.handoff_calls.deliveries.get(&request).filter(|(_, to)| *to == from).copied()
+        let Some((id, _)) = self
+            .repairs
+            .handoff_calls
+            .deliveries
+            .get(&request)
+            .filter(|(_, to)| *to == from)
+            .copied()
         else {
             return;
         };
@@ -243,8 +283,14 @@ impl Node {
     }
 
     /// Handles the response to a delivered object. It can come from this node's own replica.
-    pub(super) fn handoff_delivered(&mut self, cx: &mut StepContext<'_>, id: DeliveryId, response: &PeerResponse) {
-        let gone = |why: &Refusal| matches!(why, Refusal::Request(RequestError::KeyspaceGone { .. }));
+    pub(super) fn handoff_delivered(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        id: DeliveryId,
+        response: &PeerResponse,
+    ) {
+        let gone =
+            |why: &Refusal| matches!(why, Refusal::Request(RequestError::KeyspaceGone { .. }));
         let outcome = if matches!(response, PeerResponse::Applied(_)) {
             DeliveryOutcome::Taken
         } else if matches!(response, PeerResponse::Refused(why) if gone(why)) {
@@ -289,7 +335,8 @@ impl Node {
     fn leave_to_repair(&mut self, now: Now, out: &mut Vec<Effect>) {
         let replaced = &self.cluster.replaced;
         let left = &mut self.repairs.handoff_calls.left_to_repair;
-        let waits = |target| replaced.contains_key(&target) || replaced.contains_key(&self.config.node);
+        let waits =
+            |target| replaced.contains_key(&target) || replaced.contains_key(&self.config.node);
         if !replaced.is_empty() {
             self.repairs.handoff.retain_pending_handoffs(|target, partition| {
                 if waits(target) {
@@ -298,31 +345,49 @@ impl Node {
                 !waits(target)
             });
         }
-        for (peer, partitions) in left.extract_if(.., |target, _| !waits(*target)).collect::<Vec<_>>() {
+        for (peer, partitions) in
+            left.extract_if(.., |target, _| !waits(*target)).collect::<Vec<_>>()
+        {
             self.repair(now, RepairInput::Lost { peer, partitions }, out);
         }
     }
 
     pub(super) fn handoff_deadline(&self) -> Option<Instant> {
-        self.repairs.handoff.next_deadline().into_iter().chain(self.repairs.handoff_calls.notices.next_deadline()).min()
+        self.repairs
+            .handoff
+            .next_deadline()
+            .into_iter()
+            .chain(self.repairs.handoff_calls.notices.next_deadline())
+            .min()
     }
 
     /// Sends the notices of pending handoffs that are due.
     fn send_notices(&mut self, now: Instant, out: &mut Vec<Effect>) {
-        self.repairs.handoff_calls.notices.send_due(now, &self.cluster.peers.alive, |notice, after| {
-            let HandoffNotice { by, target, partition } = notice;
-            let id = self.routing.calls.fresh(Owner::Handoff);
-            let request = PeerRequest::Node(NodeRequest::NoteHandoff { target, partition, after });
-            out.push(Effect::Call { to: by, request: id, call: PeerCall::new(DELIVERY_DEADLINE, None, request) });
-            id
-        });
+        self.repairs.handoff_calls.notices.send_due(
+            now,
+            &self.cluster.peers.alive,
+            |notice, after| {
+                let HandoffNotice { by, target, partition } = notice;
+                let id = self.routing.calls.fresh(Owner::Handoff);
+                let request =
+                    PeerRequest::Node(NodeRequest::NoteHandoff { target, partition, after });
+                out.push(Effect::Call {
+                    to: by,
+                    request: id,
+                    call: PeerCall::new(DELIVERY_DEADLINE, None, request),
+                });
+                id
+            },
+        );
     }
 
     /// Performs the effects of `Handoff`.
     fn perform_handoff(&mut self, cx: &mut StepContext<'_>, effects: Vec<HandoffEffect>) {
         for effect in effects {
             match effect {
-                HandoffEffect::ReadFeed { job, partition, after } => self.read_feed(cx, job, partition, after),
+                HandoffEffect::ReadFeed { job, partition, after } => {
+                    self.read_feed(cx, job, partition, after)
+                }
                 HandoffEffect::ReadHints { job, target, partition, after } => {
                     self.read_hints(job, HintGroup { target, partition }, after, cx.out);
                 }
@@ -352,7 +417,13 @@ impl Node {
         self.notify_decommission(cx, decommission::Input::HandoffAdvanced);
     }
 
-    fn read_feed(&mut self, cx: &mut StepContext<'_>, job: JobId, partition: Partition, after: Lsn) {
+    fn read_feed(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        job: JobId,
+        partition: Partition,
+        after: Lsn,
+    ) {
         let (cell, replica) = self.cells.of(partition);
         // A feed shows rows and memtables apart. Either one can have a value whose removal the target has purged.
         if !replica.store().is_past_barrier() {
@@ -372,7 +443,13 @@ impl Node {
         cx.store(cell, effects);
     }
 
-    fn read_hints(&mut self, job: JobId, hints: HintGroup, after: Option<(Bytes, Bytes)>, out: &mut Vec<Effect>) {
+    fn read_hints(
+        &mut self,
+        job: JobId,
+        hints: HintGroup,
+        after: Option<(Bytes, Bytes)>,
+        out: &mut Vec<Effect>,
+    ) {
         let scan = hints.scan(after, PAGE_ROWS, PAGE_BYTES);
         let (cell, replica) = self.cells.of(hints.partition);
         let at = replica.store().last();
@@ -393,12 +470,18 @@ impl Node {
 
         let closed = self.cluster.metadata.calendar().closed();
         let has_ended = || {
-            let mut hints = page.rows.iter().filter_map(|row| Object::decode_shared(&row.object).ok());
+            let mut hints =
+                page.rows.iter().filter_map(|row| Object::decode_shared(&row.object).ok());
             !closed.is_none() && hints.any(|hint| hint.is_of_ended_actor(closed))
         };
         let receivers = page.rows.first().map(|row| {
             let HintGroup { target, partition } = HintGroup::of(&row.key);
-            self.decommission.receivers(&self.decommission_view(), target, data_partition(partition), has_ended)
+            self.decommission.receivers(
+                &self.decommission_view(),
+                target,
+                data_partition(partition),
+                has_ended,
+            )
         });
         let Receivers { nodes: receivers, hint_for } = receivers.unwrap_or_default();
         HintsPage { rows: rows.collect(), receivers, hint_for, next, is_damaged, at }
@@ -408,7 +491,12 @@ impl Node {
         self.repairs.handoff_calls.searches.remove(&cell);
         for row in &page.rows {
             let HintGroup { target, partition } = HintGroup::of(&row.key);
-            self.repairs.handoff.found(now.instant, target, partition, hint_bytes(&row.key, &row.object));
+            self.repairs.handoff.found(
+                now.instant,
+                target,
+                partition,
+                hint_bytes(&row.key, &row.object),
+            );
         }
         if let Some(last) = page.rows.last().filter(|_| !page.finished) {
             self.search_hints(cell, Some(&last.key), out);
@@ -416,7 +504,13 @@ impl Node {
         self.run_decommission(now, decommission::Input::Changed, out);
     }
 
-    fn deliver(&mut self, cx: &mut StepContext<'_>, id: DeliveryId, to: NodeId, request: ReplicaRequest) {
+    fn deliver(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        id: DeliveryId,
+        to: NodeId,
+        request: ReplicaRequest,
+    ) {
         if to == self.config.node {
             let deadline = cx.now.instant + DELIVERY_DEADLINE;
             self.serve(cx, Requester::Handoff(id), deadline, request);
@@ -483,14 +577,21 @@ mod tests {
         let mut rig = Rig::start(1);
         let place = place_in(rig.keyspace(), 0, 1);
         assert!(!stores_hint(&mut rig, &place, 1, 5 << 20), "no primary would take it");
-        assert_eq!([2, 3, 4].map(|n| stores_hint(&mut rig, &place, n, 3 << 20)), [true, true, false]);
+        assert_eq!(
+            [2, 3, 4].map(|n| stores_hint(&mut rig, &place, n, 3 << 20)),
+            [true, true, false]
+        );
     }
 
     #[test]
     fn a_hint_counts_with_its_name_as_it_is_stored() {
         let counted = |byte: u8| {
             let mut rig = Rig::start(1);
-            let place = Place { keyspace: rig.keyspace(), collection: vec![byte; 100].into(), key: "key".into() };
+            let place = Place {
+                keyspace: rig.keyspace(),
+                collection: vec![byte; 100].into(),
+                key: "key".into(),
+            };
             assert!(stores_hint(&mut rig, &place, 1, 1));
             rig.node.repairs.handoff.metrics(super::super::rig::now().instant).hints_bytes
         };
@@ -501,9 +602,15 @@ mod tests {
     fn full_hints_of_a_key_with_a_similar_hash_keep_out_no_other_key() {
         let mut rig = Rig::start(1);
         let victim = place_in(rig.keyspace(), 0, 1);
-        let mut places = (0..).map(|number: u32| Place { key: format!("k{number}").into(), ..victim.clone() });
-        let aimed = places.find(|place| (place.row_hash() ^ victim.row_hash()).trailing_zeros() >= 16).unwrap();
-        assert_eq!([1, 2, 3].map(|n| stores_hint(&mut rig, &aimed, n, 3 << 20)), [true, true, false]);
+        let mut places =
+            (0..).map(|number: u32| Place { key: format!("k{number}").into(), ..victim.clone() });
+        let aimed = places
+            .find(|place| (place.row_hash() ^ victim.row_hash()).trailing_zeros() >= 16)
+            .unwrap();
+        assert_eq!(
+            [1, 2, 3].map(|n| stores_hint(&mut rig, &aimed, n, 3 << 20)),
+            [true, true, false]
+        );
         assert!(stores_hint(&mut rig, &victim, 1, 1));
     }
 }

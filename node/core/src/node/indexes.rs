@@ -47,12 +47,21 @@ impl Node {
             Err(error) => return clients::respond(tag, Err(error), out),
         };
 
-        let command = IntentCommand::Index(IndexCommand { keyspace, name, spec, store: self.cells.incarnation() });
+        let command = IntentCommand::Index(IndexCommand {
+            keyspace,
+            name,
+            spec,
+            store: self.cells.incarnation(),
+        });
         let request = self.routing.calls.fresh(Owner::Metadata);
         self.routing.metadata_calls.indexes.insert(request, client);
         // A change can wait until its deadline, and the response must still reach the client.
         let deadline = now.instant + deadline.since(now.instant) * 3 / 4;
-        self.notify_metadata(now, MetadataInput::Intend(IntentCall { request, deadline, command }), out);
+        self.notify_metadata(
+            now,
+            MetadataInput::Intend(IntentCall { request, deadline, command }),
+            out,
+        );
     }
 
     /// Asks all nodes for their progress, unless the client's `change` has failed.
@@ -64,7 +73,9 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         let WaitingClient { tag, deadline } = client.waiting;
-        let keyspace = match change.and_then(|()| self.cluster.metadata.show_keyspace(client.keyspace.clone())) {
+        let keyspace = match change
+            .and_then(|()| self.cluster.metadata.show_keyspace(client.keyspace.clone()))
+        {
             Ok(info) => info.id,
             Err(error) => return clients::respond(tag, Err(error), out),
         };
@@ -82,9 +93,19 @@ impl Node {
     /// Returns the indexes that the stores must have.
     pub(super) fn indexes(&self) -> Indexes {
         let metadata = &self.cluster.metadata;
-        let specs =
-            |id| metadata.indexes(id).iter().map(|index| (index.id, index.spec.clone())).collect::<IndexSpecs>();
-        metadata.keyspaces().keys().map(|id| (*id, specs(*id))).filter(|(_, specs)| !specs.is_empty()).collect()
+        let specs = |id| {
+            metadata
+                .indexes(id)
+                .iter()
+                .map(|index| (index.id, index.spec.clone()))
+                .collect::<IndexSpecs>()
+        };
+        metadata
+            .keyspaces()
+            .keys()
+            .map(|id| (*id, specs(*id)))
+            .filter(|(_, specs)| !specs.is_empty())
+            .collect()
     }
 
     fn index_stats(&self, keyspace: KeyspaceId, index: &Index) -> IndexStats {
@@ -115,18 +136,33 @@ impl Node {
             }
         }
 
-        let is_open = metadata.all_indexes().values().flatten().any(|index| index.stage != IndexStage::Merged);
+        let is_open = metadata
+            .all_indexes()
+            .values()
+            .flatten()
+            .any(|index| index.stage != IndexStage::Merged);
         self.repairs.indexes.check_at = is_open.then_some(cx.now.instant + CHECK_PERIOD);
 
-        let is_complete = !pending.is_empty() && self.directory_check.is_proven() && self.is_synced();
-        let view = IndexRepairView { now: cx.now.instant, me: self.config.node, rings, is_complete, pending };
+        let is_complete =
+            !pending.is_empty() && self.directory_check.is_proven() && self.is_synced();
+        let view = IndexRepairView {
+            now: cx.now.instant,
+            me: self.config.node,
+            rings,
+            is_complete,
+            pending,
+        };
         for effect in self.repairs.indexes.advance(&view) {
             match effect {
                 IndexRepairEffect::Attest(id, news) => {
                     self.notify_metadata(cx.now, MetadataInput::Index(id, news), cx.out);
                 }
-                IndexRepairEffect::RestartAntiEntropy => self.notify_repair(cx, RepairInput::Restart),
-                IndexRepairEffect::AntiEntropy(wanted) => self.notify_repair(cx, RepairInput::AntiEntropy(wanted)),
+                IndexRepairEffect::RestartAntiEntropy => {
+                    self.notify_repair(cx, RepairInput::Restart)
+                }
+                IndexRepairEffect::AntiEntropy(wanted) => {
+                    self.notify_repair(cx, RepairInput::AntiEntropy(wanted))
+                }
             }
         }
     }
@@ -144,7 +180,9 @@ impl Node {
             sum.rows_left += u64::from(sum.has_sums && index.stage == IndexStage::Plain);
             (index.id, sum.progress())
         };
-        PeerResponse::Indexes(self.cluster.metadata.indexes(keyspace).iter().map(progress).collect())
+        PeerResponse::Indexes(
+            self.cluster.metadata.indexes(keyspace).iter().map(progress).collect(),
+        )
     }
 }
 
@@ -153,7 +191,9 @@ const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::client::{ClientRequest, ClientResponse, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec};
+    use shoal_protocol::client::{
+        ClientRequest, ClientResponse, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
+    };
     use shoal_protocol::index::IndexSpec;
 
     use super::*;
@@ -165,21 +205,45 @@ mod tests {
         let mut rig = Rig::start(2);
         let name = KeyspaceName::new("app").unwrap();
         let spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..spec() };
-        rig.request(ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area: None })).unwrap();
+        rig.request(ClientRequest::Keyspace(KeyspaceRequest::Create {
+            name: name.clone(),
+            spec,
+            area: None,
+        }))
+        .unwrap();
         let mut listed = |grant: &str, request| {
-            let principal = Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
-            let request = ClientRequest::Keyspace(KeyspaceRequest::Indexes { name: name.clone(), request });
+            let principal = Principal {
+                rights: Rights::of(&[grant.parse().unwrap()]),
+                ..Principal::operator()
+            };
+            let request =
+                ClientRequest::Keyspace(KeyspaceRequest::Indexes { name: name.clone(), request });
             let response = rig.request_as(principal, request).map_err(|error| error.code())?;
-            if let ClientResponse::Indexes(all) = response { Ok(all.len()) } else { Err("another response") }
+            if let ClientResponse::Indexes(all) = response {
+                Ok(all.len())
+            } else {
+                Err("another response")
+            }
         };
         let create = |collection: &'static str| IndexRequest::Create {
             name: format!("of-{collection}"),
-            spec: IndexSpec { collection: collection.into(), paths: vec!["a".parse().unwrap()], across: false },
+            spec: IndexSpec {
+                collection: collection.into(),
+                paths: vec!["a".parse().unwrap()],
+                across: false,
+            },
         };
 
-        assert_eq!(["write:app", "admin:app/ada"].map(|grant| listed(grant, create("ada"))), [Err("forbidden"); 2]);
-        assert_eq!(["ada", "bob", "", ""].map(|of| listed("admin:app", create(of))), [1, 2, 3, 3].map(Ok));
-        let seen = ["read:app", "read:app/ada", "read:other"].map(|grant| listed(grant, IndexRequest::List));
+        assert_eq!(
+            ["write:app", "admin:app/ada"].map(|grant| listed(grant, create("ada"))),
+            [Err("forbidden"); 2]
+        );
+        assert_eq!(
+            ["ada", "bob", "", ""].map(|of| listed("admin:app", create(of))),
+            [1, 2, 3, 3].map(Ok)
+        );
+        let seen = ["read:app", "read:app/ada", "read:other"]
+            .map(|grant| listed(grant, IndexRequest::List));
         assert_eq!(seen, [Ok(3), Ok(1), Err("forbidden")]);
 
         rig.request(ClientRequest::Keyspace(KeyspaceRequest::Drop { name })).unwrap();

@@ -43,7 +43,10 @@ mod tests {
     fn memory_that_is_reserved_in_a_node_at_rest_is_reported() {
         let node = Rig::start(2).node;
         let leaked = node.budget().account("a").reserve(7);
-        assert_eq!(node.check_invariants().unwrap_err().to_string(), "bytes of an account: cached 7, recounted 0");
+        assert_eq!(
+            node.check_invariants().unwrap_err().to_string(),
+            "bytes of an account: cached 7, recounted 0"
+        );
         drop(leaked);
         assert_eq!(node.check_invariants(), Ok(()));
     }

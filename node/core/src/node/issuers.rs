@@ -14,11 +14,15 @@ impl Node {
 
     pub(super) fn follow_issuers(&mut self) {
         let policy = &self.cluster.policy;
-        self.cluster.issuers.follow(policy.file().issuer.values().map(|one| (one.url.as_str(), one.jwks.as_deref())));
+        self.cluster.issuers.follow(
+            policy.file().issuer.values().map(|one| (one.url.as_str(), one.jwks.as_deref())),
+        );
     }
 
     pub(super) fn fetch_issuer_keys(&mut self, now: Now, out: &mut Vec<Effect>) {
-        out.extend(self.cluster.issuers.begin_fetches(now).into_iter().map(Effect::FetchIssuerKeys));
+        out.extend(
+            self.cluster.issuers.begin_fetches(now).into_iter().map(Effect::FetchIssuerKeys),
+        );
     }
 
     /// Takes the outcome of a fetch. Nothing waits for the write, because the next fetch repeats it.

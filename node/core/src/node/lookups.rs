@@ -102,7 +102,9 @@ impl Lookups {
     /// Notes a response. Returns whether it belongs to one of these peer requests. `heard` tells whether the state
     /// of `from` is known now.
     fn on_response(&mut self, from: NodeId, request_id: RequestId, heard: bool) -> bool {
-        let Some(round) = self.round.as_mut().filter(|round| round.waiting.get(&request_id) == Some(&from)) else {
+        let Some(round) =
+            self.round.as_mut().filter(|round| round.waiting.get(&request_id) == Some(&from))
+        else {
             return false;
         };
         round.waiting.remove(&request_id);
@@ -124,11 +126,15 @@ impl Node {
     pub(super) fn names_unknown(&self, request: &ClientRequest) -> bool {
         match request {
             ClientRequest::Data(request) => !self.knows(request.subject().keyspace),
-            ClientRequest::Batch(items) => items.iter().any(|item| !self.knows(item.place().keyspace)),
+            ClientRequest::Batch(items) => {
+                items.iter().any(|item| !self.knows(item.place().keyspace))
+            }
             ClientRequest::Transaction(transaction) => {
                 transaction.actions.iter().any(|action| !self.knows(action.place.keyspace))
             }
-            ClientRequest::Cluster(ClusterRequest::Explain { place }) => !self.knows(place.keyspace),
+            ClientRequest::Cluster(ClusterRequest::Explain { place }) => {
+                !self.knows(place.keyspace)
+            }
             ClientRequest::Keyspace(
                 KeyspaceRequest::Show { name }
                 | KeyspaceRequest::Set { name, .. }
@@ -143,11 +149,18 @@ impl Node {
 
     /// Returns whether this node knows the keyspace, or knows that it was dropped.
     fn knows(&self, id: KeyspaceId) -> bool {
-        self.cluster.metadata.keyspace_by_id(id).is_some() || self.cluster.metadata.state().is_dropped(id)
+        self.cluster.metadata.keyspace_by_id(id).is_some()
+            || self.cluster.metadata.state().is_dropped(id)
     }
 
     /// Lets a request wait until other nodes were asked about the keyspaces that it names.
-    pub(super) fn look_up(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
+    pub(super) fn look_up(
+        &mut self,
+        now: Now,
+        tag: ClientTag,
+        call: Call<ClientRequest>,
+        out: &mut Vec<Effect>,
+    ) {
         let deadline = call.deadline;
         self.lookups.next.push(Lookup { tag, _counted: CountedRequest::new(&call.account), call });
         match &mut self.lookups.round {
@@ -160,8 +173,14 @@ impl Node {
     fn begin_round(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.lookups.open = std::mem::take(&mut self.lookups.next);
         let fingerprint = self.cluster.metadata.fingerprint();
-        let peers: Vec<NodeId> =
-            self.cluster.peers.alive.iter().copied().filter(|node| *node != self.config.node).collect();
+        let peers: Vec<NodeId> = self
+            .cluster
+            .peers
+            .alive
+            .iter()
+            .copied()
+            .filter(|node| *node != self.config.node)
+            .collect();
         let mut waiting = SortedMap::new();
         for to in peers {
             let id = self.routing.calls.fresh(Owner::Lookups);
@@ -180,7 +199,12 @@ impl Node {
     }
 
     /// Handles the response to a peer request of a lookup.
-    pub(super) fn on_lookup_response(&mut self, now: Now, received: ReceivedResponse, out: &mut Vec<Effect>) {
+    pub(super) fn on_lookup_response(
+        &mut self,
+        now: Now,
+        received: ReceivedResponse,
+        out: &mut Vec<Effect>,
+    ) {
         let ReceivedResponse { from, request, response } = received;
         let is_heard = response == PeerResponse::Same
             || matches!(&response, PeerResponse::Metadata { state } if self.cluster.metadata.can_read(state));
@@ -198,7 +222,8 @@ impl Node {
     pub(super) fn advance_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
         loop {
             self.resolve_lookups(now, out);
-            let is_over = |round: &LookupRound| round.waiting.is_empty() || round.until <= now.instant;
+            let is_over =
+                |round: &LookupRound| round.waiting.is_empty() || round.until <= now.instant;
             if !self.lookups.open.is_empty() && !self.lookups.round.as_ref().is_none_or(is_over) {
                 return;
             }
@@ -226,16 +251,22 @@ impl Node {
         // timer.
         let mut look_at = if now.instant < until { until } else { now.instant + ROUND_MAX };
         for lookup in std::mem::take(&mut self.lookups.open) {
-            let ResponseCount { replied, needed } = if lookup.is_for_name() { for_name } else { for_id };
+            let ResponseCount { replied, needed } =
+                if lookup.is_for_name() { for_name } else { for_id };
             if !self.names_unknown(&lookup.call.request) || (is_settled && replied >= needed) {
                 // A batch has counted as one request so far, and now becomes one for each of its items.
                 let id = self.worker_of_client(lookup.tag.connection);
-                match self.in_worker(id, |worker| worker.check_requests_count(&lookup.call.account)) {
+                match self.in_worker(id, |worker| worker.check_requests_count(&lookup.call.account))
+                {
                     Ok(()) => self.begin(now, lookup.tag, lookup.call, out),
                     Err(error) => clients::respond(lookup.tag, Err(error), out),
                 }
             } else if (is_settled && is_over) || lookup.call.deadline <= now.instant {
-                clients::respond(lookup.tag, Err(RequestError::Unavailable { replied, needed, region: None }), out);
+                clients::respond(
+                    lookup.tag,
+                    Err(RequestError::Unavailable { replied, needed, region: None }),
+                    out,
+                );
             } else {
                 look_at = look_at.min(lookup.call.deadline);
                 self.lookups.open.push(lookup);
@@ -243,13 +274,23 @@ impl Node {
         }
 
         // Requests can also expire while they wait for the next round.
-        for lookup in self.lookups.next.extract_if(.., |lookup| lookup.call.deadline <= now.instant) {
+        for lookup in self.lookups.next.extract_if(.., |lookup| lookup.call.deadline <= now.instant)
+        {
             let ResponseCount { needed, .. } = if lookup.is_for_name() { for_name } else { for_id };
-            clients::respond(lookup.tag, Err(RequestError::Unavailable { replied: 0, needed, region: None }), out);
+            clients::respond(
+                lookup.tag,
+                Err(RequestError::Unavailable { replied: 0, needed, region: None }),
+                out,
+            );
         }
 
         if let Some(round) = &mut self.lookups.round {
-            round.look_at = self.lookups.next.iter().map(|lookup| lookup.call.deadline).fold(look_at, Instant::min);
+            round.look_at = self
+                .lookups
+                .next
+                .iter()
+                .map(|lookup| lookup.call.deadline)
+                .fold(look_at, Instant::min);
         }
     }
 
@@ -258,14 +299,16 @@ impl Node {
     fn heard(&self, round: &LookupRound, needed: impl Fn(&Ring) -> usize) -> ResponseCount {
         let saturating_u8 = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let count = |ring: &Ring| {
-            let counts = |node: &&NodeId| ring.layout().lists(**node) && !self.cluster.replaced.contains_key(*node);
+            let counts = |node: &&NodeId| {
+                ring.layout().lists(**node) && !self.cluster.replaced.contains_key(*node)
+            };
             (round.heard.iter().filter(counts).count(), needed(ring))
         };
         let missing = |(heard, needed): &(usize, usize)| needed.saturating_sub(*heard);
-        let furthest = self.cluster.rings.iter().flat_map(|rings| rings.iter()).map(count).max_by_key(missing);
-        furthest.map_or(ResponseCount { replied: 0, needed: u8::MAX }, |(heard, needed)| ResponseCount {
-            replied: saturating_u8(heard),
-            needed: saturating_u8(needed),
+        let furthest =
+            self.cluster.rings.iter().flat_map(|rings| rings.iter()).map(count).max_by_key(missing);
+        furthest.map_or(ResponseCount { replied: 0, needed: u8::MAX }, |(heard, needed)| {
+            ResponseCount { replied: saturating_u8(heard), needed: saturating_u8(needed) }
         })
     }
 }

@@ -43,10 +43,13 @@ impl Node {
     /// Returns the live members of its region with which this starting process does not have links in both directions yet.
     pub(super) fn awaited_links(&self) -> Vec<NodeId> {
         let peers = &self.cluster.peers;
-        let (Some(reached_by), Some(layout)) = (&peers.reached_by, self.cluster.metadata.target()) else {
+        let (Some(reached_by), Some(layout)) = (&peers.reached_by, self.cluster.metadata.target())
+        else {
             return Vec::new();
         };
-        let others = layout.members_in(self.cluster.metadata.region()).filter(|node| *node != self.config.node);
+        let others = layout
+            .members_in(self.cluster.metadata.region())
+            .filter(|node| *node != self.config.node);
         let is_linked = |node: &NodeId| reached_by.contains(node) && peers.alive.contains(node);
         others.filter(|node| peers.gossip.liveness(*node).is_live() && !is_linked(node)).collect()
     }
@@ -86,10 +89,17 @@ impl Node {
                 self.run_rebalancing(now, rebalancing::Input::MemberDown, out);
             }
             match output {
-                Output::Packet { to, bytes } => out.push(Effect::Gossip { to, parcel: Parcel::Packet(bytes) }),
-                Output::Message { to, bytes } => out.push(Effect::Gossip { to, parcel: Parcel::Message(bytes) }),
+                Output::Packet { to, bytes } => {
+                    out.push(Effect::Gossip { to, parcel: Parcel::Packet(bytes) })
+                }
+                Output::Message { to, bytes } => {
+                    out.push(Effect::Gossip { to, parcel: Parcel::Message(bytes) })
+                }
                 Output::Changed(node) => self.member_changed(now, node, out),
-                Output::Up(node) | Output::Suspect(node) | Output::Down(node) | Output::Left(node) => {
+                Output::Up(node)
+                | Output::Suspect(node)
+                | Output::Down(node)
+                | Output::Left(node) => {
                     let liveness = self.cluster.peers.gossip.liveness(node);
                     tracing::info!(%node, ?liveness, "member state changed");
                     self.update_reachability(now, node, out);
@@ -131,9 +141,16 @@ impl Node {
             MemberCondition::StoreFailed
         } else if self.cells.iter().any(|(_, replica)| replica.is_stalled(now)) {
             MemberCondition::DiskStalled
-        } else if self.cells.iter().any(|(_, replica)| replica.store().free_space() >= DiskSpace::Low) {
+        } else if self
+            .cells
+            .iter()
+            .any(|(_, replica)| replica.store().free_space() >= DiskSpace::Low)
+        {
             MemberCondition::DiskFull
-        } else if is_current && self.is_synced() && !self.cluster.replaced.contains_key(&self.config.node) {
+        } else if is_current
+            && self.is_synced()
+            && !self.cluster.replaced.contains_key(&self.config.node)
+        {
             MemberCondition::Working
         } else {
             MemberCondition::Incomplete

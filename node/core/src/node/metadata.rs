@@ -20,7 +20,9 @@ use super::calls::{Owner, ReceivedResponse};
 use super::indexes::IndexClient;
 use super::work::StepContext;
 use super::{ClientTag, Effect, Node, PeerTag, SPREADING_BLOB, clients};
-use crate::cluster::metadata::{MetadataBlob, MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
+use crate::cluster::metadata::{
+    MetadataBlob, MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse,
+};
 use crate::cluster::{directory_check, rebalancing};
 use crate::decommission;
 use crate::gc;
@@ -46,9 +48,15 @@ pub(super) type Report = fn(&Node) -> ClientResponse;
 
 impl Node {
     /// Handles the response to a request of the cluster metadata.
-    pub(super) fn on_metadata_response(&mut self, now: Now, received: ReceivedResponse, out: &mut Vec<Effect>) {
+    pub(super) fn on_metadata_response(
+        &mut self,
+        now: Now,
+        received: ReceivedResponse,
+        out: &mut Vec<Effect>,
+    ) {
         let ReceivedResponse { from, request, response } = received;
-        let requested = self.routing.metadata_calls.in_flight.remove(&request).filter(|(to, _)| *to == from);
+        let requested =
+            self.routing.metadata_calls.in_flight.remove(&request).filter(|(to, _)| *to == from);
         let Some((_, round)) = requested else { return };
         let response = if let PeerResponse::Metadata { state } = response {
             MetadataResponse::State(state)
@@ -78,34 +86,53 @@ impl Node {
     ) {
         let id = self.routing.calls.fresh(Owner::Metadata);
         self.routing.metadata_calls.links.insert(id, peer);
-        self.notify_metadata(now, MetadataInput::Request { from: peer.from, request: id, body }, out);
+        self.notify_metadata(
+            now,
+            MetadataInput::Request { from: peer.from, request: id, body },
+            out,
+        );
     }
 
     /// Passes an input to the cluster metadata, and performs its effects.
-    pub(super) fn notify_metadata(&mut self, now: Now, input: MetadataInput, out: &mut Vec<Effect>) {
+    pub(super) fn notify_metadata(
+        &mut self,
+        now: Now,
+        input: MetadataInput,
+        out: &mut Vec<Effect>,
+    ) {
         let mut effects = Vec::new();
         self.cluster.metadata.handle(now, input, &mut effects);
 
         for effect in effects {
             match effect {
                 MetadataEffect::Persist { version, state } => self.persist(version, state, out),
-                MetadataEffect::NoteSpreading(note) => _ = self.cells.persist(SPREADING_BLOB, note, out),
+                MetadataEffect::NoteSpreading(note) => {
+                    _ = self.cells.persist(SPREADING_BLOB, note, out)
+                }
                 MetadataEffect::Request { to, round, body } => {
                     let id = self.routing.calls.fresh(Owner::Metadata);
                     self.routing.metadata_calls.in_flight.insert(id, (to, round));
                     let request = match body {
-                        MetadataRequest::Compare(fingerprint) => self.compare_metadata_request(fingerprint),
-                        MetadataRequest::Join(state) => PeerRequest::Node(NodeRequest::JoinMetadata { state }),
+                        MetadataRequest::Compare(fingerprint) => {
+                            self.compare_metadata_request(fingerprint)
+                        }
+                        MetadataRequest::Join(state) => {
+                            PeerRequest::Node(NodeRequest::JoinMetadata { state })
+                        }
                     };
                     out.push(self.call(to, id, METADATA_DEADLINE, request));
                 }
                 MetadataEffect::Respond { request, response, .. } => {
-                    let Some(peer) = self.routing.metadata_calls.links.remove(&request) else { continue };
+                    let Some(peer) = self.routing.metadata_calls.links.remove(&request) else {
+                        continue;
+                    };
                     let response = match response {
                         MetadataResponse::Same => PeerResponse::Same,
                         MetadataResponse::State(state) => PeerResponse::Metadata { state },
                         MetadataResponse::Malformed => PeerResponse::Refused(Refusal::Malformed),
-                        MetadataResponse::UnknownBase => PeerResponse::Refused(Refusal::UnknownView),
+                        MetadataResponse::UnknownBase => {
+                            PeerResponse::Refused(Refusal::UnknownView)
+                        }
                         MetadataResponse::NotYet => PeerResponse::Refused(Refusal::NotSynced),
                     };
                     out.push(peer.respond(response));
@@ -117,9 +144,13 @@ impl Node {
                     }
                 }
                 MetadataEffect::Intended { request, result } => {
-                    if let Some((tag, report)) = self.routing.metadata_calls.intents.remove(&request) {
+                    if let Some((tag, report)) =
+                        self.routing.metadata_calls.intents.remove(&request)
+                    {
                         clients::respond(tag, result.map(|()| report(self)), out);
-                    } else if let Some(client) = self.routing.metadata_calls.indexes.remove(&request) {
+                    } else if let Some(client) =
+                        self.routing.metadata_calls.indexes.remove(&request)
+                    {
                         self.list_indexes(now, &client, result, out);
                     }
                 }
@@ -132,7 +163,11 @@ impl Node {
             }
         }
 
-        self.run_rebalancing(now, rebalancing::Input::Met { peers_count: self.cluster.metadata.met_count() }, out);
+        self.run_rebalancing(
+            now,
+            rebalancing::Input::Met { peers_count: self.cluster.metadata.met_count() },
+            out,
+        );
     }
 
     fn persist(&mut self, version: u64, state: MetadataBlob, out: &mut Vec<Effect>) {
@@ -150,7 +185,12 @@ impl Node {
     }
 
     /// Handles a blob that has become durable, if it is the one with the cluster metadata.
-    pub(super) fn metadata_persisted(&mut self, now: Now, persist_id: PersistId, out: &mut Vec<Effect>) {
+    pub(super) fn metadata_persisted(
+        &mut self,
+        now: Now,
+        persist_id: PersistId,
+        out: &mut Vec<Effect>,
+    ) {
         if let Some((_, version, _)) =
             self.routing.metadata_calls.persisting.take_if(|(open, _, _)| *open == persist_id)
         {
@@ -172,7 +212,9 @@ impl Node {
         self.route(StepContext { now, work: refusals, out });
 
         if has_new_rings {
-            self.coordinate(now, out, |coordinator, view, effects| coordinator.view_changed(view, effects));
+            self.coordinate(now, out, |coordinator, view, effects| {
+                coordinator.view_changed(view, effects)
+            });
             // A node that has left must be searching for its rows before it says whether it may stop.
             self.run_rebalancing(now, rebalancing::Input::LayoutsChanged, out);
             self.run_decommission(now, decommission::Input::Changed, out);
@@ -180,12 +222,15 @@ impl Node {
             self.prune_pending_handoffs();
         }
 
-        self.coordinate(now, out, |coordinator, view, effects| coordinator.keyspaces_changed(view, effects));
+        self.coordinate(now, out, |coordinator, view, effects| {
+            coordinator.keyspaces_changed(view, effects)
+        });
 
         // Tell the stores how to merge and hash objects, and which ones to remove.
         let keyspaces = self.cluster.metadata.keyspaces().values();
-        let no_dictionary =
-            Arc::new(keyspaces.clone().filter(|info| info.spec.no_dictionary).map(|info| info.id).collect());
+        let no_dictionary = Arc::new(
+            keyspaces.clone().filter(|info| info.spec.no_dictionary).map(|info| info.id).collect(),
+        );
         let lww = keyspaces.filter(|info| info.spec.conflict().is_lww());
         let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s())).collect());
         let dropped = Arc::new(self.cluster.metadata.state().dropped().clone());

@@ -25,12 +25,14 @@ impl Node {
         out: &mut Vec<Effect>,
     ) -> Result<ClientResponse, RequestError> {
         let names: BTreeSet<_> = names.iter().collect();
-        let named = self.cluster.metadata.keyspaces().values().filter(|info| names.contains(&info.name));
+        let named =
+            self.cluster.metadata.keyspaces().values().filter(|info| names.contains(&info.name));
         let keyspaces: Vec<_> = named.map(|info| info.id).collect();
 
         let pauses = &self.workers.get_mut(WorkerId::FIRST).coordinator.pauses;
         if command == PauseCommand::Pause
-            && let Some(left) = keyspaces.iter().filter_map(|keyspace| pauses.cooldown(now, *keyspace)).max()
+            && let Some(left) =
+                keyspaces.iter().filter_map(|keyspace| pauses.cooldown(now, *keyspace)).max()
         {
             let retry_after_ms = u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX);
             return Err(RequestError::Overloaded { resource: Resource::Requests, retry_after_ms });
@@ -39,13 +41,19 @@ impl Node {
         self.pause_workers(now, &keyspaces, command);
         for node in self.cluster.peers.alive.iter().filter(|node| **node != self.config.node) {
             let id = self.routing.calls.fresh(Owner::Commands);
-            let request = PeerRequest::Node(NodeRequest::PauseTransactions(keyspaces.clone(), command));
+            let request =
+                PeerRequest::Node(NodeRequest::PauseTransactions(keyspaces.clone(), command));
             out.push(self.call(*node, id, PAUSE_MAX, request));
         }
         Ok(ClientResponse::PauseSent)
     }
 
-    pub(super) fn pause_workers(&mut self, now: Instant, keyspaces: &[KeyspaceId], command: PauseCommand) {
+    pub(super) fn pause_workers(
+        &mut self,
+        now: Instant,
+        keyspaces: &[KeyspaceId],
+        command: PauseCommand,
+    ) {
         for id in self.worker_ids() {
             self.workers.get_mut(id).coordinator.pauses.apply(now, keyspaces, command);
         }

@@ -10,7 +10,8 @@ use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{KeyspaceId, MetadataId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{
-    NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest, SyncedStores,
+    NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
+    SyncedStores,
 };
 use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::Instant;
@@ -47,7 +48,11 @@ impl Node {
     pub(super) fn compare_metadata_request(&self, fingerprint: MetadataId) -> PeerRequest {
         let ClockReport { wall, agreed, trusted } = self.cluster.peers.clocks.report();
         let held = self.cells.iter().map(|(_, replica)| replica.store().synced()).collect();
-        let synced = SyncedStores { boot_nonce: self.config.boot_nonce, incarnation: self.cells.incarnation(), held };
+        let synced = SyncedStores {
+            boot_nonce: self.config.boot_nonce,
+            incarnation: self.cells.incarnation(),
+            held,
+        };
         PeerRequest::Node(NodeRequest::CompareMetadata {
             fingerprint,
             wall,
@@ -78,12 +83,15 @@ impl Node {
             ));
         }
 
-        if hello.member.node == self.config.node && hello.member.boot_nonce != self.config.boot_nonce {
+        if hello.member.node == self.config.node
+            && hello.member.boot_nonce != self.config.boot_nonce
+        {
             return Err(if self.directory_check.is_proven() {
                 RequestError::DuplicateNode { name: hello.member.name.clone() }
             } else {
                 RequestError::NotServing {
-                    reason: "another process of this node is starting, too; stop one of the two".into(),
+                    reason: "another process of this node is starting, too; stop one of the two"
+                        .into(),
                 }
             });
         }
@@ -111,18 +119,28 @@ impl Node {
             PeerRequest::Repair(request) if self.is_put_off(cx, peer.from, &request) => {
                 cx.work.push_back(refused(requester, Refusal::overloaded(Resource::Cpu)));
             }
-            PeerRequest::Repair(request) => self.on_anti_entropy_request(cx, peer.from, requester, request),
+            PeerRequest::Repair(request) => {
+                self.on_anti_entropy_request(cx, peer.from, requester, request)
+            }
             PeerRequest::Replica(_) => unreachable!("the worker serves requests for replicas"),
         }
     }
 
     /// Checks whether another node's request may be served. If not, refuses it. `is_full`: too many requests wait in the cells.
-    pub(super) fn admits_call(&self, cx: &mut StepContext<'_>, peer: PeerTag, call: &PeerCall, is_full: bool) -> bool {
+    pub(super) fn admits_call(
+        &self,
+        cx: &mut StepContext<'_>,
+        peer: PeerTag,
+        call: &PeerCall,
+        is_full: bool,
+    ) -> bool {
         let is_for_node = matches!(call.request, PeerRequest::Node(_));
-        let needs_cell = !is_for_node || matches!(call.request, PeerRequest::Node(NodeRequest::Refill { .. }));
+        let needs_cell =
+            !is_for_node || matches!(call.request, PeerRequest::Node(NodeRequest::Refill { .. }));
         let why = if !self.shares_horizon(peer.from, call) {
             Refusal::OtherEpoch
-        } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.metadata.view()) {
+        } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.metadata.view())
+        {
             Refusal::UnknownView
         } else if needs_cell && is_full {
             Refusal::overloaded(Resource::Disk)
@@ -154,9 +172,10 @@ impl Node {
             PeerRequest::Replica(ReplicaRequest::Apply { .. })
                 | PeerRequest::Repair(RepairRequest::Roots { .. } | RepairRequest::Page(_))
         );
-        let is_late = moves_rows && gc::is_closed_to(&self.cluster.metadata, self.config.node, from);
-        let is_same =
-            call.horizon == self.cluster.metadata.calendar().horizon || Rule::CopiesHaveOneHorizon.is_broken();
+        let is_late =
+            moves_rows && gc::is_closed_to(&self.cluster.metadata, self.config.node, from);
+        let is_same = call.horizon == self.cluster.metadata.calendar().horizon
+            || Rule::CopiesHaveOneHorizon.is_broken();
         is_same && !self.tombstone_gc.is_outdated() && !is_late
     }
 
@@ -167,14 +186,25 @@ impl Node {
         let now = cx.now;
         let out = &mut *cx.out;
         let response = match request {
-            NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall, synced, trusted_wall } => {
+            NodeRequest::CompareMetadata {
+                fingerprint,
+                wall,
+                agreed_wall,
+                synced,
+                trusted_wall,
+            } => {
                 if let Some(synced) = &synced {
                     self.directory_check.note_synced(synced);
                 }
                 let report = ClockReport { wall, agreed: agreed_wall, trusted: trusted_wall };
                 self.cluster.peers.clocks.heard(peer.from, report, now.instant);
                 self.follow_clocks(now.instant);
-                return self.on_metadata_request(now, peer, MetadataRequest::Compare(fingerprint), out);
+                return self.on_metadata_request(
+                    now,
+                    peer,
+                    MetadataRequest::Compare(fingerprint),
+                    out,
+                );
             }
             NodeRequest::JoinMetadata { state } => {
                 return self.on_metadata_request(now, peer, MetadataRequest::Join(state), out);
@@ -187,10 +217,14 @@ impl Node {
                 self.on_handoff_notice(cx, target, partition, after)
             }
             NodeRequest::Members => self.members_report(now.instant),
-            NodeRequest::Refill { read, store } => return self.on_refill_request(cx, peer, *read, store),
+            NodeRequest::Refill { read, store } => {
+                return self.on_refill_request(cx, peer, *read, store);
+            }
             NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Indexes(keyspace) => self.indexes_report(keyspace),
-            NodeRequest::Usage(request) => return self.serve_usage(now.instant, Some(peer), &request, out),
+            NodeRequest::Usage(request) => {
+                return self.serve_usage(now.instant, Some(peer), &request, out);
+            }
             NodeRequest::Regions(sync) => self.regions_report(cx, sync),
             NodeRequest::PauseTransactions(keyspaces, command) => {
                 self.pause_workers(now.instant, &keyspaces, command);
@@ -219,8 +253,11 @@ impl Node {
         };
         match partition {
             Ok(partition) => {
-                let incoming = IncomingRequest::new(from, deadline, partition, from.tenant(), request);
-                self.in_worker(self.worker_of(partition), |worker| worker.dispatch_request(cx, incoming));
+                let incoming =
+                    IncomingRequest::new(from, deadline, partition, from.tenant(), request);
+                self.in_worker(self.worker_of(partition), |worker| {
+                    worker.dispatch_request(cx, incoming)
+                });
             }
             Err(why) => cx.work.push_back(refused(from, why)),
         }
@@ -241,13 +278,20 @@ impl Node {
             return Err(Refusal::Malformed);
         }
         let rings = self.cluster.rings.as_ref().ok_or(Refusal::UnknownView)?;
-        let further = if let ReplicaRequest::Lookup(lookup) = request { lookup.partitions.get(1..) } else { None };
-        let further = further.unwrap_or_default().iter().map(|&index| Partition { index, ..*partition });
+        let further = if let ReplicaRequest::Lookup(lookup) = request {
+            lookup.partitions.get(1..)
+        } else {
+            None
+        };
+        let further =
+            further.unwrap_or_default().iter().map(|&index| Partition { index, ..*partition });
         if further.clone().any(|other| self.cells.id_of(other) != self.cells.id_of(*partition)) {
             return Err(Refusal::Malformed);
         }
         let mut partitions = std::iter::once(*partition).chain(further);
-        let is_lax = || matches!(request, ReplicaRequest::Lookup(_)) && Rule::EachPartitionHasQuorum.is_broken();
+        let is_lax = || {
+            matches!(request, ReplicaRequest::Lookup(_)) && Rule::EachPartitionHasQuorum.is_broken()
+        };
         if !partitions.clone().all(|each| rings.is_owner(self.config.node, each)) && !is_lax() {
             return Err(Refusal::NotReplica);
         }
@@ -259,7 +303,9 @@ impl Node {
             return Err(Refusal::NotSynced);
         }
         let view = self.rebalancing_view();
-        partitions.try_for_each(|each| self.rebalancing.check_may_serve(&view, each, request, from.is_repair()))
+        partitions.try_for_each(|each| {
+            self.rebalancing.check_may_serve(&view, each, request, from.is_repair())
+        })
     }
 
     /// Returns the replication class of a keyspace.
@@ -319,22 +365,38 @@ mod tests {
         let place = place_in(original.keyspace(), 0, 1);
         let position = |rig: &Rig| rig.node.cells.get(CellId::HOME).store().synced();
         let copied = position(&original);
-        let operate =
-            Operate { place, operation: Operation::Enable, context: None, w: None, quorum: None, level: None };
+        let operate = Operate {
+            place,
+            operation: Operation::Enable,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         original.request(ClientRequest::Data(DataRequest::Operate(operate))).unwrap();
 
         let is_confirmed = |held| {
             let mut witness = Rig::start(1);
             let incarnation = Actor::incarnation(77);
             let mut comparison = original.node.compare_metadata_request(MetadataId(0));
-            if let PeerRequest::Node(NodeRequest::CompareMetadata { synced: Some(synced), .. }) = &mut comparison {
+            if let PeerRequest::Node(NodeRequest::CompareMetadata {
+                synced: Some(synced), ..
+            }) = &mut comparison
+            {
                 // All rigs have the same store.
                 synced.incarnation = incarnation;
             }
             witness.peer_request(comparison);
             let stores = vec![incarnation];
-            let earlier = vec![EarlierProcess { boot_nonce: original.node.config.boot_nonce, held: vec![held] }];
-            witness.peer_request(PeerRequest::Node(NodeRequest::ConfirmDirectory { stores, boot_nonce: 2, earlier }));
+            let earlier = vec![EarlierProcess {
+                boot_nonce: original.node.config.boot_nonce,
+                held: vec![held],
+            }];
+            witness.peer_request(PeerRequest::Node(NodeRequest::ConfirmDirectory {
+                stores,
+                boot_nonce: 2,
+                earlier,
+            }));
             matches!(witness.peer_responses.last(), Some(PeerResponse::Processes { seen }) if seen[0].boot_nonce == 2)
         };
         assert_eq!([copied, position(&original)].map(is_confirmed), [false, true]);
@@ -346,8 +408,15 @@ mod tests {
         let mut rig = Rig::start(1);
         let place = place_in(rig.keyspace(), 0, 1);
         let delta = Object::default().encode();
-        let request = PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause: ApplyCause::AntiEntropy });
-        let call = |horizon| PeerCall { horizon, ..PeerCall::new(Duration::from_secs(1), None, request.clone()) };
+        let request = PeerRequest::Replica(ReplicaRequest::Apply {
+            place,
+            delta,
+            cause: ApplyCause::AntiEntropy,
+        });
+        let call = |horizon| PeerCall {
+            horizon,
+            ..PeerCall::new(Duration::from_secs(1), None, request.clone())
+        };
         rig.called(call(Day::NONE));
         assert_eq!(rig.refusals, []);
         rig.called(call(Day(1)));
@@ -372,7 +441,10 @@ mod tests {
         rig.peer_request(bind.clone());
         rig.stored(
             0,
-            StoreDone::Loaded { rows: vec![LoadedRow { key, row: Some(RowRead::Absent) }], at: RowsAt::default() },
+            StoreDone::Loaded {
+                rows: vec![LoadedRow { key, row: Some(RowRead::Absent) }],
+                at: RowsAt::default(),
+            },
         );
 
         for _ in 0..4_096 {
@@ -386,7 +458,11 @@ mod tests {
     fn a_member_that_has_closed_a_day_takes_no_rows_of_a_removed_node() {
         let mut rig = Rig::start(1);
         let place = place_in(rig.keyspace(), 0, 1);
-        let apply = ReplicaRequest::Apply { place, delta: Object::default().encode(), cause: ApplyCause::Handoff };
+        let apply = ReplicaRequest::Apply {
+            place,
+            delta: Object::default().encode(),
+            cause: ApplyCause::Handoff,
+        };
         let call = rig.node.without_view(Duration::from_secs(1), PeerRequest::Replica(apply));
         let served = |rig: &Rig| [1, 2].map(|from| rig.node.shares_horizon(NodeId(from), &call));
         assert_eq!(served(&rig), [true, true]);
@@ -396,7 +472,11 @@ mod tests {
         let mut effects = Vec::new();
         let layout = rig.node.cluster.metadata.target().unwrap().id();
         news.members.entry(NodeId(1)).or_default().closed = Some((Day(5), Actor(7), layout));
-        rig.node.notify_metadata(super::super::rig::now(), MetadataInput::Stability(Box::new(news)), &mut effects);
+        rig.node.notify_metadata(
+            super::super::rig::now(),
+            MetadataInput::Stability(Box::new(news)),
+            &mut effects,
+        );
         rig.perform(effects);
         assert_eq!(served(&rig), [true, false]);
     }

@@ -32,7 +32,12 @@ impl Principal {
         policy.admits_anonymous().then(|| {
             let subject = network.map(|network| network.to_string()).unwrap_or_default();
             let tenant = Tenant::named(ANONYMOUS_TENANT, Some(&subject));
-            Self { name: "anonymous".into(), tenant, rights: Rights::anonymous(policy), ..Self::operator() }
+            Self {
+                name: "anonymous".into(),
+                tenant,
+                rights: Rights::anonymous(policy),
+                ..Self::operator()
+            }
         })
     }
 }
@@ -61,7 +66,9 @@ impl Node {
     }
 
     pub(super) fn policy_report(&self) -> ClientResponse {
-        ClientResponse::Policy(self.cluster.metadata.state().policy().unwrap_or(self.policy().to_json()).into())
+        ClientResponse::Policy(
+            self.cluster.metadata.state().policy().unwrap_or(self.policy().to_json()).into(),
+        )
     }
 }
 
@@ -84,8 +91,14 @@ mod tests {
 
     /// Applies a policy whose one issuer has this name and this grant, and returns two users and an anonymous caller.
     fn callers(rig: &mut Rig, name: &str, grant: &str) -> [Principal; 3] {
-        let issuer = format!(r#"{{"url": "https://a", "audience": "a", "weight": 7, "grants": ["{grant}"]}}"#);
-        apply(rig, &format!(r#"{{"anonymous": ["read:app/news"], "issuer": {{"{name}": {issuer}}}}}"#)).unwrap();
+        let issuer = format!(
+            r#"{{"url": "https://a", "audience": "a", "weight": 7, "grants": ["{grant}"]}}"#
+        );
+        apply(
+            rig,
+            &format!(r#"{{"anonymous": ["read:app/news"], "issuer": {{"{name}": {issuer}}}}}"#),
+        )
+        .unwrap();
         let user = |subject: &str| {
             let mut claims = Claims::new();
             claims.insert("sub".into(), subject.into());
@@ -104,7 +117,9 @@ mod tests {
             Ok(ClientResponse::Batch(mut items)) => items.remove(0).err(),
             response => response.err(),
         };
-        error.map(|error| error.code()).filter(|code| ["forbidden", "unauthenticated"].contains(code))
+        error
+            .map(|error| error.code())
+            .filter(|code| ["forbidden", "unauthenticated"].contains(code))
     }
 
     #[test]
@@ -149,13 +164,17 @@ mod tests {
                     || matches!(request, ClientRequest::Data(data) if data.subject().collection.is_some())
             };
             let others = requests(&place).filter(|request| !is_granted(request));
-            let names =
-                others.map(|request| (format!("{request:?}"), request)).filter(|(name, _)| !name.contains("Group"));
+            let names = others
+                .map(|request| (format!("{request:?}"), request))
+                .filter(|(name, _)| !name.contains("Group"));
             let allowed: Vec<String> = names
                 .filter(|(_, request)| refusal(&mut rig, &caller, request).is_none())
                 .map(|(name, _)| name.split(['(', ')', ' ']).take(2).collect::<Vec<_>>().join(" "))
                 .collect();
-            assert_eq!(allowed, ["Keyspace Show", "Keyspace List", "Cluster Routes", "Access Caller"]);
+            assert_eq!(
+                allowed,
+                ["Keyspace Show", "Keyspace List", "Cluster Routes", "Access Caller"]
+            );
             assert_eq!(rig.node.keyspaces_for(&caller.rights).len(), 1);
         }
     }
@@ -167,22 +186,30 @@ mod tests {
         let session = rig.node.grant_session(now(), &ada).unwrap();
         let later = callers(&mut rig, "renamed", "read:app");
         assert_eq!(rig.node.check_proof(now(), &ada).unwrap_err().code(), "not_serving");
-        let refusals = later.map(|by| rig.node.check_session(now(), session, &by).err().map(|error| error.code()));
+        let refusals = later
+            .map(|by| rig.node.check_session(now(), session, &by).err().map(|error| error.code()));
         assert_eq!(refusals, [None, Some("session_expired"), Some("unauthenticated")]);
     }
 
     #[test]
     fn an_issuer_is_one_credential_and_so_are_all_anonymous_callers() {
         let mut rig = Rig::start(1);
-        let [ada, bob, anonymous] = callers(&mut rig, "main", "read:app").map(|caller| caller.tenant);
-        let other = Principal::anonymous(rig.node.policy(), Some([10, 0, 0, 1].into())).unwrap().tenant;
+        let [ada, bob, anonymous] =
+            callers(&mut rig, "main", "read:app").map(|caller| caller.tenant);
+        let other =
+            Principal::anonymous(rig.node.policy(), Some([10, 0, 0, 1].into())).unwrap().tenant;
         for (one, two) in [(ada, bob), (anonymous, other)] {
             assert!(one.credential == two.credential && one.subject != two.subject);
         }
         assert_eq!(rig.node.budget.account(ada).tenant().weight, 7);
-        assert_eq!(rig.node.budget.account(other).check_watches(1_025).unwrap_err().code(), "quota_exceeded");
+        assert_eq!(
+            rig.node.budget.account(other).check_watches(1_025).unwrap_err().code(),
+            "quota_exceeded"
+        );
 
-        let names = |rig: &Rig| rig.node.budget.usage().into_iter().map(|usage| usage.name).collect::<Vec<_>>();
+        let names = |rig: &Rig| {
+            rig.node.budget.usage().into_iter().map(|usage| usage.name).collect::<Vec<_>>()
+        };
         assert_eq!(names(&rig), ["(anonymous)", "(background)", "(operator)", "issuer:main"]);
         apply(&mut rig, "{}").unwrap();
         assert_eq!(names(&rig), ["(background)", "(operator)"]);

@@ -55,7 +55,11 @@ impl Node {
             )
         });
         let before = self.cluster.quotas.patterns();
-        if !self.cluster.quotas.set_limits(now, all.filter(|(_, one)| !one.limits.is_empty()).collect()) {
+        if !self
+            .cluster
+            .quotas
+            .set_limits(now, all.filter(|(_, one)| !one.limits.is_empty()).collect())
+        {
             return;
         }
         self.measuring.next_at = Some(now);
@@ -84,22 +88,37 @@ impl Node {
         // During a rebalancing, only the old replicas are known to have the rows. Those of this region come first.
         let replicas = |partition| {
             let ring = cluster.rings.as_ref().and_then(|rings| rings.iter().last());
-            let own = ring.map_or(&[][..], |ring| ring.own_set(partition, cluster.metadata.region()).primaries);
+            let own = ring.map_or(&[][..], |ring| {
+                ring.own_set(partition, cluster.metadata.region()).primaries
+            });
             let all = ring.into_iter().flat_map(|ring| &ring.preference(partition).primaries);
             let owners = own.iter().chain(all.filter(|node| !own.contains(*node))).copied();
-            owners.filter(|node| cluster.peers.alive.contains(node) && !cluster.replaced.contains_key(node)).collect()
+            owners
+                .filter(|node| {
+                    cluster.peers.alive.contains(node) && !cluster.replaced.contains_key(node)
+                })
+                .collect()
         };
-        for (to, request) in self.measuring.rounds.begin(now, &cluster.quotas, &cluster.peers.alive, replicas) {
+        for (to, request) in
+            self.measuring.rounds.begin(now, &cluster.quotas, &cluster.peers.alive, replicas)
+        {
             if to == self.config.node {
                 self.serve_usage(now, None, &UsageRequest { totals: Vec::new(), ..request }, out);
             } else {
-                let id = CallId { owner: Owner::Quotas, number: self.measuring.rounds.number }.into();
-                out.push(self.call(to, id, ROUND_DEADLINE, PeerRequest::Node(NodeRequest::Usage(Box::new(request)))));
+                let id =
+                    CallId { owner: Owner::Quotas, number: self.measuring.rounds.number }.into();
+                out.push(self.call(
+                    to,
+                    id,
+                    ROUND_DEADLINE,
+                    PeerRequest::Node(NodeRequest::Usage(Box::new(request))),
+                ));
             }
         }
 
         let may_search = !self.cluster.quotas.has_backlog();
-        for (&cell, (search, at)) in self.measuring.searches.iter_mut().filter(|(_, (_, at))| may_search && *at <= now)
+        for (&cell, (search, at)) in
+            self.measuring.searches.iter_mut().filter(|(_, (_, at))| may_search && *at <= now)
         {
             // A failure of the store loses the step.
             *at = now + 6 * ROUND_DEADLINE;
@@ -124,11 +143,17 @@ impl Node {
         let mut parts = SortedMap::<_, Vec<_>>::new();
         for &partition in &request.partitions {
             let cell = self.cells.id_of(partition);
-            let is_held = self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(self.config.node, partition));
+            let is_held = self
+                .cluster
+                .rings
+                .as_ref()
+                .is_some_and(|rings| rings.is_owner(self.config.node, partition));
             if !is_held || !self.cells.get(cell).store().is_serving() {
                 return self.respond_with_usage(now, peer, None, out);
             }
-            parts.or_default(&cell).extend((0..request.subtrees.len()).map(|index| (partition, index)));
+            parts
+                .or_default(&cell)
+                .extend((0..request.subtrees.len()).map(|index| (partition, index)));
         }
         if parts.is_empty() {
             return self.respond_with_usage(now, peer, Some(Vec::new()), out);
@@ -138,21 +163,39 @@ impl Node {
         self.measuring.next_at.get_or_insert(now + PERIOD);
         let id = self.measuring.tasks_count;
         let sums = vec![SubtreeBytes::default(); request.subtrees.len()];
-        self.measuring
-            .served
-            .insert(from, ServedUsage { id, peer, deadline: now + ROUND_DEADLINE, stores_left: parts.len(), sums });
+        self.measuring.served.insert(
+            from,
+            ServedUsage {
+                id,
+                peer,
+                deadline: now + ROUND_DEADLINE,
+                stores_left: parts.len(),
+                sums,
+            },
+        );
         for (cell, left) in parts {
-            let sums = request.subtrees.iter().map(|subtree| (subtree.clone(), SubtreeBytes::default())).collect();
+            let sums = request
+                .subtrees
+                .iter()
+                .map(|subtree| (subtree.clone(), SubtreeBytes::default()))
+                .collect();
             self.cells.get_mut(cell).store_mut().flush_soon();
             self.cells.measure(cell, UsageTask::Sum(UsageSum { id, sums, left }), out);
         }
     }
 
     /// Takes a task back from a store.
-    pub(super) fn on_usage_step(&mut self, now: Instant, cell: CellId, task: UsageTask, out: &mut Vec<Effect>) {
+    pub(super) fn on_usage_step(
+        &mut self,
+        now: Instant,
+        cell: CellId,
+        task: UsageTask,
+        out: &mut Vec<Effect>,
+    ) {
         match task {
             UsageTask::Sum(sum) => {
-                let found = self.measuring.served.iter_mut().find(|(_, served)| served.id == sum.id);
+                let found =
+                    self.measuring.served.iter_mut().find(|(_, served)| served.id == sum.id);
                 let Some((&from, served)) = found else { return };
                 if !sum.left.is_empty() {
                     return self.cells.measure(cell, UsageTask::Sum(sum), out);
@@ -171,7 +214,9 @@ impl Node {
                 for found in search.found.drain(..) {
                     self.cluster.quotas.track(now, &found);
                 }
-                if let Some(open) = self.measuring.searches.get_mut(&cell).filter(|(open, _)| open.id == search.id) {
+                if let Some(open) =
+                    self.measuring.searches.get_mut(&cell).filter(|(open, _)| open.id == search.id)
+                {
                     *open = (search, now);
                 }
                 self.measuring.searches.retain(|_, (search, _)| !search.left.is_empty());
@@ -179,9 +224,16 @@ impl Node {
         }
     }
 
-    pub(super) fn on_usage_response(&mut self, now: Instant, from: NodeId, round: u64, response: &PeerResponse) {
+    pub(super) fn on_usage_response(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        round: u64,
+        response: &PeerResponse,
+    ) {
         if round == self.measuring.rounds.number {
-            let bytes = if let PeerResponse::Usage(bytes) = response { Some(&bytes[..]) } else { None };
+            let bytes =
+                if let PeerResponse::Usage(bytes) = response { Some(&bytes[..]) } else { None };
             self.measuring.rounds.on_response(now, &self.cluster.quotas, from, bytes);
         }
     }
@@ -196,7 +248,12 @@ impl Node {
         let response = sums.map_or(PeerResponse::Refused(Refusal::Storage), PeerResponse::Usage);
         match peer {
             Some(peer) => out.push(peer.respond(response)),
-            None => self.on_usage_response(now, self.config.node, self.measuring.rounds.number, &response),
+            None => self.on_usage_response(
+                now,
+                self.config.node,
+                self.measuring.rounds.number,
+                &response,
+            ),
         }
     }
 
@@ -204,13 +261,19 @@ impl Node {
         self.measuring.searches.clear();
         self.measuring.tasks_count += 1;
         // The first step follows the flush.
-        let new = (UsageSearch { id: self.measuring.tasks_count, ..UsageSearch::default() }, now + 8 * PERIOD);
+        let new = (
+            UsageSearch { id: self.measuring.tasks_count, ..UsageSearch::default() },
+            now + 8 * PERIOD,
+        );
         for patterns in self.cluster.quotas.patterns().chunk_by(|a, b| a.0 == b.0) {
             let keyspace = patterns[0].0;
             let lowest = patterns.iter().map(|pattern| pattern.2).min().unwrap_or(0);
             let Ok(class) = self.class_of(keyspace) else { continue };
             for partition in partitions(class) {
-                let (search, _) = self.measuring.searches.or_insert_with(self.cells.id_of(partition), || new.clone());
+                let (search, _) = self
+                    .measuring
+                    .searches
+                    .or_insert_with(self.cells.id_of(partition), || new.clone());
                 search.left.push((partition, keyspace, lowest / SEARCHED_PART));
             }
         }

@@ -43,14 +43,23 @@ impl PendingLists {
 
 impl Node {
     /// Passes an input to rebalancing, and delivers everything that follows from it.
-    pub(super) fn run_rebalancing(&mut self, now: Now, input: rebalancing::Input, out: &mut Vec<Effect>) {
+    pub(super) fn run_rebalancing(
+        &mut self,
+        now: Now,
+        input: rebalancing::Input,
+        out: &mut Vec<Effect>,
+    ) {
         let mut cx = self.begin_step(now, out);
         self.notify_rebalancing(&mut cx, input);
         self.route(cx);
     }
 
     /// Passes an input to rebalancing, and performs the effects.
-    pub(super) fn notify_rebalancing(&mut self, cx: &mut StepContext<'_>, input: rebalancing::Input) {
+    pub(super) fn notify_rebalancing(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        input: rebalancing::Input,
+    ) {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, &self.cells, &self.directory_check);
         self.rebalancing.handle(cx.now.instant, &view, input, &mut effects);
@@ -58,13 +67,19 @@ impl Node {
         for effect in effects {
             match effect {
                 rebalancing::Effect::Attest(step) => self.notify_metadata(cx.now, step, cx.out),
-                rebalancing::Effect::Pull(pulls) => self.repair(cx.now, RepairInput::Wanted { pulls }, cx.out),
+                rebalancing::Effect::Pull(pulls) => {
+                    self.repair(cx.now, RepairInput::Wanted { pulls }, cx.out)
+                }
                 rebalancing::Effect::WithdrawPulls => {
                     self.repair(cx.now, RepairInput::Wanted { pulls: BTreeSet::new() }, cx.out);
                     self.notify_rebalancing(cx, rebalancing::Input::PullsWithdrawn);
                 }
-                rebalancing::Effect::Forget(node) => self.gossip(cx.now, GossipInput::Forget(node), cx.out),
-                rebalancing::Effect::ListPartitions => self.list_partitions(cx, ListedFor::Rebalancing),
+                rebalancing::Effect::Forget(node) => {
+                    self.gossip(cx.now, GossipInput::Forget(node), cx.out)
+                }
+                rebalancing::Effect::ListPartitions => {
+                    self.list_partitions(cx, ListedFor::Rebalancing)
+                }
                 rebalancing::Effect::ExchangeLeftovers => {
                     if let Some(held) = self.newly_held() {
                         self.notify_repair(cx, RepairInput::Held(held));
@@ -100,7 +115,12 @@ impl Node {
 
     /// Returns whether this node has, or may have, data of partitions that it gave away and that the owners lack.
     pub(super) fn has_leftovers(&self) -> bool {
-        let is_searching = self.routing.lists.0.values().any(|requesters| requesters.contains(&ListedFor::Rebalancing));
+        let is_searching = self
+            .routing
+            .lists
+            .0
+            .values()
+            .any(|requesters| requesters.contains(&ListedFor::Rebalancing));
         is_searching || !self.rebalancing.unsynced_leftovers().is_empty()
     }
 
@@ -108,7 +128,11 @@ impl Node {
         for cell in 0..self.cells.count() {
             self.list_partitions_of(CellId(cell), requester, cx.out);
         }
-        let unflushed = self.cells.iter().flat_map(|(_, replica)| replica.store().unflushed_partitions()).collect();
+        let unflushed = self
+            .cells
+            .iter()
+            .flat_map(|(_, replica)| replica.store().unflushed_partitions())
+            .collect();
         self.notify_rebalancing(cx, rebalancing::Input::Listed(unflushed));
     }
 
@@ -124,7 +148,11 @@ impl Node {
     }
 
     /// Returns the module for which a store has listed its partitions, and requests the next list.
-    pub(super) fn take_listed_for(&mut self, cell: CellId, out: &mut Vec<Effect>) -> Option<ListedFor> {
+    pub(super) fn take_listed_for(
+        &mut self,
+        cell: CellId,
+        out: &mut Vec<Effect>,
+    ) -> Option<ListedFor> {
         let waiting = self.routing.lists.0.get_mut(&cell)?;
         let requester = waiting.pop_front();
         if !waiting.is_empty() {
@@ -189,7 +217,10 @@ mod tests {
         node.list_partitions_of(CellId::HOME, ListedFor::Rebalancing, &mut out);
         assert_eq!(out.len(), 1);
         for requester in [ListedFor::Gc, ListedFor::Rebalancing] {
-            assert_eq!((node.take_listed_for(CellId::HOME, &mut out), out.len()), (Some(requester), 2));
+            assert_eq!(
+                (node.take_listed_for(CellId::HOME, &mut out), out.len()),
+                (Some(requester), 2)
+            );
         }
     }
 }

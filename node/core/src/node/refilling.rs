@@ -24,7 +24,10 @@ impl Node {
         {
             let store = self.own_store_generation(read.partition(info.spec.class));
             if store.refill.0 > 0 {
-                return PeerRequest::Node(NodeRequest::Refill { read: Box::new(read.clone()), store });
+                return PeerRequest::Node(NodeRequest::Refill {
+                    read: Box::new(read.clone()),
+                    store,
+                });
             }
         }
         request
@@ -68,7 +71,8 @@ impl Node {
             return Err(Refusal::Malformed);
         }
         // Votes name only the losses of the newest store that this node knows.
-        let newest = self.cluster.metadata.store_generation_of(peer.from).ok_or(Refusal::UnknownView)?;
+        let newest =
+            self.cluster.metadata.store_generation_of(peer.from).ok_or(Refusal::UnknownView)?;
         if (StoreGeneration { refill: store.refill, ..newest }) != store {
             return Err(Refusal::UnknownView);
         }
@@ -85,7 +89,11 @@ impl Node {
 
 /// Returns whether a request is one of those that restore a row or a range.
 const fn is_refill(read: &ReplicaRequest) -> bool {
-    matches!(read, ReplicaRequest::Get { have: None, bytes_max: None, footprint: None, .. } | ReplicaRequest::Scan(_))
+    matches!(
+        read,
+        ReplicaRequest::Get { have: None, bytes_max: None, footprint: None, .. }
+            | ReplicaRequest::Scan(_)
+    )
 }
 
 /// Time in which the row must be read. Guess: longer than the slowest disk that is still useful takes.
@@ -123,7 +131,9 @@ mod tests {
         rig.perform(effects);
 
         let told = rig.node.naming_loss(get(&consistent));
-        assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { store, .. }) if store.refill == RefillCount(1)));
+        assert!(
+            matches!(told, PeerRequest::Node(NodeRequest::Refill { store, .. }) if store.refill == RefillCount(1))
+        );
         assert_eq!(rig.node.naming_loss(get(&usual)), get(&usual));
 
         let partition = consistent.partition(spread);
@@ -144,6 +154,9 @@ mod tests {
             subtree: None,
         };
         let told = rig.node.naming_loss(PeerRequest::Replica(ReplicaRequest::Scan(Box::new(scan))));
-        assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { .. })), "also when it lists a range");
+        assert!(
+            matches!(told, PeerRequest::Node(NodeRequest::Refill { .. })),
+            "also when it lists a range"
+        );
     }
 }

@@ -9,7 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use shoal_protocol::id::{KeyspaceId, LayoutId, NodeId, Partition, RefillCount, ReplicationClass, RequestId};
+use shoal_protocol::id::{
+    KeyspaceId, LayoutId, NodeId, Partition, RefillCount, ReplicationClass, RequestId,
+};
 use shoal_protocol::peer::{PeerRequest, PeerResponse, StoreGeneration};
 use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::sorted::SortedMap;
@@ -27,7 +29,8 @@ use crate::cluster::{rebalancing, ring};
 use crate::coordinator::PendingHandoff;
 use crate::gc;
 use crate::repair::{
-    Handoff, HeldData, Holding, Moved, RegionMap, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown,
+    Handoff, HeldData, Holding, Moved, RegionMap, Repair, RepairEffect, RepairInput, RowServer,
+    ServeEffect, Shown,
 };
 use crate::replica::IncomingRequest;
 
@@ -91,7 +94,8 @@ impl Node {
     pub(super) fn notify_repair(&mut self, cx: &mut StepContext<'_>, input: RepairInput) {
         let mut effects = Vec::new();
         let requests_count = self.workers.iter().map(|(_, worker)| worker.requests_count).sum();
-        let memtables_bytes = self.cells.iter().map(|(_, replica)| replica.store().memtables_bytes()).sum();
+        let memtables_bytes =
+            self.cells.iter().map(|(_, replica)| replica.store().memtables_bytes()).sum();
         self.repairs.anti_entropy.note_load(cx.now.instant, requests_count, memtables_bytes);
         self.repairs.anti_entropy.note_replaced(self.cluster.replaced.keys().copied());
         self.repairs.anti_entropy.handle(cx.now.instant, input, &mut effects);
@@ -105,7 +109,11 @@ impl Node {
         let bytes = set.bytes_per_s.unwrap_or(own.bytes_per_s as u64);
         let rate = Moved { bytes, objects: set.objects_per_s.unwrap_or(own.objects_per_s as u64) };
         if rate != self.repairs.anti_entropy.rate() {
-            tracing::info!(bytes_per_s = rate.bytes, objects_per_s = rate.objects, "repair rate limit changed");
+            tracing::info!(
+                bytes_per_s = rate.bytes,
+                objects_per_s = rate.objects,
+                "repair rate limit changed"
+            );
             self.repair(now, RepairInput::Rate(rate), out);
         }
     }
@@ -139,16 +147,24 @@ impl Node {
             let others: BTreeSet<NodeId> = rings.owners(*partition).into_iter().collect();
             held.partitions.insert(
                 *partition,
-                Holding { heal_count: others.len(), others, is_leftover: true, ..Holding::default() },
+                Holding {
+                    heal_count: others.len(),
+                    others,
+                    is_leftover: true,
+                    ..Holding::default()
+                },
             );
         }
         for class in held_by.keyspaces.keys() {
-            for partition in ring::partitions(*class).filter(|partition| rings.is_owner(me, *partition)) {
+            for partition in
+                ring::partitions(*class).filter(|partition| rings.is_owner(me, *partition))
+            {
                 held.partitions.insert(partition, Holding::of(rings, me, partition));
             }
         }
 
-        let consistent = self.cluster.metadata.keyspaces().values().filter(|info| info.spec.kind.has_votes());
+        let consistent =
+            self.cluster.metadata.keyspaces().values().filter(|info| info.spec.kind.has_votes());
         held.consistent = consistent.map(|info| info.id).collect();
         held.keyspaces = held_by.keyspaces.clone();
         held.regions = RegionMap::of(rings, me, held.partitions.keys().copied());
@@ -166,7 +182,9 @@ impl Node {
     ) {
         let is_own = matches!(from, Requester::Repair(_));
         let view = self.rebalancing_view();
-        let is_shown = |partition: &Partition| is_own || self.rebalancing.may_serve_anti_entropy(&view, *partition);
+        let is_shown = |partition: &Partition| {
+            is_own || self.rebalancing.may_serve_anti_entropy(&view, *partition)
+        };
         let shown: BTreeSet<Partition> = if matches!(request, RepairRequest::Sizes { .. }) {
             self.repairs.anti_entropy.partitions().collect()
         } else {
@@ -176,7 +194,11 @@ impl Node {
         let behind = self.repairs.anti_entropy.behind();
         let shown = Shown { shown, walking, behind, is_purging: self.tombstone_gc.is_purging() };
         cx.work.extend(
-            self.repairs.server.handle_request(cx.now.instant, from, request, shown).into_iter().map(Work::Serve),
+            self.repairs
+                .server
+                .handle_request(cx.now.instant, from, request, shown)
+                .into_iter()
+                .map(Work::Serve),
         );
     }
 
@@ -184,7 +206,8 @@ impl Node {
         match effect {
             ServeEffect::Respond { to, response } => self.respond_to(cx, to, response),
             ServeEffect::Store(cell, work) if self.cells.get(cell).store().is_serving() => {
-                self.cells.run_store(cell, cx.out, |store, effects| store.work_on_tree(work, effects));
+                self.cells
+                    .run_store(cell, cx.out, |store, effects| store.work_on_tree(work, effects));
             }
             ServeEffect::Store(cell, _) => {
                 cx.work.extend(self.repairs.server.failed(cell).into_iter().map(Work::Serve))
@@ -193,19 +216,31 @@ impl Node {
     }
 
     /// Handles the result of a store's work.
-    pub(super) fn repair_stored(&mut self, cx: &mut StepContext<'_>, cell: CellId, event: RepairEvent) {
+    pub(super) fn repair_stored(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        cell: CellId,
+        event: RepairEvent,
+    ) {
         match event {
             RepairEvent::Tree { id, result } => {
-                cx.work.extend(self.repairs.server.on_read(cx.now.instant, cell, id, result).map(Work::Serve));
+                cx.work.extend(
+                    self.repairs.server.on_read(cx.now.instant, cell, id, result).map(Work::Serve),
+                );
             }
             RepairEvent::Partitions { partitions } => match self.take_listed_for(cell, cx.out) {
                 Some(ListedFor::Rebalancing) => {
-                    self.notify_rebalancing(cx, rebalancing::Input::Listed(partitions.into_keys().collect()));
+                    self.notify_rebalancing(
+                        cx,
+                        rebalancing::Input::Listed(partitions.into_keys().collect()),
+                    );
                 }
                 Some(ListedFor::Gc) => self.listed_for_gc(cx, &partitions),
                 None => {}
             },
-            RepairEvent::Dropped { id, .. } => self.notify_rebalancing(cx, rebalancing::Input::Dropped { cell, id }),
+            RepairEvent::Dropped { id, .. } => {
+                self.notify_rebalancing(cx, rebalancing::Input::Dropped { cell, id })
+            }
             RepairEvent::Ingested { id } => {
                 if let Some(request_id) = self.repairs.ingests.remove(&(cell, id)) {
                     self.notify_repair(cx, RepairInput::Ingested { request_id });
@@ -214,7 +249,11 @@ impl Node {
             RepairEvent::Purged { partitions } => self.purged(cx, cell, &partitions),
             RepairEvent::Verified { partition, report } => {
                 if let Some(damage) = &report.first_damage {
-                    tracing::error!(?partition, damage, "the scrub found damage (docs/runbooks/damaged-disk.md)");
+                    tracing::error!(
+                        ?partition,
+                        damage,
+                        "the scrub found damage (docs/runbooks/damaged-disk.md)"
+                    );
                 }
                 self.notify_repair(cx, RepairInput::Verified { partition, report });
             }
@@ -251,15 +290,20 @@ impl Node {
 
     pub(super) fn route_repair(&mut self, cx: &mut StepContext<'_>, effect: RepairEffect) {
         match effect {
-            RepairEffect::Request { to, request_id, deadline, request } if to == self.config.node => {
+            RepairEffect::Request { to, request_id, deadline, request }
+                if to == self.config.node =>
+            {
                 self.send_to_own_replica(cx, request_id, deadline, request);
             }
             RepairEffect::Request { to, request_id, deadline, request } => {
-                let call = self.without_view(deadline.since(cx.now.instant), self.naming_loss(request));
+                let call =
+                    self.without_view(deadline.since(cx.now.instant), self.naming_loss(request));
                 let request = CallId { owner: Owner::Repair, number: request_id.0 }.into();
                 cx.out.push(Effect::Call { to, request, call });
             }
-            RepairEffect::Ingest { request_id, partition, rows } => self.ingest(cx, request_id, partition, rows),
+            RepairEffect::Ingest { request_id, partition, rows } => {
+                self.ingest(cx, request_id, partition, rows)
+            }
             RepairEffect::Heal { request_id, key, object } => {
                 let (cell, _) = self.cells.of(key.partition());
                 self.run_cell(cx, cell, |replica, effects| {
@@ -270,10 +314,14 @@ impl Node {
                 let cell = self.cells.id_of(step.partition);
                 self.cells.run_store(cell, cx.out, |store, effects| store.verify(step, effects));
             }
-            RepairEffect::StoreScrubPosition(position) => _ = self.cells.persist(SCRUB_BLOB, position, cx.out),
+            RepairEffect::StoreScrubPosition(position) => {
+                _ = self.cells.persist(SCRUB_BLOB, position, cx.out)
+            }
             RepairEffect::Release { partition, rest } => {
                 let cell = self.cells.id_of(partition);
-                self.cells.run_store(cell, cx.out, |store, effects| store.release(partition, rest, effects));
+                self.cells.run_store(cell, cx.out, |store, effects| {
+                    store.release(partition, rest, effects)
+                });
             }
             RepairEffect::Refill(partitions) => self.refill(cx, &partitions),
             RepairEffect::Pulled { partition, from } => {
@@ -311,13 +359,18 @@ impl Node {
         let from = Requester::Repair(request_id);
         let request = match request {
             PeerRequest::Replica(request) => request,
-            PeerRequest::Repair(request) => return self.on_anti_entropy_request(cx, self.config.node, from, request),
+            PeerRequest::Repair(request) => {
+                return self.on_anti_entropy_request(cx, self.config.node, from, request);
+            }
             // Repair asks about data only.
             PeerRequest::Node(_) => return,
         };
         match self.partition_of(&request) {
             Ok(partition) => {
-                self.send_to_cell(cx, IncomingRequest::new(from, deadline, partition, None, request));
+                self.send_to_cell(
+                    cx,
+                    IncomingRequest::new(from, deadline, partition, None, request),
+                );
             }
             Err(why) => {
                 let response = PeerResponse::Refused(why);
@@ -339,9 +392,10 @@ impl Node {
                 cx.store(cell, replica.store_effects());
                 self.repairs.ingests.insert((cell, id), request_id);
             }
-            Err(why) => {
-                self.notify_repair(cx, RepairInput::Response { request_id, response: PeerResponse::Refused(why) })
-            }
+            Err(why) => self.notify_repair(
+                cx,
+                RepairInput::Response { request_id, response: PeerResponse::Refused(why) },
+            ),
         }
     }
 
@@ -353,7 +407,8 @@ impl Node {
         self.notify_gc(cx, gc::Input::Lost(partitions.clone()));
         let me = self.config.node;
         let incarnation = self.cells.incarnation();
-        let generation = self.cluster.metadata.store_generation().map_or(0, |store| store.generation);
+        let generation =
+            self.cluster.metadata.store_generation().map_or(0, |store| store.generation);
 
         for partition in partitions {
             self.cells.of(*partition).1.note_loss(*partition);

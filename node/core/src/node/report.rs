@@ -17,8 +17,8 @@ use super::{ClientTag, Effect, Node, NodeConfig, Requester};
 use crate::cluster::rebalancing::Rebalancing;
 use crate::repair::RepairInput;
 use crate::report::{
-    self, Audience, GatherRequest, NodeHealth, NodeMetrics, NodeQuery, OperatorView, OwnSettings, OwnState, ReportView,
-    Topic,
+    self, Audience, GatherRequest, NodeHealth, NodeMetrics, NodeQuery, OperatorView, OwnSettings,
+    OwnState, ReportView, Topic,
 };
 
 impl Node {
@@ -30,7 +30,11 @@ impl Node {
 
     /// Returns the status for a client with these rights.
     pub(super) fn status_for(&self, now: Instant, rights: &Rights) -> Status {
-        let audience = if rights.check_everywhere(Right::Read).is_ok() { Audience::Readers } else { Audience::Anyone };
+        let audience = if rights.check_everywhere(Right::Read).is_ok() {
+            Audience::Readers
+        } else {
+            Audience::Anyone
+        };
         self.report_view(now).status(now, audience)
     }
 
@@ -70,15 +74,23 @@ impl Node {
         if let Some(RegionSync { from: Some(region), .. }) = &sync
             && layouts.iter().all(|layout| layout.members_in(region).next().is_none())
         {
-            return Err(RequestError::BadRequest { reason: format!("no member is in the region `{region:.64}`") });
+            return Err(RequestError::BadRequest {
+                reason: format!("no member is in the region `{region:.64}`"),
+            });
         }
         Ok(Topic::Regions(sync))
     }
 
     /// Reports on the other regions, and continues a sync if it concerns this node's region.
-    pub(super) fn regions_report(&mut self, cx: &mut StepContext<'_>, sync: Option<RegionSync>) -> PeerResponse {
+    pub(super) fn regions_report(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        sync: Option<RegionSync>,
+    ) -> PeerResponse {
         let region = self.cluster.metadata.region();
-        let id = sync.filter(|sync| sync.from.as_deref().is_none_or(|from| from == region)).map(|sync| sync.id);
+        let id = sync
+            .filter(|sync| sync.from.as_deref().is_none_or(|from| from == region))
+            .map(|sync| sync.id);
         if let Some(id) = id {
             self.notify_repair(cx, RepairInput::SyncRegions(id));
         }
@@ -86,13 +98,23 @@ impl Node {
     }
 
     /// Asks all nodes about a topic, on behalf of a client.
-    pub(super) fn gather(&mut self, now: Now, request: GatherRequest<ClientTag>, out: &mut Vec<Effect>) {
+    pub(super) fn gather(
+        &mut self,
+        now: Now,
+        request: GatherRequest<ClientTag>,
+        out: &mut Vec<Effect>,
+    ) {
         self.run_operator(now, report::Input::Gather(request), out);
         self.run_operator(now, report::Input::Tick, out);
     }
 
     /// Passes an input to the gatherings, and delivers everything that follows from it.
-    pub(super) fn run_operator(&mut self, now: Now, input: report::Input<ClientTag>, out: &mut Vec<Effect>) {
+    pub(super) fn run_operator(
+        &mut self,
+        now: Now,
+        input: report::Input<ClientTag>,
+        out: &mut Vec<Effect>,
+    ) {
         let mut effects = Vec::new();
         let view = view_of(&self.config, &self.cluster, &self.rebalancing, self.own_state());
         self.gatherings.handle(now.instant, &view, input, &mut effects);
@@ -100,16 +122,32 @@ impl Node {
         let mut cx = self.begin_step(now, out);
         for effect in effects {
             match effect {
-                report::Effect::Request { to, number, deadline, tenant, query } if to == self.config.node => {
-                    self.respond_locally(&mut cx, Requester::Gathering { number, tenant }, deadline, query)
+                report::Effect::Request { to, number, deadline, tenant, query }
+                    if to == self.config.node =>
+                {
+                    self.respond_locally(
+                        &mut cx,
+                        Requester::Gathering { number, tenant },
+                        deadline,
+                        query,
+                    )
                 }
                 report::Effect::Request { to, number, deadline, tenant, query } => {
                     let request = CallId { owner: Owner::Gatherings, number }.into();
                     let call = self.without_view(deadline.since(now.instant), query.into());
                     cx.out.push(Effect::Call { to, request, call: PeerCall { tenant, ..call } });
                 }
-                report::Effect::Respond { to: ClientTag { connection, request }, response, reservation } => {
-                    cx.out.push(Effect::RespondToClient { connection, request, result: Ok(response), reservation });
+                report::Effect::Respond {
+                    to: ClientTag { connection, request },
+                    response,
+                    reservation,
+                } => {
+                    cx.out.push(Effect::RespondToClient {
+                        connection,
+                        request,
+                        result: Ok(response),
+                        reservation,
+                    });
                 }
             }
         }
@@ -117,18 +155,33 @@ impl Node {
     }
 
     /// Responds to the request that the other nodes get, too.
-    fn respond_locally(&mut self, cx: &mut StepContext<'_>, requester: Requester, deadline: Instant, query: NodeQuery) {
+    fn respond_locally(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        requester: Requester,
+        deadline: Instant,
+        query: NodeQuery,
+    ) {
         match query {
-            NodeQuery::Members => cx.work.push_back(response_work(requester, self.members_report(cx.now.instant))),
-            NodeQuery::Repair => cx.work.push_back(response_work(requester, self.repair_report(cx.now.instant))),
-            NodeQuery::Indexes(keyspace) => cx.work.push_back(response_work(requester, self.indexes_report(keyspace))),
+            NodeQuery::Members => {
+                cx.work.push_back(response_work(requester, self.members_report(cx.now.instant)))
+            }
+            NodeQuery::Repair => {
+                cx.work.push_back(response_work(requester, self.repair_report(cx.now.instant)))
+            }
+            NodeQuery::Indexes(keyspace) => {
+                cx.work.push_back(response_work(requester, self.indexes_report(keyspace)))
+            }
             NodeQuery::Regions(sync) => {
                 let report = self.regions_report(cx, sync);
                 cx.work.push_back(response_work(requester, report));
             }
-            NodeQuery::Sizes => {
-                self.on_anti_entropy_request(cx, self.config.node, requester, RepairRequest::Sizes { flushes: true })
-            }
+            NodeQuery::Sizes => self.on_anti_entropy_request(
+                cx,
+                self.config.node,
+                requester,
+                RepairRequest::Sizes { flushes: true },
+            ),
             NodeQuery::Object(request) => self.serve(cx, requester, deadline, request),
         }
     }

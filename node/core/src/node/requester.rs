@@ -50,7 +50,10 @@ impl Requester {
 
     /// Returns whether the request may be served from a data directory that is not confirmed.
     pub(super) const fn is_relaxed(self) -> bool {
-        matches!(self, Self::Coordinator { is_relaxed: true, .. } | Self::Peer { is_relaxed: true, .. })
+        matches!(
+            self,
+            Self::Coordinator { is_relaxed: true, .. } | Self::Peer { is_relaxed: true, .. }
+        )
     }
 
     /// Returns the client that the request is made for.

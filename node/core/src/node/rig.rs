@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, KeyspaceKind, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Status,
+    ClientCall, ClientRequest, ClientResponse, KeyspaceKind, KeyspaceLayout, KeyspaceRequest,
+    KeyspaceSpec, Status,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, ReplicationClass, RequestId};
@@ -17,8 +18,8 @@ use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::time::{Instant, Now, WallTime};
 use shoal_storage::{
-    CellId, DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RepairEvent, RowRead, RowsAt, ScannedRows,
-    StoreDone, StoreEffect, StoreLeases, WalEffect, is_hint_partition,
+    CellId, DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RepairEvent, RowRead, RowsAt,
+    ScannedRows, StoreDone, StoreEffect, StoreLeases, WalEffect, is_hint_partition,
 };
 
 use super::{Caller, ConnectionId, Effect, Input, LinkId, Node, NodeConfig, NodeLimits, Principal};
@@ -88,18 +89,27 @@ impl Rig {
                 Effect::Store { cell, effect: StoreEffect::Wal(WalEffect::Lease(leases)) } => {
                     self.stored(cell.0, StoreDone::Leased(leases));
                 }
-                Effect::Store { cell, effect: StoreEffect::Wal(WalEffect::Persist { persist_id, .. }) } => {
+                Effect::Store {
+                    cell,
+                    effect: StoreEffect::Wal(WalEffect::Persist { persist_id, .. }),
+                } => {
                     assert!(cell.is_home(), "only the home store keeps blobs");
                     self.stored(cell.0, StoreDone::Persisted { persist_id });
                 }
-                Effect::Store { cell, effect: StoreEffect::Wal(WalEffect::Append(record)) } if self.is_storing => {
+                Effect::Store { cell, effect: StoreEffect::Wal(WalEffect::Append(record)) }
+                    if self.is_storing =>
+                {
                     self.appended_count += 1;
                     self.stored(cell.0, StoreDone::Synced { through: record.lsn, wal_end: 0 });
                 }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { keys }) }
-                    if self.is_storing || keys.iter().all(|key| is_hint_partition(key.partition())) =>
+                    if self.is_storing
+                        || keys.iter().all(|key| is_hint_partition(key.partition())) =>
                 {
-                    let rows = keys.into_iter().map(|key| LoadedRow { key, row: Some(RowRead::Absent) }).collect();
+                    let rows = keys
+                        .into_iter()
+                        .map(|key| LoadedRow { key, row: Some(RowRead::Absent) })
+                        .collect();
                     self.stored(cell.0, StoreDone::Loaded { rows, at: RowsAt::default() });
                 }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { .. }) } => {
@@ -113,10 +123,15 @@ impl Rig {
                     self.stored(cell.0, StoreDone::Scanned(nothing));
                 }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Partitions) } => {
-                    self.stored(cell.0, StoreDone::Repair(RepairEvent::Partitions { partitions: BTreeMap::new() }));
+                    self.stored(
+                        cell.0,
+                        StoreDone::Repair(RepairEvent::Partitions { partitions: BTreeMap::new() }),
+                    );
                 }
                 Effect::RespondToClient { result, .. } => self.client_responses.push(result),
-                Effect::RespondToPeer { response: PeerResponse::Refused(why), .. } => self.refusals.push(why),
+                Effect::RespondToPeer { response: PeerResponse::Refused(why), .. } => {
+                    self.refusals.push(why)
+                }
                 Effect::RespondToPeer { response, .. } => self.peer_responses.push(response),
                 Effect::DropPeerCall { .. }
                 | Effect::Call { .. }
@@ -132,7 +147,10 @@ impl Rig {
     }
 
     /// Sends a client's request, and returns the response.
-    pub(super) fn request(&mut self, request: ClientRequest) -> Result<ClientResponse, RequestError> {
+    pub(super) fn request(
+        &mut self,
+        request: ClientRequest,
+    ) -> Result<ClientResponse, RequestError> {
         self.request_as(Principal::operator(), request)
     }
 
@@ -143,7 +161,10 @@ impl Rig {
         request: ClientRequest,
     ) -> Result<ClientResponse, RequestError> {
         let call = ClientCall { deadline_ms: 1_000, request };
-        let caller = Caller { principal: Arc::new(principal), ..Caller::operator(Actor::session(30_000, 1)) };
+        let caller = Caller {
+            principal: Arc::new(principal),
+            ..Caller::operator(Actor::session(30_000, 1))
+        };
         let connection = self.connection;
         let request = RequestId(1);
         self.handle(Input::ClientCall { connection, request, caller, call });
@@ -164,11 +185,18 @@ impl Rig {
     }
 
     pub(super) fn consistent_keyspace(&mut self) -> KeyspaceId {
-        self.create(KeyspaceName::new("core").unwrap(), KeyspaceSpec { kind: KeyspaceKind::Consistent, ..spec() })
+        self.create(
+            KeyspaceName::new("core").unwrap(),
+            KeyspaceSpec { kind: KeyspaceKind::Consistent, ..spec() },
+        )
     }
 
     fn create(&mut self, name: KeyspaceName, spec: KeyspaceSpec) -> KeyspaceId {
-        match self.request(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec, area: None })) {
+        match self.request(ClientRequest::Keyspace(KeyspaceRequest::Create {
+            name,
+            spec,
+            area: None,
+        })) {
             Ok(ClientResponse::Keyspace(info)) => info.id,
             other => panic!("{other:?}"),
         }
@@ -180,7 +208,12 @@ impl Rig {
     }
 
     pub(super) fn called(&mut self, call: PeerCall) {
-        self.handle(Input::PeerCall { link: LinkId(1), from: NodeId(2), request: RequestId(1), call });
+        self.handle(Input::PeerCall {
+            link: LinkId(1),
+            from: NodeId(2),
+            request: RequestId(1),
+            call,
+        });
     }
 
     pub(super) fn status(&self) -> Status {
@@ -189,14 +222,21 @@ impl Rig {
 }
 
 pub(super) fn spec() -> KeyspaceSpec {
-    KeyspaceSpec { class: CLASS, ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings)) }
+    KeyspaceSpec {
+        class: CLASS,
+        ..KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings))
+    }
 }
 
 /// Returns a place whose partition is in number `cell` of `cells`.
 pub(super) fn place_in(keyspace: KeyspaceId, cell: u8, cells: u8) -> Place {
-    let places =
-        (0..).map(|number: u32| Place { keyspace, collection: "".into(), key: number.to_string().into_bytes().into() });
-    let is_there = |place: &Place| place.partition(CLASS).index % u16::from(cells) == u16::from(cell);
+    let places = (0..).map(|number: u32| Place {
+        keyspace,
+        collection: "".into(),
+        key: number.to_string().into_bytes().into(),
+    });
+    let is_there =
+        |place: &Place| place.partition(CLASS).index % u16::from(cells) == u16::from(cell);
     places.into_iter().find(is_there).unwrap()
 }
 

@@ -13,7 +13,13 @@ use super::{Effect, Node};
 
 impl Node {
     /// Logs the failure of a store. If it is final, the node begins to look for complete holders.
-    pub(super) fn note_failure(&mut self, now: Instant, cell: CellId, failure: &StoreFailure, out: &mut Vec<Effect>) {
+    pub(super) fn note_failure(
+        &mut self,
+        now: Instant,
+        cell: CellId,
+        failure: &StoreFailure,
+        out: &mut Vec<Effect>,
+    ) {
         let store = self.place(cell);
         let StoreFailure::Unusable { file, .. } = failure else {
             tracing::error!(
@@ -38,14 +44,24 @@ impl Node {
             for &to in self.cluster.peers.alive.iter().filter(|node| **node != me) {
                 let probe = PeerRequest::Repair(RepairRequest::Sizes { flushes: false });
                 let call = PeerCall { horizon, ..PeerCall::new(PROBE_TIMEOUT, None, probe) };
-                out.push(Effect::Call { to, request: self.routing.calls.fresh(Owner::SetAside), call });
+                out.push(Effect::Call {
+                    to,
+                    request: self.routing.calls.fresh(Owner::SetAside),
+                    call,
+                });
             }
         }
         self.set_aside = Some(waiting);
     }
 
-    pub(super) fn on_probe_response(&mut self, now: Instant, received: &ReceivedResponse, out: &mut Vec<Effect>) {
-        if let (Some(waiting), PeerResponse::Repair(_)) = (&mut self.set_aside, &received.response) {
+    pub(super) fn on_probe_response(
+        &mut self,
+        now: Instant,
+        received: &ReceivedResponse,
+        out: &mut Vec<Effect>,
+    ) {
+        if let (Some(waiting), PeerResponse::Repair(_)) = (&mut self.set_aside, &received.response)
+        {
             waiting.current.insert(received.from);
             self.advance_set_aside(now, out);
         }
@@ -66,8 +82,13 @@ impl Node {
     pub(super) fn set_aside_paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
         for (cell, replica) in self.cells.iter() {
-            paths
-                .extend(replica.store().set_aside().iter().map(|number| self.path_of(cell, &set_aside::name(*number))));
+            paths.extend(
+                replica
+                    .store()
+                    .set_aside()
+                    .iter()
+                    .map(|number| self.path_of(cell, &set_aside::name(*number))),
+            );
         }
         paths
     }

@@ -15,8 +15,11 @@ impl Node {
     pub(super) fn sweep(&mut self, now: Instant, out: &mut Vec<Effect>) {
         let passed = self.cluster.passed(now);
         // One store at a time compacts its file, because each copy takes space and the disk's time.
-        let compacting =
-            self.cells.iter().max_by_key(|(_, replica)| replica.store().row_stats().compaction).map(|(cell, _)| cell);
+        let compacting = self
+            .cells
+            .iter()
+            .max_by_key(|(_, replica)| replica.store().row_stats().compaction)
+            .map(|(cell, _)| cell);
         for (cell, replica) in self.cells.iter_mut() {
             let mut effects = Vec::new();
             replica.store_mut().sweep(now, passed, compacting == Some(cell), &mut effects);
@@ -26,11 +29,18 @@ impl Node {
 
     /// Gives the proposer of a cell the rows that a sweep has found.
     pub(super) fn found_due_rows(&mut self, cx: &mut StepContext<'_>, cell: CellId, rows: DueRows) {
-        self.in_worker(self.cells.worker_of(cell), |worker| worker.run_proposer(cx, ProposerInput::Found(rows)));
+        self.in_worker(self.cells.worker_of(cell), |worker| {
+            worker.run_proposer(cx, ProposerInput::Found(rows))
+        });
     }
 
     /// Lets handoff count the hints of a store again, if a sweep has removed some.
-    pub(super) fn purged(&mut self, cx: &mut StepContext<'_>, cell: CellId, partitions: &BTreeSet<Partition>) {
+    pub(super) fn purged(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        cell: CellId,
+        partitions: &BTreeSet<Partition>,
+    ) {
         if partitions.iter().copied().any(is_hint_partition) {
             self.restart_handoff(cx.now, cell, cx.out);
         }

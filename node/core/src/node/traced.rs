@@ -37,7 +37,12 @@ impl Node {
         self.is_traced = true;
     }
 
-    pub(super) fn trace_response(&self, request_id: RequestId, response: &PeerResponse, out: &mut Vec<Effect>) {
+    pub(super) fn trace_response(
+        &self,
+        request_id: RequestId,
+        response: &PeerResponse,
+        out: &mut Vec<Effect>,
+    ) {
         if self.is_traced && !matches!(response, PeerResponse::Validated) {
             let is_refused = matches!(response, PeerResponse::Refused(_));
             out.push(Effect::Traced(Traced::ResponseReceived { request_id, is_refused }));

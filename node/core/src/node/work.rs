@@ -147,11 +147,17 @@ impl Node {
                 self.gatherings.forget(|tag| is_gone(*tag));
             }
             PassedWork::PeerCall(peer, call) => self.peer_call(cx, peer, call),
-            PassedWork::PeerResponse(id, response) => self.on_peer_response(now, id, response, cx.out),
-            PassedWork::Serve { from, deadline, request } => self.serve(cx, from, deadline, request),
+            PassedWork::PeerResponse(id, response) => {
+                self.on_peer_response(now, id, response, cx.out)
+            }
+            PassedWork::Serve { from, deadline, request } => {
+                self.serve(cx, from, deadline, request)
+            }
             PassedWork::Respond { to, response } => self.respond_to(cx, to, response),
             PassedWork::CellNews(cell, news) => self.route_cell_news(cx, cell, news),
-            PassedWork::Differs(node) => self.notify_metadata(now, MetadataInput::Differs(node), cx.out),
+            PassedWork::Differs(node) => {
+                self.notify_metadata(now, MetadataInput::Differs(node), cx.out)
+            }
             PassedWork::Sweep => {
                 self.sweep(now.instant, cx.out);
                 self.repair_indexes(cx);
@@ -159,7 +165,12 @@ impl Node {
         }
     }
 
-    fn route_cell_news(&mut self, cx: &mut StepContext<'_>, cell: CellId, news: ReplicaEffect<Requester>) {
+    fn route_cell_news(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        cell: CellId,
+        news: ReplicaEffect<Requester>,
+    ) {
         match news {
             ReplicaEffect::Respond { .. }
             | ReplicaEffect::Ack { .. }
@@ -209,7 +220,8 @@ impl Node {
                 );
                 // No other node has the damaged hints. What they contained is found when their targets are
                 // compared with other holders.
-                let keys = keys.into_iter().filter(|key| !is_hint_partition(key.partition())).collect();
+                let keys =
+                    keys.into_iter().filter(|key| !is_hint_partition(key.partition())).collect();
                 self.notify_repair(cx, RepairInput::Damaged { keys });
             }
             ReplicaEffect::Refilled => {
@@ -217,7 +229,9 @@ impl Node {
                 self.notify_rebalancing(cx, rebalancing::Input::LossNoted);
             }
             ReplicaEffect::Repair(
-                event @ (RepairEvent::Feed { .. } | RepairEvent::Scanned { .. } | RepairEvent::Dropped { .. }),
+                event @ (RepairEvent::Feed { .. }
+                | RepairEvent::Scanned { .. }
+                | RepairEvent::Dropped { .. }),
             ) => self.handoff_stored(cx, cell, event),
             ReplicaEffect::Repair(event) => {
                 let is_listed = matches!(event, RepairEvent::Partitions { .. });
@@ -230,17 +244,28 @@ impl Node {
     }
 
     /// Passes a response to the part of the node, or to the other node, that has asked.
-    pub(super) fn respond_to(&mut self, cx: &mut StepContext<'_>, to: Requester, response: PeerResponse) {
+    pub(super) fn respond_to(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        to: Requester,
+        response: PeerResponse,
+    ) {
         match to {
-            Requester::Peer { link, request, .. } => cx.out.push(Effect::RespondToPeer { link, request, response }),
+            Requester::Peer { link, request, .. } => {
+                cx.out.push(Effect::RespondToPeer { link, request, response })
+            }
             Requester::Coordinator { request_id, .. }
             | Requester::Proposer { request_id, .. }
             | Requester::Batch { request_id, .. } => {
-                cx.work
-                    .push_front(Work::Worker(self.worker_of_request(request_id), WorkerWork::Respond { to, response }));
+                cx.work.push_front(Work::Worker(
+                    self.worker_of_request(request_id),
+                    WorkerWork::Respond { to, response },
+                ));
             }
             Requester::Handoff(id) => self.handoff_delivered(cx, id, &response),
-            Requester::Repair(request_id) => self.notify_repair(cx, RepairInput::Response { request_id, response }),
+            Requester::Repair(request_id) => {
+                self.notify_repair(cx, RepairInput::Response { request_id, response })
+            }
             Requester::Gathering { number, .. } => {
                 let input = report::Input::Response { from: self.config.node, number, response };
                 self.run_operator(cx.now, input, cx.out);

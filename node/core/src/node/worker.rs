@@ -204,11 +204,21 @@ impl Worker {
 
 impl WorkerState {
     /// Creates the state of a worker. `random` must differ from that of the node's earlier processes.
-    pub(super) fn new(id: WorkerId, random: u64, budget: &Budget, limits: Limits, mut seed: [u8; 32]) -> Self {
+    pub(super) fn new(
+        id: WorkerId,
+        random: u64,
+        budget: &Budget,
+        limits: Limits,
+        mut seed: [u8; 32],
+    ) -> Self {
         seed[0] ^= id.0;
         Self {
             coordinator: Coordinator::new(id.first_request_id(random), budget.clone(), limits),
-            proposer: Proposer::new(id.first_request_id(random), StoredResultLimits::default(), seed),
+            proposer: Proposer::new(
+                id.first_request_id(random),
+                StoredResultLimits::default(),
+                seed,
+            ),
             cpu: Scheduling::new(budget.meter()),
             accounts: Accounts::default(),
             batches: Batches::new(id.first_request_id(random)),
@@ -241,8 +251,12 @@ impl WorkerState {
     }
 
     pub(super) fn load(&self, cells: &[Replica<Requester>]) -> WorkerLoad {
-        let of_cell = |cell: &Replica<Requester>| WorkerLoad { requests_count: 0, waiting_count: cell.waiting_count() };
-        let own = WorkerLoad { requests_count: self.open_requests_count(), ..WorkerLoad::default() };
+        let of_cell = |cell: &Replica<Requester>| WorkerLoad {
+            requests_count: 0,
+            waiting_count: cell.waiting_count(),
+        };
+        let own =
+            WorkerLoad { requests_count: self.open_requests_count(), ..WorkerLoad::default() };
         cells.iter().map(of_cell).fold(own, WorkerLoad::plus)
     }
 

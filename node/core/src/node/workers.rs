@@ -28,9 +28,19 @@ use crate::replica::{IncomingRequest, Replica, ReplicaEffect};
 pub(super) struct Workers(Vec<Option<Box<WorkerState>>>);
 
 impl Workers {
-    pub(super) fn new(count: u8, random: u64, budget: &Budget, limits: Limits, seed: [u8; 32]) -> Self {
+    pub(super) fn new(
+        count: u8,
+        random: u64,
+        budget: &Budget,
+        limits: Limits,
+        seed: [u8; 32],
+    ) -> Self {
         Self(
-            (0..count).map(|id| Some(Box::new(WorkerState::new(WorkerId(id), random, budget, limits, seed)))).collect(),
+            (0..count)
+                .map(|id| {
+                    Some(Box::new(WorkerState::new(WorkerId(id), random, budget, limits, seed)))
+                })
+                .collect(),
         )
     }
 
@@ -60,9 +70,10 @@ impl Node {
             return None;
         }
         match input {
-            Input::ClientCall { connection, call, .. } => {
-                Some(self.worker_coordinating(&call.request).unwrap_or(self.worker_of_client(*connection)))
-            }
+            Input::ClientCall { connection, call, .. } => Some(
+                self.worker_coordinating(&call.request)
+                    .unwrap_or(self.worker_of_client(*connection)),
+            ),
             Input::PeerCall { call, .. } => match &call.request {
                 PeerRequest::Replica(request) => self.worker_serving(request),
                 PeerRequest::Node(_) | PeerRequest::Repair(_) => None,
@@ -92,7 +103,9 @@ impl Node {
     pub fn address(&self, effect: Effect) -> Addressed {
         let from = self.config.node;
         let to = match effect {
-            Effect::Call { to, request, call } if to == from && self.worker_calling(request).is_some() => {
+            Effect::Call { to, request, call }
+                if to == from && self.worker_calling(request).is_some() =>
+            {
                 return self.address_input(Input::PeerCall { link: OWN_LINK, from, request, call });
             }
             Effect::RespondToPeer { link: OWN_LINK, request, response } => {
@@ -103,9 +116,10 @@ impl Node {
             Effect::RespondToPeer { link, .. } | Effect::DropPeerCall { link, .. } => {
                 WorkerId::of_connection(link.0, self.config.workers_count)
             }
-            Effect::Traced(Traced::RequestSent { request_id, .. } | Traced::ResponseReceived { request_id, .. }) => {
-                self.worker_of_request(request_id)
-            }
+            Effect::Traced(
+                Traced::RequestSent { request_id, .. }
+                | Traced::ResponseReceived { request_id, .. },
+            ) => self.worker_of_request(request_id),
             Effect::Store { cell, .. } => self.cells.worker_of(cell),
             Effect::Gossip { .. }
             | Effect::Learn { .. }
@@ -143,7 +157,13 @@ impl Node {
     }
 
     /// Lets a worker handle an input, and does the work that it has passed.
-    pub(super) fn handle_in_worker(&mut self, id: WorkerId, now: Now, input: Input, out: &mut Vec<Effect>) {
+    pub(super) fn handle_in_worker(
+        &mut self,
+        id: WorkerId,
+        now: Now,
+        input: Input,
+        out: &mut Vec<Effect>,
+    ) {
         let mut worker = self.lend_with_load(id);
         worker.handle(self, now, input, out);
         let has_passed = !worker.state.work.is_empty() || !worker.state.pending_handoffs.is_empty();
@@ -154,7 +174,11 @@ impl Node {
     }
 
     /// Calls a worker on behalf of a module.
-    pub(super) fn in_worker<T>(&mut self, id: WorkerId, run: impl FnOnce(&mut WorkerRun<'_>) -> T) -> T {
+    pub(super) fn in_worker<T>(
+        &mut self,
+        id: WorkerId,
+        run: impl FnOnce(&mut WorkerRun<'_>) -> T,
+    ) -> T {
         let mut worker = self.lend_with_load(id);
         let result = run(&mut worker.run(self));
         self.put_back(worker);
@@ -180,7 +204,11 @@ impl Node {
         &mut self,
         now: Now,
         out: &mut Vec<Effect>,
-        run: impl Fn(&mut Coordinator<ClientTag>, ClusterView<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
+        run: impl Fn(
+            &mut Coordinator<ClientTag>,
+            ClusterView<'_>,
+            &mut Vec<coordinator::Effect<ClientTag>>,
+        ),
     ) {
         self.in_each_worker(now, out, |worker, cx| worker.run_coordinator(cx, &run));
     }
@@ -196,8 +224,14 @@ impl Node {
     }
 
     /// Passes a request to the cell of its partition.
-    pub(super) fn send_to_cell(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
-        self.in_worker(self.worker_of(incoming.partition), |worker| worker.send_to_cell(cx, incoming));
+    pub(super) fn send_to_cell(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        incoming: IncomingRequest<Requester>,
+    ) {
+        self.in_worker(self.worker_of(incoming.partition), |worker| {
+            worker.send_to_cell(cx, incoming)
+        });
     }
 
     /// Tells handoff the pending handoffs that a worker has kept.
@@ -228,7 +262,10 @@ impl Node {
     /// Returns the worker with the cell for a request; `None` if its keyspace is unknown, and for a batch.
     pub(super) fn worker_serving(&self, request: &ReplicaRequest) -> Option<WorkerId> {
         let has_cell = !matches!(request, ReplicaRequest::Batch { .. });
-        self.partition_of(request).ok().filter(|_| has_cell).map(|partition| self.worker_of(partition))
+        self.partition_of(request)
+            .ok()
+            .filter(|_| has_cell)
+            .map(|partition| self.worker_of(partition))
     }
 
     /// Returns the worker with the cell of a client's request; `None` if the request stays with its connection.
@@ -240,7 +277,9 @@ impl Node {
         }
         let keyspace = request.subject().keyspace;
         let class = self.class_of(keyspace).ok()?;
-        let of = |place: &Place| coordinator::names(&place.collection, &place.key).ok().map(|_| place.partition(class));
+        let of = |place: &Place| {
+            coordinator::names(&place.collection, &place.key).ok().map(|_| place.partition(class))
+        };
 
         let partition = match request {
             DataRequest::Get(get) => of(&get.place),
@@ -249,21 +288,23 @@ impl Node {
             DataRequest::Operate(operate) => of(&operate.place),
             DataRequest::OperateOnCopy(operate) => of(&operate.place),
             DataRequest::Numbered { operate, .. } => of(&operate.place),
-            DataRequest::Propose(proposal) | DataRequest::ProposeOnce(proposal) | DataRequest::Step(proposal) => {
-                of(&proposal.place)
-            }
+            DataRequest::Propose(proposal)
+            | DataRequest::ProposeOnce(proposal)
+            | DataRequest::Step(proposal) => of(&proposal.place),
             DataRequest::Watch(watch) => {
                 watch.partition.map(|index| Partition { class, index }).or_else(|| of(&watch.place))
             }
-            DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_) => match &request.scan()?.scope {
-                ScanScope::Collection(name) => {
-                    of(&Place { keyspace, collection: name.clone(), key: Default::default() })
+            DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_) => {
+                match &request.scan()?.scope {
+                    ScanScope::Collection(name) => {
+                        of(&Place { keyspace, collection: name.clone(), key: Default::default() })
+                    }
+                    ScanScope::Partition(index) | ScanScope::SubtreeInPartition(_, index) => {
+                        Some(Partition { class, index: *index })
+                    }
+                    ScanScope::Keyspace | ScanScope::Subtree(_) => None,
                 }
-                ScanScope::Partition(index) | ScanScope::SubtreeInPartition(_, index) => {
-                    Some(Partition { class, index: *index })
-                }
-                ScanScope::Keyspace | ScanScope::Subtree(_) => None,
-            },
+            }
         };
         Some(self.worker_of(partition?))
     }
@@ -271,7 +312,10 @@ impl Node {
     /// Returns the worker that has sent a request; `None` if another module has.
     #[must_use]
     pub fn worker_calling(&self, request: RequestId) -> Option<WorkerId> {
-        let is_workers = matches!(CallId::read(request)?.owner, Owner::Coordinator | Owner::Proposer | Owner::Batches);
+        let is_workers = matches!(
+            CallId::read(request)?.owner,
+            Owner::Coordinator | Owner::Proposer | Owner::Batches
+        );
         is_workers.then(|| self.worker_of_request(request))
     }
 
@@ -279,7 +323,12 @@ impl Node {
         Addressed::Input(self.worker_for(&input).unwrap_or(WorkerId::FIRST), input)
     }
 
-    fn do_passed_work(&mut self, now: Now, ids: impl IntoIterator<Item = WorkerId>, out: &mut Vec<Effect>) {
+    fn do_passed_work(
+        &mut self,
+        now: Now,
+        ids: impl IntoIterator<Item = WorkerId>,
+        out: &mut Vec<Effect>,
+    ) {
         let mut cx = self.begin_step(now, out);
         for id in ids {
             cx.work.append(&mut self.workers.get_mut(id).work);
@@ -299,7 +348,11 @@ impl Node {
     }
 
     fn lend(&mut self, id: WorkerId) -> Worker {
-        Worker { id, cells: self.cells.lend(id), state: self.workers.0[usize::from(id.0)].take().expect(LENT) }
+        Worker {
+            id,
+            cells: self.cells.lend(id),
+            state: self.workers.0[usize::from(id.0)].take().expect(LENT),
+        }
     }
 
     fn put_back(&mut self, Worker { id, cells, state }: Worker) {

@@ -37,13 +37,19 @@ pub(super) fn apply(
 
     let next = |value, lease| NextContent { value, lease, fence, number: None };
     let fitting = |value: Value, bytes_max: usize| {
-        if value.bytes.len() > bytes_max { Err(Unmet::TooLarge) } else { Ok(next(Some(value), None)) }
+        if value.bytes.len() > bytes_max {
+            Err(Unmet::TooLarge)
+        } else {
+            Ok(next(Some(value), None))
+        }
     };
     let own_lease = |fence| lease.filter(|lease| lease.fence == fence).ok_or(Unmet::NotHeld);
     match *change {
         // `Draft::step` applies steps. Only a faulty peer sends one as the action of another.
         Change::Step(_) => Err(Unmet::NotHeld),
-        Change::Put { ref value, condition } => check(state, condition).map(|()| next(Some(value.clone()), None)),
+        Change::Put { ref value, condition } => {
+            check(state, condition).map(|()| next(Some(value.clone()), None))
+        }
         Change::Delete { condition } => check(state, condition).map(|()| next(None, None)),
         Change::Add { by, least, most } => {
             let number = number(state)?;
@@ -51,9 +57,11 @@ pub(super) fn apply(
                 (by >= 0 || least.is_none_or(|least| *sum >= least))
                     && (by <= 0 || most.is_none_or(|most| *sum <= most))
             };
-            let beyond = if by < 0 { Unmet::TooLittle { number } } else { Unmet::TooMuch { number } };
+            let beyond =
+                if by < 0 { Unmet::TooLittle { number } } else { Unmet::TooMuch { number } };
             let sum = number.checked_add(by).filter(is_allowed).ok_or(beyond)?;
-            let value = Value { expires_at: state.ledger.expires_at, ..Value::json(sum.to_string()) };
+            let value =
+                Value { expires_at: state.ledger.expires_at, ..Value::json(sum.to_string()) };
             Ok(NextContent { number: Some(sum), ..next(Some(value), None) })
         }
         Change::Acquire { ref value, lease_ms } => {
@@ -61,18 +69,24 @@ pub(super) fn apply(
             check(state, Condition::Absent)?;
             Ok(next(Some(value.clone()), Some(LeaseTerms { fence: version, lease_ms })))
         }
-        Change::Renew { fence } => own_lease(fence).map(|lease| next(state.value.clone(), Some(lease))),
+        Change::Renew { fence } => {
+            own_lease(fence).map(|lease| next(state.value.clone(), Some(lease)))
+        }
         Change::Release { fence } => own_lease(fence).map(|_| next(None, None)),
         Change::Refence { .. } => Ok(next(state.expiring_value(), lease)),
-        Change::Group(ref change) => {
-            fitting(groups::apply(state.value.as_ref(), change, wall).map_err(Unmet::Group)?, groups::ROW_BYTES_MAX)
-        }
+        Change::Group(ref change) => fitting(
+            groups::apply(state.value.as_ref(), change, wall).map_err(Unmet::Group)?,
+            groups::ROW_BYTES_MAX,
+        ),
         Change::Patch { ref patch, ref filter, condition, ref parents } => {
             check(state, condition)?;
             let parents = parents.as_deref().filter(|_| !Rule::UnlistedFieldsStay.is_broken());
             parents.map_or(Ok(()), |parents| check_restricted(state, patch, parents))?;
             let expires_at = patch.expires_at.or(state.ledger.expires_at);
-            fitting(Value { expires_at, ..patched(state, patch, filter.as_deref())? }, VERSIONED_BYTES_MAX)
+            fitting(
+                Value { expires_at, ..patched(state, patch, filter.as_deref())? },
+                VERSIONED_BYTES_MAX,
+            )
         }
     }
 }
@@ -82,7 +96,10 @@ fn check(state: &Versioned, condition: Condition) -> Result<(), Unmet> {
 }
 
 fn check_no_lease(state: &Versioned) -> Result<(), Unmet> {
-    state.ledger.lease.map_or(Ok(()), |LeaseTerms { fence, lease_ms }| Err(Unmet::Held { fence, lease_ms }))
+    state
+        .ledger
+        .lease
+        .map_or(Ok(()), |LeaseTerms { fence, lease_ms }| Err(Unmet::Held { fence, lease_ms }))
 }
 
 /// Checks that a patch under `fields=` changes nothing but the fields that it names.
@@ -103,11 +120,14 @@ fn patched(state: &Versioned, patch: &Value, filter: Option<&str>) -> Result<Val
     };
     state.unmet_check(Condition::Always, filter).map_or(Ok(()), Err)?;
 
-    apply_merge_patch(target, &String::from_utf8_lossy(&patch.bytes)).map(Value::json).map_err(|_| Unmet::NotJson)
+    apply_merge_patch(target, &String::from_utf8_lossy(&patch.bytes))
+        .map(Value::json)
+        .map_err(|_| Unmet::NotJson)
 }
 
 fn number(state: &Versioned) -> Result<i64, Unmet> {
     let Some(value) = &state.value else { return Ok(0) };
-    let text = str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
+    let text =
+        str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
     text.and_then(|text| text.trim().parse().ok()).ok_or(Unmet::NotANumber)
 }

@@ -31,7 +31,12 @@ pub(super) enum BatchRank {
 
 impl<T> Proposer<T> {
     /// Gives each write of the batch its outcome, or ends it with an error.
-    pub(super) fn apply_batch(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, draft: &mut Draft) {
+    pub(super) fn apply_batch(
+        &mut self,
+        at: &mut Moment<'_, T>,
+        queue: &mut KeyQueue<T>,
+        draft: &mut Draft,
+    ) {
         if queue.batch.iter().any(|waiter| waiter.rank() == BatchRank::Resolve) {
             queue.unblock();
         }
@@ -54,7 +59,9 @@ impl<T> Proposer<T> {
     ) -> Result<(), RequestError> {
         let Some(write) = waiter.write.as_deref() else { return Ok(()) };
         let applied = if let Change::Step(step) = &write.change {
-            draft.step(write.idempotency_key, step, lack.is_some() && write.change.brings_content()).map(stepped)
+            draft
+                .step(write.idempotency_key, step, lack.is_some() && write.change.brings_content())
+                .map(stepped)
         } else if lack.is_some() {
             draft.apply_removal(write).map(PeerResponse::Decided)
         } else {
@@ -80,8 +87,15 @@ impl<T> Proposer<T> {
     }
 
     /// Responds to the batch, except to the blocked writes that still wait. Its reads see the state after all its writes.
-    pub(super) fn respond_to_batch(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, state: &Versioned) {
-        if queue.batch.iter().any(|waiter| waiter.from.is_none()) && state.ledger.has_open_transaction() {
+    pub(super) fn respond_to_batch(
+        &mut self,
+        at: &mut Moment<'_, T>,
+        queue: &mut KeyQueue<T>,
+        state: &Versioned,
+    ) {
+        if queue.batch.iter().any(|waiter| waiter.from.is_none())
+            && state.ledger.has_open_transaction()
+        {
             at.out.push(unsettled(&queue.place, state));
         }
 
@@ -89,7 +103,8 @@ impl<T> Proposer<T> {
         let mut shown = None;
         for mut waiter in std::mem::take(&mut queue.batch) {
             if waiter.is_blocked() {
-                let until = waiter.deadline.min(now + intent_wait(at.cluster.farthest(queue.partition)));
+                let until =
+                    waiter.deadline.min(now + intent_wait(at.cluster.farthest(queue.partition)));
                 if now < *waiter.blocked_until.get_or_insert(until) {
                     queue.blocked.push(waiter);
                     continue;
@@ -108,7 +123,8 @@ impl<T> Proposer<T> {
     pub(super) fn end_waits(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
         let now = Some(at.cluster.now.instant);
         for mut waiter in queue.blocked.extract_if(.., |waiter| waiter.blocked_until <= now) {
-            let response = waiter.outcome.take().expect("a blocked write has `Blocked` as its outcome");
+            let response =
+                waiter.outcome.take().expect("a blocked write has `Blocked` as its outcome");
             self.respond(at, waiter, response);
         }
     }
@@ -120,7 +136,9 @@ impl<T> Waiter<T> {
     }
 
     pub(super) fn rank(&self) -> BatchRank {
-        if let (Some(TransactionStep::Prepare { arrived, .. }), Some(write)) = (self.step(), &self.write) {
+        if let (Some(TransactionStep::Prepare { arrived, .. }), Some(write)) =
+            (self.step(), &self.write)
+        {
             BatchRank::Prepare { arrived: *arrived, slot: write.idempotency_key.slot }
         } else if matches!(self.step(), Some(TransactionStep::Resolve { .. })) {
             BatchRank::Resolve
@@ -155,7 +173,13 @@ fn unsettled<T>(place: &Place, state: &Versioned) -> ProposerEffect<T> {
     ProposerEffect::Unsettled {
         place: place.clone(),
         intent: state.ledger.intent.as_ref().map(|intent| intent.name.clone()),
-        records: state.ledger.records.iter().filter(|record| record.state.is_open()).cloned().collect(),
+        records: state
+            .ledger
+            .records
+            .iter()
+            .filter(|record| record.state.is_open())
+            .cloned()
+            .collect(),
     }
 }
 

@@ -56,7 +56,8 @@ impl<T> Proposer<T> {
 
 /// Returns whether a read can get its votes. One that fails at once causes no input, which the next reads wait for.
 fn has_majority(cluster: ClusterView<'_>, key: &RowKey) -> bool {
-    let can_vote = |node: &NodeId| cluster.alive.contains(node) && !cluster.replaced.contains_key(node);
+    let can_vote =
+        |node: &NodeId| cluster.alive.contains(node) && !cluster.replaced.contains_key(node);
     let (count, needed) = majorities(cluster, key.partition()).reach(can_vote);
     count >= needed
 }

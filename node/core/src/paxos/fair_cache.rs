@@ -55,7 +55,9 @@ impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
 
         while self.bytes.total() > self.bytes_max {
             let largest = self.owners.iter().max_by_key(|(owner, _)| self.bytes.of(**owner));
-            let Some(oldest) = largest.and_then(|(_, keys)| keys.values().next().cloned()) else { return };
+            let Some(oldest) = largest.and_then(|(_, keys)| keys.values().next().cloned()) else {
+                return;
+            };
             self.remove(&oldest);
         }
     }
@@ -72,7 +74,11 @@ impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
-        ensure_count("bytes of a fair cache", self.bytes.total(), self.entries.sum(|_, entry| entry.bytes))?;
+        ensure_count(
+            "bytes of a fair cache",
+            self.bytes.total(),
+            self.entries.sum(|_, entry| entry.bytes),
+        )?;
         ensure("a fair cache is within its limit", self.bytes.total() <= self.bytes_max)?;
 
         let mut owners = BTreeMap::<_, BTreeMap<_, _>>::new();

@@ -81,19 +81,32 @@ impl OpenVotes {
 
     /// Keeps a pending handoff until the response to `request_id` shows whether it is one. Returns it if the request is
     /// not open.
-    pub(super) fn keep(&mut self, request_id: Option<RequestId>, handoff: PendingHandoff) -> Option<PendingHandoff> {
-        let Some(sent) = request_id.and_then(|request_id| self.open.get_mut(&request_id)) else { return Some(handoff) };
+    pub(super) fn keep(
+        &mut self,
+        request_id: Option<RequestId>,
+        handoff: PendingHandoff,
+    ) -> Option<PendingHandoff> {
+        let Some(sent) = request_id.and_then(|request_id| self.open.get_mut(&request_id)) else {
+            return Some(handoff);
+        };
         sent.handoff = Some(handoff);
         None
     }
 
     pub(super) fn in_flight_to(&self, node: NodeId) -> Vec<RequestId> {
-        self.open.iter().filter(|(_, sent)| sent.to == node).map(|(request_id, _)| *request_id).collect()
+        self.open
+            .iter()
+            .filter(|(_, sent)| sent.to == node)
+            .map(|(request_id, _)| *request_id)
+            .collect()
     }
 
     /// Returns a request that is at its deadline.
     pub(super) fn overdue(&self, now: Instant) -> Option<RequestId> {
-        self.open.first_key_value().filter(|(_, sent)| sent.deadline <= now).map(|(request_id, _)| *request_id)
+        self.open
+            .first_key_value()
+            .filter(|(_, sent)| sent.deadline <= now)
+            .map(|(request_id, _)| *request_id)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -109,7 +122,10 @@ impl OpenVotes {
         for OpenVote { to, tenant, weight, .. } in self.open.values() {
             loads.entry(*to).or_default().add(*tenant, *weight);
         }
-        ensure("the loads of voters add up", self.loads.iter().filter(|(_, load)| load.total() > 0).eq(&loads))?;
+        ensure(
+            "the loads of voters add up",
+            self.loads.iter().filter(|(_, load)| load.total() > 0).eq(&loads),
+        )?;
         ensure("votes expire in order", self.open.values().is_sorted_by_key(|vote| vote.deadline))
     }
 }
@@ -148,7 +164,8 @@ mod tests {
     fn corrupt_votes_in_flight_are_reported() {
         assert_eq!(broken(|proposer| proposer.votes.loads.clear()), "the loads of voters add up");
         assert_eq!(
-            broken(|proposer| proposer.votes.open.values_mut().next_back().unwrap().deadline = Instant(0)),
+            broken(|proposer| proposer.votes.open.values_mut().next_back().unwrap().deadline =
+                Instant(0)),
             "votes expire in order"
         );
     }

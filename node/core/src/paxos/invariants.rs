@@ -13,18 +13,23 @@ impl<T> Proposer<T> {
         self.votes.check_invariants()?;
         self.remembered.check_invariants()?;
 
-        let all: Vec<_> = self.queues.select(|_, _| true).into_iter().map(|(_, queue)| &**queue).collect();
+        let all: Vec<_> =
+            self.queues.select(|_, _| true).into_iter().map(|(_, queue)| &**queue).collect();
         for queue in &all {
             queue.check_invariants()?;
             if let Some(poll) = &queue.poll {
                 poll.check_invariants()?;
-                let are_in_flight = poll.waiting.iter().all(|(to, id)| self.votes.is_in_flight(*id, *to));
+                let are_in_flight =
+                    poll.waiting.iter().all(|(to, id)| self.votes.is_in_flight(*id, *to));
                 ensure("a poll waits only for votes in flight", are_in_flight)?;
             }
         }
         self.shares.check_invariants(&all)?;
 
-        let timers = all.iter().filter_map(|queue| Some((queue.next_deadline()?, queue.place.clone()))).collect();
+        let timers = all
+            .iter()
+            .filter_map(|queue| Some((queue.next_deadline()?, queue.place.clone())))
+            .collect();
         ensure("each key has a timer for its next deadline", self.timers == timers)
     }
 }
@@ -105,7 +110,13 @@ pub(super) mod tests {
 
     #[test]
     fn a_round_that_would_hang_is_reported() {
-        assert_eq!(broken(|proposer| proposer.timers.clear()), "each key has a timer for its next deadline");
-        assert_eq!(broken(|proposer| _ = proposer.votes.end(RequestId(1))), "a poll waits only for votes in flight");
+        assert_eq!(
+            broken(|proposer| proposer.timers.clear()),
+            "each key has a timer for its next deadline"
+        );
+        assert_eq!(
+            broken(|proposer| _ = proposer.votes.end(RequestId(1))),
+            "a poll waits only for votes in flight"
+        );
     }
 }

@@ -50,12 +50,15 @@ impl LeaseAges {
             entry.filter(|entry| entry.version == version || Rule::RenewalsResetAges.is_broken())
         };
 
-        let entries = requesters.clone().map(Some).chain([None]).filter_map(|copy_of| known(self, copy_of));
+        let entries =
+            requesters.clone().map(Some).chain([None]).filter_map(|copy_of| known(self, copy_of));
         let since = entries.map(|entry| entry.since).min().unwrap_or(now);
         for owner in requesters {
             let copy_of = match known(self, None) {
                 None => None,
-                Some(shared) if shared.owner != owner && known(self, Some(owner)).is_none() => Some(owner),
+                Some(shared) if shared.owner != owner && known(self, Some(owner)).is_none() => {
+                    Some(owner)
+                }
                 Some(_) => continue,
             };
             self.0.insert(owner, key(copy_of), KnownLease { version, since, owner }, ENTRY_BYTES);
@@ -89,7 +92,11 @@ mod tests {
         state.ledger.lease = Some(LeaseTerms { fence: Version(1), lease_ms: 1_000 });
         let mut ages = LeaseAges::new();
         let mut has_ended = |ms: u64, key: usize, tenant| {
-            let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: key.to_string().into() };
+            let place = Place {
+                keyspace: KeyspaceId(1),
+                collection: "c".into(),
+                key: key.to_string().into(),
+            };
             ages.has_ended(Instant(1_000 * ms), &place, &state, [Tenant::of(tenant)].into_iter())
         };
         let reader = 1;

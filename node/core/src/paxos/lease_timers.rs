@@ -43,7 +43,12 @@ impl LeaseTimers {
     }
 
     /// Notes the lease that a key has after a round.
-    pub(super) fn decided(&mut self, cluster: ClusterView<'_>, key: RowKey, lease: Option<LockLease>) {
+    pub(super) fn decided(
+        &mut self,
+        cluster: ClusterView<'_>,
+        key: RowKey,
+        lease: Option<LockLease>,
+    ) {
         if self.timers.get(&key).map(|timer| timer.lease) == lease {
             return;
         }
@@ -73,8 +78,13 @@ impl LeaseTimers {
         let due = self.order.iter().take_while(|(due, _)| *due <= now).take(READS_COUNT_MAX);
         let mut keys: Vec<RowKey> = due.map(|(_, key)| key.clone()).collect();
         keys.retain(|key| {
-            let Some((timer, rank)) = self.remove(key).zip(rank(cluster, key)) else { return false };
-            self.insert(key.clone(), LeaseTimer { due: now + READ_TIMEOUT + STAGGER * rank, ..timer });
+            let Some((timer, rank)) = self.remove(key).zip(rank(cluster, key)) else {
+                return false;
+            };
+            self.insert(
+                key.clone(),
+                LeaseTimer { due: now + READ_TIMEOUT + STAGGER * rank, ..timer },
+            );
             true
         });
         keys
@@ -99,7 +109,11 @@ impl LeaseTimers {
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
-        ensure_count("bytes of lease timers", self.bytes, self.timers.keys().map(timer_bytes).sum())?;
+        ensure_count(
+            "bytes of lease timers",
+            self.bytes,
+            self.timers.keys().map(timer_bytes).sum(),
+        )?;
         let order = self.timers.iter().map(|(key, timer)| (timer.due, key.clone())).collect();
         ensure("each lease timer is due once", self.order == order)
     }
@@ -142,8 +156,11 @@ mod tests {
     #[test]
     fn a_full_table_keeps_the_timers_that_are_due_first() {
         let key = |number: u64| {
-            let place =
-                Place { keyspace: KeyspaceId(1), collection: "c".into(), key: format!("{number:<1000}").into() };
+            let place = Place {
+                keyspace: KeyspaceId(1),
+                collection: "c".into(),
+                key: format!("{number:<1000}").into(),
+            };
             RowKey::new(place.partition(ReplicationClass::new(3, 2, 2)), &place)
         };
         let mut timers = LeaseTimers::default();
@@ -152,7 +169,10 @@ mod tests {
             timers.insert(key(at), LeaseTimer { lease, ends_at: Instant(at), due: Instant(at) });
         }
 
-        assert_eq!([0, 1, 9_999].map(|at| timers.has_ended(Instant(at), &key(at), lease)), [true, true, false]);
+        assert_eq!(
+            [0, 1, 9_999].map(|at| timers.has_ended(Instant(at), &key(at), lease)),
+            [true, true, false]
+        );
         assert_eq!(timers.check_invariants(), Ok(()));
     }
 }

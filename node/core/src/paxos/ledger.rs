@@ -12,7 +12,9 @@ mod records;
 #[cfg(test)]
 mod step_tests;
 
-use shoal_protocol::conditional::{Ballot, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Version};
+use shoal_protocol::conditional::{
+    Ballot, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Version,
+};
 use shoal_protocol::object::{LeaseTerms, StoredResult, Value, Versioned};
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_protocol::transaction::IntentName;
@@ -72,7 +74,12 @@ impl StoredResultLimits {
 
 impl Draft {
     /// Begins a state that follows `state`. Its versions and its ballot come after `after`.
-    pub(super) const fn new(state: Versioned, after: Ballot, wall: WallTime, limits: StoredResultLimits) -> Self {
+    pub(super) const fn new(
+        state: Versioned,
+        after: Ballot,
+        wall: WallTime,
+        limits: StoredResultLimits,
+    ) -> Self {
         Self { state, last: after, wall, limits, lifetimes: Lifetimes::NONE }
     }
 
@@ -90,7 +97,10 @@ impl Draft {
     pub(super) fn apply_removal(&mut self, write: &ConditionalWrite) -> Result<Outcome, Unapplied> {
         self.apply_once(write, |draft| {
             let may_remove = draft.state.value.is_some() && !write.change.brings_content();
-            may_remove.then(|| draft.decide(write)).filter(Result::is_ok).ok_or(Unapplied::TakesSpace)
+            may_remove
+                .then(|| draft.decide(write))
+                .filter(Result::is_ok)
+                .ok_or(Unapplied::TakesSpace)
         })
     }
 
@@ -102,11 +112,15 @@ impl Draft {
         let idempotency_key = write.idempotency_key;
         let digest = write.digest();
         let ledger = &self.state.ledger;
-        let earlier =
-            ledger.stored_results.iter().position(|stored| stored.idempotency_key.slot == idempotency_key.slot);
-        let stored = earlier.map(|at| ledger.stored_results[at]).filter(|_| !Rule::StoredResultsAreRead.is_broken());
-        if let Some(stored) =
-            stored.filter(|stored| stored.idempotency_key == idempotency_key && stored.digest == digest)
+        let earlier = ledger
+            .stored_results
+            .iter()
+            .position(|stored| stored.idempotency_key.slot == idempotency_key.slot);
+        let stored = earlier
+            .map(|at| ledger.stored_results[at])
+            .filter(|_| !Rule::StoredResultsAreRead.is_broken());
+        if let Some(stored) = stored
+            .filter(|stored| stored.idempotency_key == idempotency_key && stored.digest == digest)
         {
             return Ok(stored.outcome);
         }
@@ -115,8 +129,13 @@ impl Draft {
         if idempotency_key.stamp <= stored.map_or(dropped, |stored| stored.idempotency_key.stamp)
             || self.is_too_far_ahead(idempotency_key)
         {
-            let newest = ledger.stored_results.last().map_or(ledger.dropped, |last| last.idempotency_key.stamp);
-            return Err(Unapplied::IdempotencyKey { fitting: newest.min(self.present()).next(self.wall) });
+            let newest = ledger
+                .stored_results
+                .last()
+                .map_or(ledger.dropped, |last| last.idempotency_key.stamp);
+            return Err(Unapplied::IdempotencyKey {
+                fitting: newest.min(self.present()).next(self.wall),
+            });
         }
 
         self.check_unblocked(write)?;
@@ -126,7 +145,8 @@ impl Draft {
             if let Some(at) = earlier {
                 stored_results.remove(at);
             }
-            let at = stored_results.partition_point(|stored| stored.idempotency_key.stamp <= idempotency_key.stamp);
+            let at = stored_results
+                .partition_point(|stored| stored.idempotency_key.stamp <= idempotency_key.stamp);
             stored_results.insert(at, StoredResult { idempotency_key, digest, outcome });
         }
         Ok(outcome)
@@ -138,10 +158,14 @@ impl Draft {
         let ledger = &mut self.state.ledger;
         let limits = self.limits;
         let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(limits.age_ms_max)));
-        let aged_count = ledger.stored_results.partition_point(|stored| stored.idempotency_key.stamp < oldest);
-        let kept_count = (ledger.stored_results.len() - aged_count).clamp(limits.count_min, limits.count_max);
-        if let Some(last) =
-            ledger.stored_results.drain(..ledger.stored_results.len().saturating_sub(kept_count)).next_back()
+        let aged_count =
+            ledger.stored_results.partition_point(|stored| stored.idempotency_key.stamp < oldest);
+        let kept_count =
+            (ledger.stored_results.len() - aged_count).clamp(limits.count_min, limits.count_max);
+        if let Some(last) = ledger
+            .stored_results
+            .drain(..ledger.stored_results.len().saturating_sub(kept_count))
+            .next_back()
         {
             ledger.dropped = ledger.dropped.max(last.idempotency_key.stamp);
         }
@@ -155,8 +179,13 @@ impl Draft {
     /// dropped first, so those of the future must stay few.
     fn is_too_far_ahead(&self, idempotency_key: IdempotencyKey) -> bool {
         let present = self.present().next(self.wall);
-        let ahead =
-            self.state.ledger.stored_results.iter().rev().take_while(|stored| stored.idempotency_key.stamp > present);
+        let ahead = self
+            .state
+            .ledger
+            .stored_results
+            .iter()
+            .rev()
+            .take_while(|stored| stored.idempotency_key.stamp > present);
         let others = ahead.filter(|stored| stored.idempotency_key.slot != idempotency_key.slot);
         idempotency_key.stamp > present
             && (idempotency_key.stamp > self.stamp_in(CLOCK_AHEAD_MS_MAX)
@@ -168,7 +197,10 @@ impl Draft {
     fn present(&self) -> Stamp {
         let ledger = &self.state.ledger;
         let usual = ledger.stored_results.iter().nth_back(self.limits.ahead_count_max());
-        usual.map_or(Stamp(0), |stored| stored.idempotency_key.stamp).max(ledger.dropped).max(self.stamp_in(PRESENT_MS))
+        usual
+            .map_or(Stamp(0), |stored| stored.idempotency_key.stamp)
+            .max(ledger.dropped)
+            .max(self.stamp_in(PRESENT_MS))
     }
 
     const fn stamp_in(&self, ms: u64) -> Stamp {
@@ -208,7 +240,11 @@ mod tests {
     }
 
     fn write(slot: u64, stamp: u64, change: Change) -> ConditionalWrite {
-        ConditionalWrite { change, fence: None, idempotency_key: IdempotencyKey { slot, stamp: Stamp(stamp) } }
+        ConditionalWrite {
+            change,
+            fence: None,
+            idempotency_key: IdempotencyKey { slot, stamp: Stamp(stamp) },
+        }
     }
 
     fn add(by: i64, least: Option<i64>, most: Option<i64>) -> Change {
@@ -218,14 +254,20 @@ mod tests {
     /// Applies the changes as writes of one sequence slot, and returns the codes of their outcomes.
     fn codes(changes: impl IntoIterator<Item = Change>) -> Vec<&'static str> {
         let mut draft = draft();
-        let outcomes = (1..).zip(changes).map(|(stamp, change)| draft.apply(&write(1, stamp, change)).unwrap());
+        let outcomes = (1..)
+            .zip(changes)
+            .map(|(stamp, change)| draft.apply(&write(1, stamp, change)).unwrap());
         outcomes.map(|outcome| outcome.map_or_else(|unmet| unmet.code(), |_| "done")).collect()
     }
 
     #[test]
     fn bounds_hold_back_only_the_additions_that_lead_beyond_them() {
-        let changes =
-            [add(-1, Some(0), None), add(3, Some(5), Some(3)), add(1, None, Some(3)), add(-3, Some(0), Some(-9))];
+        let changes = [
+            add(-1, Some(0), None),
+            add(3, Some(5), Some(3)),
+            add(1, None, Some(3)),
+            add(-3, Some(0), Some(-9)),
+        ];
         assert_eq!(codes(changes), ["too_little", "done", "too_much", "done"]);
         assert_eq!(codes([add(i64::MAX, None, None), add(1, None, None)]), ["done", "too_much"]);
 
@@ -242,13 +284,24 @@ mod tests {
             parents: None,
         };
         let pay = || patch(r#"{"paid":true}"#, Some(r#"{"paid":false}"#));
-        let changes = [pay(), patch(r#"{"paid":false,"n":1}"#, None), pay(), pay(), patch("{}", Some(r#"{"n":1}"#))];
+        let changes = [
+            pay(),
+            patch(r#"{"paid":false,"n":1}"#, None),
+            pay(),
+            pay(),
+            patch("{}", Some(r#"{"n":1}"#)),
+        ];
         assert_eq!(codes(changes), ["absent", "done", "done", "unmatched", "done"]);
 
-        let half = |name| patch(&format!(r#"{{"{name}":"{}"}}"#, "x".repeat(VERSIONED_BYTES_MAX / 2)), None);
+        let half = |name| {
+            patch(&format!(r#"{{"{name}":"{}"}}"#, "x".repeat(VERSIONED_BYTES_MAX / 2)), None)
+        };
         assert_eq!(codes(["a", "a", "b"].map(half)), ["done", "done", "too_large"]);
         let value = Value { content_type: ContentType::Bytes, ..Value::json("{}") };
-        assert_eq!(codes([Change::Put { value, condition: Condition::Always }, pay()]), ["done", "not_json"]);
+        assert_eq!(
+            codes([Change::Put { value, condition: Condition::Always }, pay()]),
+            ["done", "not_json"]
+        );
     }
 
     #[test]
@@ -259,8 +312,12 @@ mod tests {
         let renewals = [Change::Renew { fence: own }, Change::Renew { fence: other }];
         let releases = [other, own, own].map(|fence| Change::Release { fence });
 
-        let changes = [acquire(), acquire()].into_iter().chain(renewals).chain(releases).chain([acquire()]);
-        assert_eq!(codes(changes), ["done", "held", "done", "not_held", "not_held", "done", "not_held", "done"]);
+        let changes =
+            [acquire(), acquire()].into_iter().chain(renewals).chain(releases).chain([acquire()]);
+        assert_eq!(
+            codes(changes),
+            ["done", "held", "done", "not_held", "not_held", "done", "not_held", "done"]
+        );
     }
 
     #[test]
@@ -292,7 +349,10 @@ mod tests {
             next.apply(&write(4, 4, add(1, None, None))),
             Ok(Ok(Done { version: Version(10_004), number: Some(4) }))
         );
-        assert_eq!(next.apply(&write(3, Stamp::of(NOW).0, add(1, None, None))).unwrap().unwrap().number, Some(6));
+        assert_eq!(
+            next.apply(&write(3, Stamp::of(NOW).0, add(1, None, None))).unwrap().unwrap().number,
+            Some(6)
+        );
     }
 
     #[test]
@@ -301,12 +361,17 @@ mod tests {
         let acquire = Change::Acquire { value: Value::json("1"), lease_ms: 100 };
         let fence = draft.apply(&write(1, 1, acquire)).unwrap().unwrap().version;
         let delete = |condition| Change::Delete { condition };
-        let mut is_made = |slot, change| draft.apply_removal(&write(slot, slot, change)).map(|outcome| outcome.is_ok());
+        let mut is_made = |slot, change| {
+            draft.apply_removal(&write(slot, slot, change)).map(|outcome| outcome.is_ok())
+        };
 
         assert_eq!(is_made(2, add(1, None, None)), Err(Unapplied::TakesSpace));
         assert_eq!(is_made(3, delete(Condition::Absent)), Err(Unapplied::TakesSpace));
         assert_eq!(is_made(4, Change::Renew { fence }), Ok(true));
-        assert_eq!([5, 5].map(|slot| is_made(slot, delete(Condition::Always))), [Ok(true), Ok(true)]);
+        assert_eq!(
+            [5, 5].map(|slot| is_made(slot, delete(Condition::Always))),
+            [Ok(true), Ok(true)]
+        );
         assert_eq!(is_made(6, delete(Condition::Always)), Err(Unapplied::TakesSpace));
         assert_eq!(draft.state.ledger.stored_results.len(), 3);
     }
@@ -315,11 +380,16 @@ mod tests {
     fn stamps_of_the_future_do_not_push_out_the_stored_results_of_others() {
         let mut flooded = draft();
         let future = Stamp::of(WallTime(NOW.0 + CLOCK_AHEAD_MS_MAX)).0;
-        let taken = (1..1_000).filter(|slot| flooded.apply(&write(*slot, future - 1, add(0, None, None))).is_ok());
+        let taken = (1..1_000)
+            .filter(|slot| flooded.apply(&write(*slot, future - 1, add(0, None, None))).is_ok());
         assert_eq!(taken.count(), 64);
-        assert!(flooded.apply(&write(1, future, add(0, None, None))).is_ok(), "a slot keeps its place");
+        assert!(
+            flooded.apply(&write(1, future, add(0, None, None))).is_ok(),
+            "a slot keeps its place"
+        );
 
-        let Err(Unapplied::IdempotencyKey { fitting }) = flooded.apply(&write(1_000, future, add(0, None, None)))
+        let Err(Unapplied::IdempotencyKey { fitting }) =
+            flooded.apply(&write(1_000, future, add(0, None, None)))
         else {
             panic!()
         };
@@ -328,7 +398,8 @@ mod tests {
 
         let honest = write(0, Stamp::of(NOW).0, add(1, None, None));
         let outcome = flooded.apply(&honest).unwrap();
-        let mut next = Draft::new(flooded.finish(), Ballot(20_000), NOW, StoredResultLimits::default());
+        let mut next =
+            Draft::new(flooded.finish(), Ballot(20_000), NOW, StoredResultLimits::default());
         assert_eq!(next.apply(&honest), Ok(outcome));
     }
 
@@ -338,10 +409,21 @@ mod tests {
         for slot in 1..1_000 {
             _ = first.apply(&write(slot, Stamp::of(NOW).0 + slot, add(0, None, None)));
         }
-        let mut slow = Draft::new(first.finish(), Ballot(20_000), WallTime(0), StoredResultLimits::default());
+        let mut slow =
+            Draft::new(first.finish(), Ballot(20_000), WallTime(0), StoredResultLimits::default());
 
-        let Err(Unapplied::IdempotencyKey { fitting }) = slow.apply(&write(0, 1, add(1, None, None))) else { panic!() };
+        let Err(Unapplied::IdempotencyKey { fitting }) =
+            slow.apply(&write(0, 1, add(1, None, None)))
+        else {
+            panic!()
+        };
         assert!(slow.apply(&write(0, fitting.0, add(1, None, None))).is_ok());
-        assert!(slow.finish().ledger.stored_results.iter().any(|stored| stored.idempotency_key.slot == 0));
+        assert!(
+            slow.finish()
+                .ledger
+                .stored_results
+                .iter()
+                .any(|stored| stored.idempotency_key.slot == 0)
+        );
     }
 }

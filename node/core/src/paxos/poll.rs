@@ -50,7 +50,12 @@ pub(super) enum RoundPhase {
 
 impl Poll {
     /// Prepares a poll of the replicas that can vote now.
-    pub(super) fn new(cluster: ClusterView<'_>, partition: Partition, phase: RoundPhase, newest: Versioned) -> Self {
+    pub(super) fn new(
+        cluster: ClusterView<'_>,
+        partition: Partition,
+        phase: RoundPhase,
+        newest: Versioned,
+    ) -> Self {
         let mut untried = cluster.rings.owners(partition);
         untried.retain(|node| cluster.alive.contains(node) && has_memory(cluster, *node));
         cluster.sort_by_preference(&mut untried);
@@ -79,9 +84,14 @@ impl Poll {
     }
 
     /// Returns the next replica to ask. A read asks the nearest one alone, then as many as a majority needs.
-    pub(super) fn next_replica(&mut self, cluster: ClusterView<'_>, is_hedge: bool) -> Option<NodeId> {
+    pub(super) fn next_replica(
+        &mut self,
+        cluster: ClusterView<'_>,
+        is_hedge: bool,
+    ) -> Option<NodeId> {
         let is_first_own = self.granted.is_empty() && self.waiting.contains_key(&cluster.me);
-        let is_coming = |node: &NodeId| self.waiting.contains_key(node) || self.vouches(cluster, *node);
+        let is_coming =
+            |node: &NodeId| self.waiting.contains_key(node) || self.vouches(cluster, *node);
         let is_needed = |node: &NodeId| match self.phase {
             _ if is_hedge => true,
             RoundPhase::Prepare(_) | RoundPhase::Accept => true,
@@ -133,8 +143,10 @@ impl Poll {
 
     /// Returns whether too few replicas are left for a majority.
     pub(super) fn is_lost(&self, cluster: ClusterView<'_>) -> bool {
-        let is_open = |node: &NodeId| self.waiting.contains_key(node) || self.untried.contains(node);
-        let (possible, needed) = self.tally.reach(|node| is_open(node) || self.counts(cluster, *node));
+        let is_open =
+            |node: &NodeId| self.waiting.contains_key(node) || self.untried.contains(node);
+        let (possible, needed) =
+            self.tally.reach(|node| is_open(node) || self.counts(cluster, *node));
         possible < needed || self.waiting.is_empty() && self.untried.is_empty()
     }
 
@@ -158,26 +170,33 @@ impl Poll {
     }
 
     fn counts(&self, cluster: ClusterView<'_>, node: NodeId) -> bool {
-        let is_kept = self.acks.counts(node, cluster.replaced) || Rule::ReplacedStoresDoNotVote.is_broken();
+        let is_kept =
+            self.acks.counts(node, cluster.replaced) || Rule::ReplacedStoresDoNotVote.is_broken();
         self.granted.contains_key(&node) && is_kept
     }
 
     /// Returns whether a replica has the newest state, and will show it to every later epoch.
     fn vouches(&self, cluster: ClusterView<'_>, node: NodeId) -> bool {
         let is_vote = |standing: &Standing| {
-            standing.accepted == self.newest.ballot && (standing.is_vote() || Rule::CopiesAreNoVotes.is_broken())
+            standing.accepted == self.newest.ballot
+                && (standing.is_vote() || Rule::CopiesAreNoVotes.is_broken())
         };
-        self.counts(cluster, node) && (self.granted.get(&node).is_some_and(is_vote) || Rule::ReadsNeedVotes.is_broken())
+        self.counts(cluster, node)
+            && (self.granted.get(&node).is_some_and(is_vote) || Rule::ReadsNeedVotes.is_broken())
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
         self.tally.check_invariants()?;
         ensure("a poll needs a majority in each layout", self.tally.needs_majorities())?;
 
-        let mut voters: Vec<_> = self.untried.iter().chain(self.waiting.keys()).chain(self.granted.keys()).collect();
+        let mut voters: Vec<_> =
+            self.untried.iter().chain(self.waiting.keys()).chain(self.granted.keys()).collect();
         voters.sort_unstable();
         ensure("a replica votes once in a poll", voters.is_sorted_by(|a, b| a < b))?;
-        ensure("a poll keeps the newest state", self.granted.values().all(|vote| vote.accepted <= self.newest.ballot))
+        ensure(
+            "a poll keeps the newest state",
+            self.granted.values().all(|vote| vote.accepted <= self.newest.ballot),
+        )
     }
 }
 
@@ -196,7 +215,10 @@ mod tests {
         fn half() -> Tally {
             Tally::new(vec![((1..=4).map(NodeId).collect(), 2)])
         }
-        assert_eq!(broken(|proposer| only_poll(proposer).tally = half()), "a poll needs a majority in each layout");
+        assert_eq!(
+            broken(|proposer| only_poll(proposer).tally = half()),
+            "a poll needs a majority in each layout"
+        );
         assert_eq!(
             broken(|proposer| only_poll(proposer).untried = (1..=3).map(NodeId).collect()),
             "a replica votes once in a poll"

@@ -117,11 +117,17 @@ impl ProposerShare {
 impl<T> Waiter<T> {
     /// Returns as how many requests of a batch this one counts.
     fn load(&self) -> usize {
-        let is_patch =
-            self.write.as_ref().is_some_and(|write| matches!(write.change, Change::Patch { .. } | Change::Group(_)));
+        let is_patch = self
+            .write
+            .as_ref()
+            .is_some_and(|write| matches!(write.change, Change::Patch { .. } | Change::Group(_)));
         let action = self.step().and_then(TransactionStep::action);
-        let parses =
-            matches!(action, Some(ActionKind::Write(Change::Patch { .. }) | ActionKind::Check { filter: Some(_), .. }));
+        let parses = matches!(
+            action,
+            Some(
+                ActionKind::Write(Change::Patch { .. }) | ActionKind::Check { filter: Some(_), .. }
+            )
+        );
         if is_patch || parses { PATCH_LOAD } else { 1 }
     }
 }
@@ -151,7 +157,8 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) fn push(&mut self, waiter: Waiter<T>) {
-        self.first_deadline = Some(self.first_deadline.map_or(waiter.deadline, |first| first.min(waiter.deadline)));
+        self.first_deadline =
+            Some(self.first_deadline.map_or(waiter.deadline, |first| first.min(waiter.deadline)));
         self.waiting.push_back(waiter);
     }
 
@@ -167,7 +174,8 @@ impl<T> KeyQueue<T> {
             }
         }
         self.fill_batch();
-        self.sponsor = self.writer().or(self.batch.first().map(|first| first.tenant)).unwrap_or(self.sponsor);
+        self.sponsor =
+            self.writer().or(self.batch.first().map(|first| first.tenant)).unwrap_or(self.sponsor);
     }
 
     /// Moves waiting requests into the batch, as far as it has capacity.
@@ -233,7 +241,9 @@ impl<T> KeyQueue<T> {
 
     /// Returns whether the running round only repeats the failed one of another tenant. Such a round can take seconds.
     pub(super) fn must_yield_to(&self, tenant: Tenant) -> bool {
-        self.poll.is_some() && self.only.is_none() && self.failed_sponsor.is_some_and(|failed| failed != tenant)
+        self.poll.is_some()
+            && self.only.is_none()
+            && self.failed_sponsor.is_some_and(|failed| failed != tenant)
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -246,9 +256,14 @@ impl<T> KeyQueue<T> {
             return Vec::new();
         }
 
-        let mut expired: Vec<_> = self.batch.extract_if(.., |waiter| waiter.deadline <= now).collect();
+        let mut expired: Vec<_> =
+            self.batch.extract_if(.., |waiter| waiter.deadline <= now).collect();
         for waiter in std::mem::take(&mut self.waiting) {
-            if waiter.deadline <= now { expired.push(waiter) } else { self.waiting.push_back(waiter) }
+            if waiter.deadline <= now {
+                expired.push(waiter)
+            } else {
+                self.waiting.push_back(waiter)
+            }
         }
         self.first_deadline = self.waiters().map(|waiter| waiter.deadline).min();
         expired
@@ -286,7 +301,8 @@ impl<T> KeyQueue<T> {
     /// Ends the round, and gives its permit back.
     pub(super) fn release_permit(&mut self, shares: &mut ProposerShares) {
         self.poll = None;
-        if let RoundPermit::Running(tenant) = std::mem::replace(&mut self.permit, RoundPermit::None) {
+        if let RoundPermit::Running(tenant) = std::mem::replace(&mut self.permit, RoundPermit::None)
+        {
             shares.end_round(tenant);
         }
     }
@@ -296,13 +312,16 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let deadlines = [self.first_deadline, self.paused_until, self.poll.as_ref().map(Poll::next_deadline)];
+        let deadlines =
+            [self.first_deadline, self.paused_until, self.poll.as_ref().map(Poll::next_deadline)];
         let waits = self.blocked.iter().map(|waiter| waiter.blocked_until);
         deadlines.into_iter().chain(waits).flatten().min().filter(|_| !self.is_idle())
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.permit == RoundPermit::None && self.queues.is_empty() && self.waiters().next().is_none()
+        self.permit == RoundPermit::None
+            && self.queues.is_empty()
+            && self.waiters().next().is_none()
     }
 
     pub(super) const fn unavailable(&self) -> RequestError {
@@ -310,18 +329,23 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
-        let is_blocked = !self.blocked.is_empty() && self.batch.is_empty() && self.waiting.is_empty();
+        let is_blocked =
+            !self.blocked.is_empty() && self.batch.is_empty() && self.waiting.is_empty();
         let can_advance = match self.permit {
             RoundPermit::Running(_) => self.poll.is_some(),
             RoundPermit::Awaited => self.poll.is_none() && !self.queues.is_empty(),
             RoundPermit::None => {
-                self.poll.is_none() && (self.paused_until.is_some() || !self.queues.is_empty() || is_blocked)
+                self.poll.is_none()
+                    && (self.paused_until.is_some() || !self.queues.is_empty() || is_blocked)
             }
         };
         ensure("a key has one round or waits for one", can_advance)?;
 
         for waiter in self.waiters() {
-            ensure("a proposal ends by its deadline", self.timer.is_some_and(|at| at <= waiter.deadline))?;
+            ensure(
+                "a proposal ends by its deadline",
+                self.timer.is_some_and(|at| at <= waiter.deadline),
+            )?;
             ensure(
                 "exactly the proposed writes have outcomes",
                 waiter.is_blocked() || waiter.was_proposed == waiter.outcome.is_some(),
@@ -370,7 +394,8 @@ impl ProposerShares {
         let (_, tenant, share) = waiting
             .map(|(tenant, share)| (self.rounds.of(*tenant), tenant, share))
             .filter(|(own, _, share)| {
-                share.carries(own.subject + 1) && own.admits(ROUNDS_COUNT_MAX, self.rounds.total(), 1)
+                share.carries(own.subject + 1)
+                    && own.admits(ROUNDS_COUNT_MAX, self.rounds.total(), 1)
             })
             .min_by_key(|(own, ..)| *own)?;
 
@@ -454,8 +479,10 @@ mod tests {
 
     /// Returns the queue of a key for which these tenants wait.
     fn queue_of(shares: &mut ProposerShares, keyspace: u64, tenants: &[u64]) -> KeyQueue<()> {
-        let place = Place { keyspace: KeyspaceId(keyspace), collection: "".into(), key: "k".into() };
-        let mut queue = KeyQueue::new(place, Partition { class: ReplicationClass::new(3, 0, 0), index: 0 });
+        let place =
+            Place { keyspace: KeyspaceId(keyspace), collection: "".into(), key: "k".into() };
+        let mut queue =
+            KeyQueue::new(place, Partition { class: ReplicationClass::new(3, 0, 0), index: 0 });
         for tenant in tenants {
             let deadline = Instant(0);
             let tenant = Tenant::of(*tenant);
@@ -491,10 +518,17 @@ mod tests {
 
     #[test]
     fn a_round_takes_few_patches_however_often_it_is_filled() {
-        let change =
-            Change::Patch { patch: Value::json("{}"), filter: None, condition: Condition::Always, parents: None };
-        let write =
-            ConditionalWrite { change, fence: None, idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) } };
+        let change = Change::Patch {
+            patch: Value::json("{}"),
+            filter: None,
+            condition: Condition::Always,
+            parents: None,
+        };
+        let write = ConditionalWrite {
+            change,
+            fence: None,
+            idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) },
+        };
         let mut queue = queue_of(&mut ProposerShares::default(), 0, &[1; 20]);
         for waiter in queue.waiting.iter_mut() {
             waiter.write = Some(Box::new(write.clone()));
@@ -528,16 +562,27 @@ mod tests {
                 wait(&mut shares, tenant);
             }
         }
-        assert!(shares.note_value(Tenant::of(1), VERSIONED_BYTES_MAX) && shares.note_value(Tenant::of(2), 100));
+        assert!(
+            shares.note_value(Tenant::of(1), VERSIONED_BYTES_MAX)
+                && shares.note_value(Tenant::of(2), 100)
+        );
 
-        let order: Vec<_> = std::iter::from_fn(|| shares.next_permit()).map(|(_, place)| place.keyspace.0).collect();
+        let order: Vec<_> = std::iter::from_fn(|| shares.next_permit())
+            .map(|(_, place)| place.keyspace.0)
+            .collect();
         assert_eq!([1, 2].map(|tenant| order.iter().filter(|of| **of == tenant).count()), [1, 100]);
-        assert!(!shares.note_value(Tenant::of(2), VERSIONED_BYTES_MAX), "its rounds have found large values");
+        assert!(
+            !shares.note_value(Tenant::of(2), VERSIONED_BYTES_MAX),
+            "its rounds have found large values"
+        );
     }
 
     #[test]
     fn corrupt_queues_and_shares_are_reported() {
-        assert_eq!(broken(|proposer| only_queue(proposer).poll = None), "a key has one round or waits for one");
+        assert_eq!(
+            broken(|proposer| only_queue(proposer).poll = None),
+            "a key has one round or waits for one"
+        );
         assert_eq!(
             broken(|proposer| only_queue(proposer).batch[0].deadline = Instant(0)),
             "a proposal ends by its deadline"
@@ -547,9 +592,18 @@ mod tests {
             "exactly the proposed writes have outcomes"
         );
         assert_eq!(broken(|proposer| only_queue(proposer).batch.clear()), "bytes of the proposer");
-        assert_eq!(broken(|proposer| proposer.shares.rounds = Shares::default()), "rounds in progress");
-        assert_eq!(broken(|proposer| proposer.shares.ready_count = 1), "keys that wait for a round");
-        assert_eq!(broken(|proposer| proposer.shares.tenants.clear()), "the shares of the proposer add up");
+        assert_eq!(
+            broken(|proposer| proposer.shares.rounds = Shares::default()),
+            "rounds in progress"
+        );
+        assert_eq!(
+            broken(|proposer| proposer.shares.ready_count = 1),
+            "keys that wait for a round"
+        );
+        assert_eq!(
+            broken(|proposer| proposer.shares.tenants.clear()),
+            "the shares of the proposer add up"
+        );
     }
 
     #[test]
@@ -561,6 +615,9 @@ mod tests {
             shares.enqueue(Tenant::of(2), place.clone());
         }
         let permits = std::iter::from_fn(|| shares.next_permit());
-        assert_eq!(permits.filter(|(tenant, _)| tenant.credential == 2).count(), ROUNDS_COUNT_MAX / 2);
+        assert_eq!(
+            permits.filter(|(tenant, _)| tenant.credential == 2).count(),
+            ROUNDS_COUNT_MAX / 2
+        );
     }
 }

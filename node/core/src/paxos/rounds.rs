@@ -42,13 +42,19 @@ pub(super) struct Remembered {
 
 impl Remembered {
     pub(super) fn new() -> Self {
-        Self { epochs: FairCache::new(EPOCHS_BYTES_MAX), leases: LeaseAges::new(), timers: LeaseTimers::default() }
+        Self {
+            epochs: FairCache::new(EPOCHS_BYTES_MAX),
+            leases: LeaseAges::new(),
+            timers: LeaseTimers::default(),
+        }
     }
 
     fn has_lease_ended<T>(&mut self, now: Instant, queue: &KeyQueue<T>, state: &Versioned) -> bool {
         let requesters = queue.batch.iter().map(|waiter| waiter.tenant);
-        let is_over = |lease| self.timers.has_ended(now, &RowKey::new(queue.partition, &queue.place), lease);
-        self.leases.has_ended(now, &queue.place, state, requesters) || LockLease::of(state).is_some_and(is_over)
+        let is_over =
+            |lease| self.timers.has_ended(now, &RowKey::new(queue.partition, &queue.place), lease);
+        self.leases.has_ended(now, &queue.place, state, requesters)
+            || LockLease::of(state).is_some_and(is_over)
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
@@ -60,7 +66,12 @@ impl Remembered {
 
 impl<T> Proposer<T> {
     /// Begins a round, because the queue has got its permit in the queue of a tenant.
-    pub(super) fn begin_round(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, tenant: Tenant) {
+    pub(super) fn begin_round(
+        &mut self,
+        at: &mut Moment<'_, T>,
+        queue: &mut KeyQueue<T>,
+        tenant: Tenant,
+    ) {
         if !queue.take_permit(tenant, &mut self.shares) {
             return;
         }
@@ -74,7 +85,9 @@ impl<T> Proposer<T> {
             // Under a new horizon, the delete that has followed the kept state may be purged.
             && (view == at.cluster.view || Rule::CachesEndWithTheHorizon.is_broken())
         {
-            if state.ballot.epoch() >= Epoch::floor(at.cluster.calendar.today) && has_ballots_left(state.ballot) {
+            if state.ballot.epoch() >= Epoch::floor(at.cluster.calendar.today)
+                && has_ballots_left(state.ballot)
+            {
                 self.propose(at, queue, state.ballot, state);
             } else {
                 self.prepare(at, queue, state);
@@ -108,7 +121,10 @@ impl<T> Proposer<T> {
             poll.count(from, *voted);
         } else if response == PeerResponse::Refused(Refusal::UnknownView) {
             at.out.push(ProposerEffect::ExchangeMetadata { with: from });
-        } else if let PeerResponse::Refused(Refusal::Request(gone @ RequestError::KeyspaceGone { .. })) = response {
+        } else if let PeerResponse::Refused(Refusal::Request(
+            gone @ RequestError::KeyspaceGone { .. },
+        )) = response
+        {
             return self.fail(at, queue, &gone);
         } else {
             poll.is_full |= response == PeerResponse::Refused(Refusal::Full);
@@ -131,11 +147,21 @@ impl<T> Proposer<T> {
         self.send_request(at, queue, true);
     }
 
-    fn begin_poll(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, phase: RoundPhase, newest: Versioned) {
+    fn begin_poll(
+        &mut self,
+        at: &mut Moment<'_, T>,
+        queue: &mut KeyQueue<T>,
+        phase: RoundPhase,
+        newest: Versioned,
+    ) {
         let mut poll = Poll::new(at.cluster, queue.partition, phase, newest);
         let (replied, needed) = poll.reach_at_best();
         if replied < needed {
-            return self.fail(at, queue, &RequestError::Unavailable { replied, needed, region: None });
+            return self.fail(
+                at,
+                queue,
+                &RequestError::Unavailable { replied, needed, region: None },
+            );
         }
 
         let sends_to_all = matches!(phase, RoundPhase::Prepare(_) | RoundPhase::Accept);
@@ -202,7 +228,11 @@ impl<T> Proposer<T> {
             for waiter in std::mem::take(&mut queue.batch) {
                 let mut refusal = waiter.lack_of_space(at.cluster, &queue.place);
                 if refusal.is_none() && waiter.write.is_some() {
-                    refusal = at.cluster.quotas.throttle_new_row(at.cluster.now.instant, &queue.place, 0).err();
+                    refusal = at
+                        .cluster
+                        .quotas
+                        .throttle_new_row(at.cluster.now.instant, &queue.place, 0)
+                        .err();
                 }
                 match refusal {
                     Some(error) => self.give_up(at, waiter, error),
@@ -231,7 +261,13 @@ impl<T> Proposer<T> {
     }
 
     /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot after `after`.
-    fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
+    fn propose(
+        &mut self,
+        at: &mut Moment<'_, T>,
+        queue: &mut KeyQueue<T>,
+        after: Ballot,
+        state: Versioned,
+    ) {
         let now = at.cluster.now;
         let tenant = queue.payer();
         let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
@@ -240,7 +276,8 @@ impl<T> Proposer<T> {
         if has_lease_ended {
             draft.end_lease();
         }
-        let ttl_s = at.cluster.keyspaces.get(&queue.place.keyspace).and_then(|info| info.spec.ttl_s);
+        let ttl_s =
+            at.cluster.keyspaces.get(&queue.place.keyspace).and_then(|info| info.spec.ttl_s);
         draft.begin_expiry(self.passed, ttl_s);
 
         // Requests that have come meanwhile need not wait for another round.
@@ -261,15 +298,21 @@ impl<T> Proposer<T> {
         let mut request = None;
         while let Some(to) = poll.next_replica(at.cluster, is_hedge) {
             let request: &VoteRequest = request.get_or_insert_with(|| match poll.phase {
-                RoundPhase::Peek | RoundPhase::Read => VoteRequest::Read { have: poll.newest.ballot },
-                RoundPhase::Prepare(epoch) => VoteRequest::Prepare { epoch, have: poll.newest.ballot },
+                RoundPhase::Peek | RoundPhase::Read => {
+                    VoteRequest::Read { have: poll.newest.ballot }
+                }
+                RoundPhase::Prepare(epoch) => {
+                    VoteRequest::Prepare { epoch, have: poll.newest.ballot }
+                }
                 RoundPhase::Accept => VoteRequest::Accept { object: poll.newest.object().encode() },
             });
             let request = ReplicaRequest::Vote { place: place.clone(), request: request.clone() };
 
             let bytes = request.written_bytes().unwrap_or(0);
             let voter = VoterShare { to, tenant };
-            if let Some((request_id, deadline)) = self.votes.begin(at.cluster.now.instant, voter, place, bytes) {
+            if let Some((request_id, deadline)) =
+                self.votes.begin(at.cluster.now.instant, voter, place, bytes)
+            {
                 poll.waiting.insert(to, request_id);
                 at.out.push(ProposerEffect::Request(OutgoingVoteRequest {
                     to,
@@ -287,7 +330,11 @@ impl<T> Proposer<T> {
     fn finish(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, state: &Versioned) {
         self.respond_to_batch(at, queue, state);
 
-        self.remembered.timers.decided(at.cluster, RowKey::new(queue.partition, &queue.place), LockLease::of(state));
+        self.remembered.timers.decided(
+            at.cluster,
+            RowKey::new(queue.partition, &queue.place),
+            LockLease::of(state),
+        );
         self.metrics.rounds += 1;
         queue.failures_count = 0;
         queue.failed_sponsor = None;
@@ -297,7 +344,8 @@ impl<T> Proposer<T> {
     fn keep_epoch(&mut self, owner: Tenant, place: &Place, poll: Poll) {
         let mut state = poll.newest;
         // Values can be parts of a large message, which the cache must not keep.
-        let pending = state.ledger.intent.as_mut().and_then(|intent| intent.write.as_mut()?.value.as_mut());
+        let pending =
+            state.ledger.intent.as_mut().and_then(|intent| intent.write.as_mut()?.value.as_mut());
         for value in state.value.iter_mut().chain(pending) {
             value.bytes = value.bytes.to_vec().into();
         }
@@ -316,12 +364,15 @@ impl<T> Proposer<T> {
     fn note_pending_handoffs(&mut self, at: &mut Moment<'_, T>, queue: &KeyQueue<T>, poll: &Poll) {
         let cluster = at.cluster;
         let partition = queue.partition;
-        let owners = || cluster.rings.each_owner(partition).map(|node| (node, poll.lsn_at(cluster, node)));
+        let owners =
+            || cluster.rings.each_owner(partition).map(|node| (node, poll.lsn_at(cluster, node)));
         let Some((by, lsn)) = owners().find(|(_, lsn)| lsn.is_some()) else { return };
 
         for (target, _) in owners().filter(|(_, lsn)| lsn.is_none()) {
-            let handoff =
-                self.votes.keep(poll.waiting.get(&target).copied(), PendingHandoff { target, partition, by, lsn });
+            let handoff = self.votes.keep(
+                poll.waiting.get(&target).copied(),
+                PendingHandoff { target, partition, by, lsn },
+            );
             at.out.extend(handoff.map(ProposerEffect::PendingHandoff));
         }
     }
@@ -332,7 +383,8 @@ impl<T> Proposer<T> {
         let Some(poll) = queue.poll.take() else { return };
         // The other proposer needs two round trips.
         let pause_max = PAUSE_MAX + 2 * at.cluster.farthest(queue.partition).round_trip();
-        let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(pause_max);
+        let usual =
+            (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(pause_max);
         let share = u32::try_from(self.rng.next_u64() % 100).unwrap_or(0);
 
         self.metrics.retries += 1;
@@ -352,7 +404,8 @@ impl<T> Proposer<T> {
         let writer = queue.writer();
         // Replicas accept the end of a transaction, unless other writes come with it.
         let is_other = |waiter: &Waiter<T>| waiter.write.is_some() && !waiter.ends_transaction();
-        let is_mixed = queue.batch.iter().any(Waiter::ends_transaction) && queue.batch.iter().any(is_other);
+        let is_mixed =
+            queue.batch.iter().any(Waiter::ends_transaction) && queue.batch.iter().any(is_other);
         let is_refused = |waiter: &mut Waiter<T>| {
             if is_mixed {
                 is_other(waiter)

@@ -60,9 +60,11 @@ impl ChangeListing {
         let mut readable = cluster.rings.owners(partition);
         readable.retain(|node| tally.lists(*node) && cluster.is_readable(*node));
         let waiting: SortedMap<_, _> = match after {
-            Some(after) => {
-                after.into_iter().filter(|at| readable.contains(&at.node)).map(|at| (at.node, Some(at))).collect()
-            }
+            Some(after) => after
+                .into_iter()
+                .filter(|at| readable.contains(&at.node))
+                .map(|at| (at.node, Some(at)))
+                .collect(),
             None => readable.iter().map(|node| (*node, None)).collect(),
         };
         Ok(Self {
@@ -112,12 +114,19 @@ impl ChangeListing {
 
     /// Adds the quorums of newly active layouts.
     pub(crate) fn view_changed(&mut self, cx: &OpContext<'_>) {
-        if let Ok((tally, _)) = self.scope.quorum(cx.cluster, self.partition, self.r, |numbers| numbers.r) {
+        if let Ok((tally, _)) =
+            self.scope.quorum(cx.cluster, self.partition, self.r, |numbers| numbers.r)
+        {
             self.tally.add_quorums(tally);
         }
     }
 
-    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        response: PeerResponse,
+    ) -> Step {
         if response == PeerResponse::Refused(Refusal::UnknownView) {
             self.unasked.insert(from);
             cx.exchange_metadata(from);
@@ -131,9 +140,13 @@ impl ChangeListing {
         {
             return self.fail(RequestError::Overloaded { resource, retry_after_ms });
         }
-        let PeerResponse::ChangedKeys { store, found } = response else { return self.lost(cx, from) };
+        let PeerResponse::ChangedKeys { store, found } = response else {
+            return self.lost(cx, from);
+        };
 
-        let is_same_store = |after: FeedPosition| after.store == store || Rule::PositionsNameTheirStores.is_broken();
+        let is_same_store = |after: FeedPosition| {
+            after.store == store || Rule::PositionsNameTheirStores.is_broken()
+        };
         if self.waiting.remove(&from).is_some_and(|after| after.is_none_or(is_same_store))
             && let (Some(page), Some(lsn)) = (&mut self.page, found.next)
         {
@@ -169,13 +182,16 @@ impl ChangeListing {
 
     fn advance(&mut self, cx: &OpContext<'_>) -> Step {
         let has_quorum = self.tally.responses_count() >= self.tally.needed();
-        if !self.waiting.is_empty() && (!has_quorum || cx.cluster.now.instant < self.patient_until) {
+        if !self.waiting.is_empty() && (!has_quorum || cx.cluster.now.instant < self.patient_until)
+        {
             return Step::Pending;
         }
         // An outage must not look like a gap, after which the backup would read the whole partition.
         let (replied, needed) = self.tally.reach(|node| self.readable.contains(node));
         if replied < needed {
-            let error = cx.cluster.unavailable(self.partition, &self.tally, |node| self.readable.contains(node));
+            let error = cx
+                .cluster
+                .unavailable(self.partition, &self.tally, |node| self.readable.contains(node));
             return self.fail(error);
         }
 
@@ -209,7 +225,9 @@ pub(crate) fn confirming_read(get: Get, awaits_intent: bool) -> DataRequest {
 /// A state that only a minority has accepted can be decided later, without a new entry in their feeds. Read repair
 /// is spreading it, so the next attempt of the backup finds it decided or replaced.
 pub(crate) fn check_not_older(read: &Bytes, shown: &Bytes) -> Result<(), RequestError> {
-    let accepted = |object: &Bytes| Object::context_in(object).ok().map(|context| Standing::of(&context).accepted);
+    let accepted = |object: &Bytes| {
+        Object::context_in(object).ok().map(|context| Standing::of(&context).accepted)
+    };
     if accepted(read) < accepted(shown) {
         Err(RequestError::Unavailable { replied: 0, needed: 1, region: None })
     } else {
@@ -218,7 +236,11 @@ pub(crate) fn check_not_older(read: &Bytes, shown: &Bytes) -> Result<(), Request
 }
 
 /// Returns a tally that needs each of the pinned replicas. Fails if one of them cannot be read.
-pub(super) fn all_of(cluster: ClusterView<'_>, partition: Partition, pinned: &[NodeId]) -> Result<Tally, RequestError> {
+pub(super) fn all_of(
+    cluster: ClusterView<'_>,
+    partition: Partition,
+    pinned: &[NodeId],
+) -> Result<Tally, RequestError> {
     let mut replicas = cluster.rings.owners(partition);
     replicas.retain(|node| pinned.contains(node) && cluster.is_readable(*node));
     let replied = saturating_u8(replicas.len());

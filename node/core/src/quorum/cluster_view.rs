@@ -70,14 +70,18 @@ pub struct ClusterView<'a> {
 impl ClusterView<'_> {
     /// Returns the readings of this machine's clocks, without the correction by other nodes.
     pub(crate) const fn own_time(&self) -> Now {
-        Now { wall: WallTime(self.now.wall.0.saturating_add_signed(self.clock_ahead_ms)), ..self.now }
+        Now {
+            wall: WallTime(self.now.wall.0.saturating_add_signed(self.clock_ahead_ms)),
+            ..self.now
+        }
     }
 
     /// Returns whether a node cannot be read from, because it has yet to pull its data. The target layout names a store
     /// once it has caught up under all active layouts, which can be hours before the older ones are retired.
     pub(crate) fn is_catching_up(&self, node: NodeId) -> bool {
         self.replaced.get(&node).is_some_and(|store| {
-            !self.partial.contains(&store.incarnation) && !self.rings.target().layout().names(node, store.mark())
+            !self.partial.contains(&store.incarnation)
+                && !self.rings.target().layout().names(node, store.mark())
         })
     }
 
@@ -117,21 +121,28 @@ impl ClusterView<'_> {
         RequestError::Unavailable {
             replied: saturating_u8(members.iter().filter(|node| counts(node)).count()),
             needed: *needed,
-            region: members.first().filter(|_| has_several).map(|node| self.rings.region_of(*node).to_owned()),
+            region: members
+                .first()
+                .filter(|_| has_several)
+                .map(|node| self.rings.region_of(*node).to_owned()),
         }
     }
 
     /// Returns whether a compound index, or one with sums, covers a key.
     pub(crate) fn indexes_merged_values(&self, place: &Place) -> bool {
-        let covers = |index: &Index| index.stage != IndexStage::Plain && index.spec.covers(&place.collection);
+        let covers = |index: &Index| {
+            index.stage != IndexStage::Plain && index.spec.covers(&place.collection)
+        };
         self.indexes.get(&place.keyspace).is_some_and(|all| all.iter().any(covers))
             && !Rule::WritesEndWithRepair.is_broken()
     }
 
     /// Returns the distance of the farthest node. With regions, only the owners of `partition` count.
     pub(crate) fn farthest(&self, partition: Partition) -> Distance {
-        let counted =
-            self.far.iter().filter(|(node, _)| self.region.is_empty() || self.rings.is_owner(**node, partition));
+        let counted = self
+            .far
+            .iter()
+            .filter(|(node, _)| self.region.is_empty() || self.rings.is_owner(**node, partition));
         counted.map(|(_, distance)| *distance).max().unwrap_or(Distance::NEAR)
     }
 
@@ -161,13 +172,22 @@ impl ClusterView<'_> {
     pub(crate) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
         let is_replica = replicas.contains(&self.me);
         let after_me = |node: &NodeId| if is_replica { node.0.wrapping_sub(self.me.0) } else { 0 };
-        if self.replaced.is_empty() && self.suspects.is_empty() && self.far.is_empty() && self.in_other_zones.is_empty()
+        if self.replaced.is_empty()
+            && self.suspects.is_empty()
+            && self.far.is_empty()
+            && self.in_other_zones.is_empty()
         {
             return replicas.sort_by_key(after_me);
         }
         replicas.sort_by_key(|node| {
             let doubts = (self.replaced.contains_key(node), self.suspects.contains(node));
-            (doubts, *node != self.me, self.far.get(node), self.in_other_zones.contains(node), after_me(node))
+            (
+                doubts,
+                *node != self.me,
+                self.far.get(node),
+                self.in_other_zones.contains(node),
+                after_me(node),
+            )
         });
     }
 }

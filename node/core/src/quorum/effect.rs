@@ -53,7 +53,18 @@ pub struct OutgoingRequest<T> {
 
 impl OutgoingRequest<()> {
     pub(crate) fn with_caller<T>(self, caller: T) -> OutgoingRequest<T> {
-        let Self { to, request_id, deadline, request, partition, tenant, is_relaxed, follows_bulk, horizon, .. } = self;
+        let Self {
+            to,
+            request_id,
+            deadline,
+            request,
+            partition,
+            tenant,
+            is_relaxed,
+            follows_bulk,
+            horizon,
+            ..
+        } = self;
         OutgoingRequest {
             to,
             request_id,

@@ -85,7 +85,12 @@ impl<T> Flow<T> {
             return;
         }
         let class = self.classify(&mut request, bytes);
-        let claim = WindowClaim { to: request.to, class, tenant: request.tenant.unwrap_or(Tenant::BACKGROUND), bytes };
+        let claim = WindowClaim {
+            to: request.to,
+            class,
+            tenant: request.tenant.unwrap_or(Tenant::BACKGROUND),
+            bytes,
+        };
 
         let PeerWindow { in_flight, queues } = self.windows.or_default(&claim.to);
         let queue = &mut queues[class as usize];
@@ -101,7 +106,12 @@ impl<T> Flow<T> {
     }
 
     /// Notes the last response to a request, and sends requests that have capacity now.
-    pub(crate) fn on_response(&mut self, now: Instant, request_id: RequestId, out: &mut VecDeque<OutgoingRequest<T>>) {
+    pub(crate) fn on_response(
+        &mut self,
+        now: Instant,
+        request_id: RequestId,
+        out: &mut VecDeque<OutgoingRequest<T>>,
+    ) {
         if let Some((claim, _)) = self.open.remove(&request_id) {
             claim.release(&mut self.windows);
             if self.look_at.is_some() {
@@ -112,15 +122,22 @@ impl<T> Flow<T> {
 
     /// Drops a request, unless it was sent already. Returns whether it was dropped.
     pub(crate) fn withdraw(&mut self, request_id: RequestId) -> bool {
-        self.waiting.remove(&request_id).inspect(|(_, request)| self.delta_bytes -= delta_bytes(request)).is_some()
+        self.waiting
+            .remove(&request_id)
+            .inspect(|(_, request)| self.delta_bytes -= delta_bytes(request))
+            .is_some()
     }
 
     /// Returns whether a request is a read repair that would add to too many waiting deltas.
     pub(crate) fn sheds(&self, request: &OutgoingRequest<T>) -> bool {
-        let ReplicaRequest::Apply { delta, cause: ApplyCause::ReadRepair, .. } = &request.request else { return false };
+        let ReplicaRequest::Apply { delta, cause: ApplyCause::ReadRepair, .. } = &request.request
+        else {
+            return false;
+        };
         let mut queues = self.windows.values().flat_map(|window| &window.queues);
         let tenant = request.tenant.unwrap_or(Tenant::BACKGROUND);
-        self.is_backed_up() && (delta.len() > SMALL_BYTES as usize || queues.any(|queue| queue.size_of(tenant) > 0))
+        self.is_backed_up()
+            && (delta.len() > SMALL_BYTES as usize || queues.any(|queue| queue.size_of(tenant) > 0))
     }
 
     /// Returns whether so many deltas wait that no more may do so without a client that waits for them. No budget counts those.
@@ -161,8 +178,11 @@ impl<T> Flow<T> {
     /// Returns the class of a request. A write takes the class and the stream of an open bulk write to its key, which it
     /// would otherwise pass.
     fn classify(&mut self, request: &mut OutgoingRequest<T>, bytes: usize) -> TrafficClass {
-        let unless_large = |class| if bytes > MEDIUM_BYTES as usize { TrafficClass::Large } else { class };
-        let (Some(written_bytes), Some(place)) = (request.request.written_bytes(), request.request.place()) else {
+        let unless_large =
+            |class| if bytes > MEDIUM_BYTES as usize { TrafficClass::Large } else { class };
+        let (Some(written_bytes), Some(place)) =
+            (request.request.written_bytes(), request.request.place())
+        else {
             return unless_large(TrafficClass::Reads);
         };
         let is_bulk = written_bytes > LinkStream::SHORT_BYTES_MAX;
@@ -170,7 +190,9 @@ impl<T> Flow<T> {
             return TrafficClass::Writes;
         }
 
-        let claim_of = |id: &RequestId| self.open.get(id).map(|open| open.0).or_else(|| Some(self.waiting.get(id)?.0));
+        let claim_of = |id: &RequestId| {
+            self.open.get(id).map(|open| open.0).or_else(|| Some(self.waiting.get(id)?.0))
+        };
         if self.bulk_writes.len() > 2 * (self.open.len() + self.waiting.len()) {
             self.bulk_writes.retain(|_, id| claim_of(id).is_some());
         }
@@ -186,9 +208,9 @@ impl<T> Flow<T> {
     fn advance(&mut self, now: Instant, to: NodeId, out: &mut VecDeque<OutgoingRequest<T>>) {
         let Some(PeerWindow { in_flight, queues }) = self.windows.get_mut(&to) else { return };
         for queue in queues {
-            while let Some((_, id)) =
-                queue.pop_where(|_, id| self.waiting.get(id).is_none_or(|(claim, _)| claim.fits(in_flight)))
-            {
+            while let Some((_, id)) = queue.pop_where(|_, id| {
+                self.waiting.get(id).is_none_or(|(claim, _)| claim.fits(in_flight))
+            }) {
                 let Some((claim, mut request)) = self.waiting.remove(&id) else { continue };
                 self.delta_bytes -= delta_bytes(&request);
                 queue.charge(claim.tenant, claim.bytes as u64);
@@ -201,19 +223,26 @@ impl<T> Flow<T> {
     }
 
     fn drop_waiting(&mut self, is_dropped: impl Fn(&OutgoingRequest<T>) -> bool) {
-        for (_, (_, request)) in self.waiting.extract_if(.., |_, (_, request)| is_dropped(request)) {
+        for (_, (_, request)) in self.waiting.extract_if(.., |_, (_, request)| is_dropped(request))
+        {
             self.delta_bytes -= delta_bytes(&request);
         }
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
-        let in_flight = self.windows.values().flat_map(|window| &window.in_flight).map(Shares::total).sum();
-        ensure_count("bytes in flight to peers", in_flight, self.open.values().map(|(claim, _)| claim.bytes).sum())?;
+        let in_flight =
+            self.windows.values().flat_map(|window| &window.in_flight).map(Shares::total).sum();
+        ensure_count(
+            "bytes in flight to peers",
+            in_flight,
+            self.open.values().map(|(claim, _)| claim.bytes).sum(),
+        )?;
         let deltas = self.waiting.values().map(|(_, request)| delta_bytes(request));
         ensure_count("bytes of waiting deltas", self.delta_bytes, deltas.sum())?;
 
         let queues = || self.windows.values().flat_map(|window| &window.queues);
-        let queued = queues().flat_map(FairQueue::iter).filter(|(_, id)| self.waiting.contains_key(id));
+        let queued =
+            queues().flat_map(FairQueue::iter).filter(|(_, id)| self.waiting.contains_key(id));
         ensure_count("requests that wait for a window", self.waiting.len(), queued.count())?;
         queues().try_for_each(FairQueue::check_invariants)
     }
@@ -228,11 +257,17 @@ impl WindowClaim {
         let Held { subject, credential } = in_flight[self.class as usize].of(self.tenant);
         // The size of a subject's first request does not count, or smaller requests of others could starve it.
         let more = if subject == 0 { 0 } else { self.bytes };
-        credential == 0 || (subject + more) + (credential + more) <= WINDOW_BYTES.saturating_sub(total + more)
+        credential == 0
+            || (subject + more) + (credential + more) <= WINDOW_BYTES.saturating_sub(total + more)
     }
 
     /// Counts a request as in flight. Returns the claim, and until when it lasts without a response.
-    fn begin<T>(self, now: Instant, in_flight: &mut [Shares; 3], request: &mut OutgoingRequest<T>) -> (Self, Instant) {
+    fn begin<T>(
+        self,
+        now: Instant,
+        in_flight: &mut [Shares; 3],
+        request: &mut OutgoingRequest<T>,
+    ) -> (Self, Instant) {
         in_flight[self.class as usize].add(self.tenant, self.bytes);
         let until = request.deadline.max(now + RESPONSE_WITHIN);
         if until > request.deadline && request.request.written_bytes().is_none() {
@@ -262,7 +297,8 @@ fn delta_bytes<T>(outgoing: &OutgoingRequest<T>) -> usize {
 /// Returns the bytes that a request and its response can have, or 0 if the request does not count.
 fn weight(request: &ReplicaRequest) -> usize {
     let written = |bytes: usize| {
-        let names_bytes = request.place().map_or(0, |place| place.collection.len() + place.key.len());
+        let names_bytes =
+            request.place().map_or(0, |place| place.collection.len() + place.key.len());
         (FRAME_BYTES + names_bytes + bytes).min(SMALL_BYTES as usize).max(bytes)
     };
     match request {
@@ -271,7 +307,8 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::ChangedKeys(request) => usize::from(request.reads_keys()) * FEED_KEYS_BYTES,
         // Wild rows are rare. The replica's link queue charges and limits them.
         ReplicaRequest::Lookup(lookup) => lookup.entries_bytes_max() + lookup.query_bytes(),
-        ReplicaRequest::Watch(WatchRequest::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
+        ReplicaRequest::Watch(WatchRequest::Show { bytes_max, .. })
+        | ReplicaRequest::Get { bytes_max, .. } => {
             bytes_max.map_or(SHARE_BYTES, |bytes| bytes as usize)
         }
         ReplicaRequest::Apply { .. }
@@ -287,7 +324,9 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::Vote { .. } => 0,
         // These can wait for minutes. The link queues limit them and their reports.
         ReplicaRequest::Watch(
-            WatchRequest::Changes { .. } | WatchRequest::PartitionChanges { .. } | WatchRequest::Cancel { .. },
+            WatchRequest::Changes { .. }
+            | WatchRequest::PartitionChanges { .. }
+            | WatchRequest::Cancel { .. },
         ) => 0,
         ReplicaRequest::Held { .. } => 0,
     }
@@ -328,7 +367,13 @@ mod tests {
     impl Sender {
         fn new() -> Self {
             let flow = Flow::new(Meter::default());
-            Self { flow, out: VecDeque::new(), to: NodeId(1), deadline: Instant(9_000_000), count: 0 }
+            Self {
+                flow,
+                out: VecDeque::new(),
+                to: NodeId(1),
+                deadline: Instant(9_000_000),
+                count: 0,
+            }
         }
 
         /// Returns how many of the requests leave at once.
@@ -367,11 +412,20 @@ mod tests {
     }
 
     fn read(bytes: usize) -> ReplicaRequest {
-        ReplicaRequest::Get { place: place("k"), have: None, bytes_max: Some(bytes as u32), footprint: None }
+        ReplicaRequest::Get {
+            place: place("k"),
+            have: None,
+            bytes_max: Some(bytes as u32),
+            footprint: None,
+        }
     }
 
     fn write(key: &'static str, bytes: usize) -> ReplicaRequest {
-        ReplicaRequest::Apply { place: place(key), delta: vec![0; bytes].into(), cause: ApplyCause::Write }
+        ReplicaRequest::Apply {
+            place: place(key),
+            delta: vec![0; bytes].into(),
+            cause: ApplyCause::Write,
+        }
     }
 
     #[test]
@@ -380,14 +434,18 @@ mod tests {
         assert_eq!(sender.send(HOG, 4, &read(SHARE_BYTES / 2)), 2);
         assert_eq!(sender.respond(2), [3]);
         assert!(sender.respond(2).is_empty(), "a response counts once");
-        assert_eq!([sender.send(HOG, 99, &write("k", 9)), sender.send(HOG, 99, &read(9))], [99, 99]);
+        assert_eq!(
+            [sender.send(HOG, 99, &write("k", 9)), sender.send(HOG, 99, &read(9))],
+            [99, 99]
+        );
         sender.to = NodeId(2);
         assert_eq!(sender.send(HOG, 4, &read(SHARE_BYTES / 2)), 2);
     }
 
     #[test]
     fn an_operation_counts_with_its_context() {
-        let observed: Context = (1..10_000).map(|actor| Dot { actor: Actor(actor), n: 1 }).collect();
+        let observed: Context =
+            (1..10_000).map(|actor| Dot { actor: Actor(actor), n: 1 }).collect();
         let encoded_bytes = observed.encode().len();
         let request = ReplicaRequest::Bind {
             place: Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() },
@@ -408,7 +466,10 @@ mod tests {
         sender.deadline = Instant(9_000_000);
         sender.send(HOG, 1, &read(SHARE_BYTES / 2));
         sender.flow.tick(sender.flow.next_deadline().unwrap(), &mut sender.out);
-        assert!(sender.out.is_empty(), "the responses can be in flight, although their client no longer waits");
+        assert!(
+            sender.out.is_empty(),
+            "the responses can be in flight, although their client no longer waits"
+        );
         sender.flow.tick(Instant(1) + RESPONSE_WITHIN, &mut sender.out);
         assert_eq!(sender.out[0].request_id, RequestId(4), "the deadline of the third has passed");
         sender.flow.lost(sender.to);
@@ -423,8 +484,8 @@ mod tests {
             let count = SHARE_BYTES / weight(&request);
             for (subjects_count, other) in [(1, OTHER), (1, colleague), (30, OTHER)] {
                 let mut sender = Sender::new();
-                let sent =
-                    (0..subjects_count).map(|subject| sender.send(Tenant { subject, ..HOG }, count + 1, &request));
+                let sent = (0..subjects_count)
+                    .map(|subject| sender.send(Tenant { subject, ..HOG }, count + 1, &request));
                 assert!((count..2 * count).contains(&sent.sum()));
                 assert!(sender.send(other, count, &request) > count / 4);
             }
@@ -435,7 +496,10 @@ mod tests {
     fn a_small_write_does_not_pass_a_large_one_to_its_key() {
         let mut sender = Sender::new();
         assert_eq!(sender.send(HOG, 3, &write("a", SHARE_BYTES / 3 + 1)), 2);
-        assert_eq!([sender.send(HOG, 1, &write("a", 9)), sender.send(HOG, 1, &write("b", 9))], [0, 1]);
+        assert_eq!(
+            [sender.send(HOG, 1, &write("a", 9)), sender.send(HOG, 1, &write("b", 9))],
+            [0, 1]
+        );
         assert!(!sender.out[0].follows_bulk);
         assert_eq!(sender.respond(1), [3, 4]);
         assert!(sender.out[1].follows_bulk);
@@ -459,7 +523,10 @@ mod tests {
             entries_max: 2,
             below: false,
         };
-        assert_eq!(Sender::new().send(HOG, 15 * 256, &ReplicaRequest::Lookup(Box::new(lookup))), 15 * 256);
+        assert_eq!(
+            Sender::new().send(HOG, 15 * 256, &ReplicaRequest::Lookup(Box::new(lookup))),
+            15 * 256
+        );
     }
 
     #[test]
@@ -467,6 +534,9 @@ mod tests {
         let mut sender = Sender::new();
         sender.send(HOG, 1, &read(9));
         sender.flow.open.clear();
-        assert_eq!(sender.flow.check_invariants().unwrap_err().invariant, "bytes in flight to peers");
+        assert_eq!(
+            sender.flow.check_invariants().unwrap_err().invariant,
+            "bytes in flight to peers"
+        );
     }
 }

@@ -37,33 +37,47 @@ impl Op {
         request: DataRequest,
     ) -> Result<Self, RequestError> {
         match request {
-            DataRequest::Get(get) => match cluster.keyspaces.get(&get.place.keyspace).map(|info| info.spec.kind) {
-                Some(KeyspaceKind::Consistent) => {
-                    Proposing::of_get(cluster, get).map(|op| Self::Proposing(Box::new(op)))
+            DataRequest::Get(get) => {
+                match cluster.keyspaces.get(&get.place.keyspace).map(|info| info.spec.kind) {
+                    Some(KeyspaceKind::Consistent) => {
+                        Proposing::of_get(cluster, get).map(|op| Self::Proposing(Box::new(op)))
+                    }
+                    Some(KeyspaceKind::Merging { .. }) | None => {
+                        Read::new(cluster, get).map(|op| Self::Read(Box::new(op)))
+                    }
                 }
-                Some(KeyspaceKind::Merging { .. }) | None => Read::new(cluster, get).map(|op| Self::Read(Box::new(op))),
-            },
+            }
             DataRequest::Step(proposal) => {
                 Proposing::of_step(cluster, proposal).map(|op| Self::Proposing(Box::new(op)))
             }
-            DataRequest::Propose(proposal) => Proposing::new(cluster, proposal).map(|op| Self::Proposing(Box::new(op))),
+            DataRequest::Propose(proposal) => {
+                Proposing::new(cluster, proposal).map(|op| Self::Proposing(Box::new(op)))
+            }
             DataRequest::GetPart(get, footprint) => {
                 Read::partial(cluster, *get, Some(footprint)).map(|read| Self::Read(Box::new(read)))
             }
             DataRequest::Write(write) => {
                 Write::bound(cluster, session, write).map(|write| Self::Write(Box::new(write)))
             }
-            DataRequest::Operate(operate) => Write::minted(cluster, operate).map(|write| Self::Write(Box::new(write))),
+            DataRequest::Operate(operate) => {
+                Write::minted(cluster, operate).map(|write| Self::Write(Box::new(write)))
+            }
             DataRequest::OperateOnCopy(operate) => {
                 Write::minted_for_copy(cluster, operate).map(|write| Self::Write(Box::new(write)))
             }
-            DataRequest::Scan(scan) => ScanPages::of_scan(cluster, scan, None).map(|scan| Self::Scan(Box::new(scan))),
+            DataRequest::Scan(scan) => {
+                ScanPages::of_scan(cluster, scan, None).map(|scan| Self::Scan(Box::new(scan)))
+            }
             DataRequest::Find(find) => {
                 ScanPages::of_find(cluster, rights, *find).map(|scan| Self::Scan(Box::new(scan)))
             }
-            DataRequest::Watch(watch) => Watch::new(cluster, watch).map(|watch| Self::Watch(Box::new(watch))),
+            DataRequest::Watch(watch) => {
+                Watch::new(cluster, watch).map(|watch| Self::Watch(Box::new(watch)))
+            }
             DataRequest::Backup(request) => Ok(match *request {
-                BackupRequest::Changes(list) => Self::Changes(Box::new(ChangeListing::new(cluster, list)?)),
+                BackupRequest::Changes(list) => {
+                    Self::Changes(Box::new(ChangeListing::new(cluster, list)?))
+                }
                 BackupRequest::CheckIntents(list) => {
                     Self::Changes(Box::new(ChangeListing::new(cluster, list)?.into_check()))
                 }
@@ -76,7 +90,9 @@ impl Op {
                 }
             }),
             // These requests take several operations.
-            DataRequest::Numbered { .. } | DataRequest::ProposeOnce(_) => Err(RequestError::Unsupported),
+            DataRequest::Numbered { .. } | DataRequest::ProposeOnce(_) => {
+                Err(RequestError::Unsupported)
+            }
         }
     }
 
@@ -91,7 +107,8 @@ impl Op {
 
     /// Returns whether replicas may serve the operation before their data directories are confirmed.
     pub(crate) fn is_relaxed(&self) -> bool {
-        matches!(self, Self::Read(read) if read.is_relaxed) || matches!(self, Self::Write(write) if write.is_relaxed)
+        matches!(self, Self::Read(read) if read.is_relaxed)
+            || matches!(self, Self::Write(write) if write.is_relaxed)
     }
 
     /// Returns the keyspace of a watch or a pinned read, if it is a consistent one.

@@ -79,9 +79,13 @@ impl Proposing {
         let newest_count = cluster.rings.target().preference(partition).primaries.len();
         order_proposers(&proposal.place, &mut candidates[..newest_count]);
         cluster.prefer_first_region(partition, &mut candidates[..newest_count]);
-        let has_memory = |node: &NodeId| !cluster.replaced.contains_key(node) || Rule::VotesNeedMemory.is_broken();
+        let has_memory = |node: &NodeId| {
+            !cluster.replaced.contains_key(node) || Rule::VotesNeedMemory.is_broken()
+        };
         candidates.retain(|node| cluster.alive.contains(node) && has_memory(node));
-        candidates.sort_by_key(|node| (!proposal.is_failover || *node != cluster.me, cluster.suspects.contains(node)));
+        candidates.sort_by_key(|node| {
+            (!proposal.is_failover || *node != cluster.me, cluster.suspects.contains(node))
+        });
 
         let (majorities, _) = Scope::LOCAL.quorum(cluster, partition, None, |numbers| numbers.w)?;
         let (replied, needed) = majorities.reach(|node| candidates.contains(node));
@@ -110,7 +114,10 @@ impl Proposing {
     }
 
     /// Creates the operation for a `DataRequest::Step`.
-    pub(crate) fn of_step(cluster: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
+    pub(crate) fn of_step(
+        cluster: ClusterView<'_>,
+        proposal: Proposal,
+    ) -> Result<Self, RequestError> {
         Ok(Self { waits: true, ..Self::new(cluster, proposal)? })
     }
 
@@ -125,12 +132,19 @@ impl Proposing {
         cx.send_request(node, ReplicaRequest::Propose(self.proposal.clone()));
         // This node's own proposer needs no time limit, because it cannot die alone.
         if node != cx.cluster.me {
-            cx.wake_at(cx.cluster.now.instant + proposer_patience(cx.cluster.farthest(self.partition)));
+            cx.wake_at(
+                cx.cluster.now.instant + proposer_patience(cx.cluster.farthest(self.partition)),
+            );
         }
         Step::Pending
     }
 
-    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        response: PeerResponse,
+    ) -> Step {
         self.waiting.remove(&from);
         if let PeerResponse::Decided(outcome) = response {
             return self.respond(Ok(ClientResponse::Decided(outcome)));
@@ -176,11 +190,19 @@ impl Proposing {
     pub(crate) fn give_up(&mut self) -> Step {
         let needed = self.needed;
         let error = self.unknown().or_else(|| self.refusal.take());
-        self.respond(Err(error.unwrap_or(RequestError::Unavailable { replied: 0, needed, region: None })))
+        self.respond(Err(error.unwrap_or(RequestError::Unavailable {
+            replied: 0,
+            needed,
+            region: None,
+        })))
     }
 
     /// Returns the request, if its last step says that an intent has blocked it.
-    pub(crate) fn blocked(&self, cluster: ClusterView<'_>, step: &Step) -> Option<Box<BlockedRequest>> {
+    pub(crate) fn blocked(
+        &self,
+        cluster: ClusterView<'_>,
+        step: &Step,
+    ) -> Option<Box<BlockedRequest>> {
         let Step::Respond(Ok(ClientResponse::Stepped(result))) = step else { return None };
         let StepResult::Blocked { by, object } = &**result else { return None };
         Some(Box::new(BlockedRequest {
@@ -194,7 +216,8 @@ impl Proposing {
     }
 
     pub(crate) fn is_write(&self) -> bool {
-        self.proposal.write.is_some() && !matches!(self.proposal.step(), Some(TransactionStep::ReadRecord))
+        self.proposal.write.is_some()
+            && !matches!(self.proposal.step(), Some(TransactionStep::ReadRecord))
     }
 
     pub(crate) const fn is_finished(&self) -> bool {
@@ -207,8 +230,15 @@ impl Proposing {
     }
 
     fn got(&self, cluster: ClusterView<'_>, object: &Bytes) -> Option<Got> {
-        let context = EncodedContext::seal_of(cluster.context_keys, &self.proposal.place, object).ok()?;
-        Some(Got { object: object.clone(), context, replies: self.needed, weak: false, horizon: Day::NONE })
+        let context =
+            EncodedContext::seal_of(cluster.context_keys, &self.proposal.place, object).ok()?;
+        Some(Got {
+            object: object.clone(),
+            context,
+            replies: self.needed,
+            weak: false,
+            horizon: Day::NONE,
+        })
     }
 
     fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {

@@ -80,7 +80,12 @@ impl Read {
         Self::within(cluster, info, Scope::of(info, get.level), get)
     }
 
-    fn within(cluster: ClusterView<'_>, info: &KeyspaceInfo, scope: Scope, get: Get) -> Result<Self, RequestError> {
+    fn within(
+        cluster: ClusterView<'_>,
+        info: &KeyspaceInfo,
+        scope: Scope,
+        get: Get,
+    ) -> Result<Self, RequestError> {
         let partition = validate::place(info, &get.place)?;
         let (mut tally, weak) = scope.quorum(cluster, partition, get.r, |numbers| numbers.r)?;
         if let Some(seen) = &get.min_ctx {
@@ -108,7 +113,9 @@ impl Read {
             r: get.r,
             scope,
             weak,
-            is_relaxed: weak || get.r == Some(1) || (info.spec.class.w == 1 && needed == 1 && has_several()),
+            is_relaxed: weak
+                || get.r == Some(1)
+                || (info.spec.class.w == 1 && needed == 1 && has_several()),
             primaries_count: primaries.len(),
             tally,
             candidates: order(cluster, &get.place, primaries),
@@ -129,7 +136,11 @@ impl Read {
     }
 
     /// Makes this a read of a backup, which needs these replicas in addition to its quorum.
-    pub(crate) fn pin(mut self, cluster: ClusterView<'_>, pinned: &[NodeId]) -> Result<Self, RequestError> {
+    pub(crate) fn pin(
+        mut self,
+        cluster: ClusterView<'_>,
+        pinned: &[NodeId],
+    ) -> Result<Self, RequestError> {
         self.tally.add_quorums(backup::all_of(cluster, self.partition, pinned)?);
         Ok(Self { is_pinned: true, is_relaxed: false, ..self })
     }
@@ -154,7 +165,9 @@ impl Read {
         if self.responded {
             return;
         }
-        if let Ok((tally, _)) = self.scope.quorum(cx.cluster, self.partition, self.r, |numbers| numbers.r) {
+        if let Ok((tally, _)) =
+            self.scope.quorum(cx.cluster, self.partition, self.r, |numbers| numbers.r)
+        {
             self.tally.add_quorums(tally);
         }
         let owners = cx.cluster.rings.owners(self.partition);
@@ -171,7 +184,12 @@ impl Read {
         self.send_to_enough(cx);
     }
 
-    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        response: PeerResponse,
+    ) -> Step {
         if self.awaits_repair(from) {
             return self.on_repair_response(cx, from, &response);
         }
@@ -186,7 +204,9 @@ impl Read {
         match (response, requested_with) {
             (PeerResponse::State { object, digest }, _) => {
                 // The object of this node's own replica was decoded there, and need not be checked again.
-                if (from == cx.cluster.me || is_object(&object)) && self.merge(object, digest).is_ok() {
+                if (from == cx.cluster.me || is_object(&object))
+                    && self.merge(object, digest).is_ok()
+                {
                     self.reply(cx, from, digest)
                 } else {
                     self.lost(cx, from)
@@ -261,13 +281,19 @@ impl Read {
     /// Returns the size of the objects that replicas have shown, or of a large one that they were asked for; 0 after
     /// the response.
     pub(crate) fn held_bytes(&self) -> usize {
-        if self.responded { 0 } else { self.merged.bytes().max(self.bytes_max.unwrap_or(0) as usize) }
+        if self.responded {
+            0
+        } else {
+            self.merged.bytes().max(self.bytes_max.unwrap_or(0) as usize)
+        }
     }
 
     pub(crate) fn is_finished(&self) -> bool {
         // Late responses serve only read repair, which is not worth another copy of a large object.
         self.responded
-            && (self.waiting.is_empty() || self.bytes_max.is_some() || self.merged.bytes() > MEDIUM_BYTES as usize)
+            && (self.waiting.is_empty()
+                || self.bytes_max.is_some()
+                || self.merged.bytes() > MEDIUM_BYTES as usize)
     }
 
     /// Drops what replicas have shown, and has them asked again.
@@ -326,7 +352,9 @@ impl Read {
             _ if self.is_blocking() && self.covers_min_ctx() => self.decide_blocking(cx),
             QuorumVerdict::Pending => Step::Pending,
             QuorumVerdict::Impossible => self.fail(cx),
-            QuorumVerdict::Reached if self.footprint.is_some() && !self.excerpts_suffice(cx.cluster) => {
+            QuorumVerdict::Reached
+                if self.footprint.is_some() && !self.excerpts_suffice(cx.cluster) =>
+            {
                 self.read_whole(cx)
             }
             QuorumVerdict::Reached if !self.covers_min_ctx() => {
@@ -355,7 +383,11 @@ impl Read {
             QuorumVerdict::Reached => {
                 self.repair(cx);
                 let got = self.got(cx);
-                self.respond(Ok(if self.is_pinned { self.page_of(got) } else { ClientResponse::Got(got) }))
+                self.respond(Ok(if self.is_pinned {
+                    self.page_of(got)
+                } else {
+                    ClientResponse::Got(got)
+                }))
             }
         }
     }
@@ -364,9 +396,12 @@ impl Read {
         // If nothing has changed since the client's last request, its own context saves two hashes.
         let keys = cx.cluster.context_keys;
         let object = self.merged.encode();
-        let same = self.min_ctx.as_ref().filter(|seen| seen.is_of(&object) && seen.has_first_key(keys));
-        let seal =
-            || EncodedContext::seal_of(keys, &self.place, &object).expect("the object was decoded or encoded before");
+        let same =
+            self.min_ctx.as_ref().filter(|seen| seen.is_of(&object) && seen.has_first_key(keys));
+        let seal = || {
+            EncodedContext::seal_of(keys, &self.place, &object)
+                .expect("the object was decoded or encoded before")
+        };
         Got {
             context: same.map_or_else(seal, EncodedContext::clone),
             object,
@@ -389,7 +424,9 @@ impl Read {
 
     /// Ends a read that lacks its quorum.
     fn fail(&mut self, cx: &OpContext<'_>) -> Step {
-        let error = cx.cluster.unavailable(self.partition, &self.tally, |node| self.replies.contains_key(node));
+        let error = cx
+            .cluster
+            .unavailable(self.partition, &self.tally, |node| self.replies.contains_key(node));
         self.respond(Err(error))
     }
 
@@ -409,8 +446,9 @@ impl Read {
     fn send_to_enough(&mut self, cx: &mut OpContext<'_>) {
         loop {
             let Self { replies, waiting, behind, .. } = &*self;
-            let is_coming =
-                |node: &NodeId| replies.contains_key(node) || waiting.contains_key(node) || behind.contains(node);
+            let is_coming = |node: &NodeId| {
+                replies.contains_key(node) || waiting.contains_key(node) || behind.contains(node)
+            };
             let helps = |node: &NodeId| self.tally.lacks(*node, is_coming);
             let Some(at) = self.candidates.iter().position(helps) else { return };
             let node = self.candidates.remove(at);
@@ -441,7 +479,10 @@ impl Read {
     /// Sets the time at which one more replica is asked.
     fn await_hedge(&self, cx: &mut OpContext<'_>) {
         let delay = self.candidates.iter().map(|next| cx.hedge.delay_before(*next)).min();
-        cx.wake_at(cx.cluster.after_crossing(self.waiting.keys().copied()) + delay.unwrap_or(cx.hedge.delay()));
+        cx.wake_at(
+            cx.cluster.after_crossing(self.waiting.keys().copied())
+                + delay.unwrap_or(cx.hedge.delay()),
+        );
     }
 
     fn send_if_alive(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> bool {
@@ -467,8 +508,8 @@ impl Read {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         self.tally.check_invariants()?;
         let counted = self.tally.counted();
-        let is_exact =
-            counted.len() == self.replies.len() && counted.iter().all(|node| self.replies.contains_key(node));
+        let is_exact = counted.len() == self.replies.len()
+            && counted.iter().all(|node| self.replies.contains_key(node));
         ensure("R counts the replies that were merged", is_exact)
     }
 }

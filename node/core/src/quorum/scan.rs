@@ -89,12 +89,17 @@ impl ScanPages {
         scan: Scan,
         pinned: Option<Vec<NodeId>>,
     ) -> Result<Self, RequestError> {
-        let selection = Selection::new(cluster, Find { scan, query: Query::default(), count: false }, pinned)?;
+        let selection =
+            Selection::new(cluster, Find { scan, query: Query::default(), count: false }, pinned)?;
         Ok(Self::new(cluster, selection, VecDeque::new()))
     }
 
     /// Checks a query, and chooses among the indexes that `rights` cover.
-    pub(crate) fn of_find(cluster: ClusterView<'_>, rights: &Rights, find: Find) -> Result<Self, RequestError> {
+    pub(crate) fn of_find(
+        cluster: ClusterView<'_>,
+        rights: &Rights,
+        find: Find,
+    ) -> Result<Self, RequestError> {
         let selection = Selection::new(cluster, find, None)?;
         let mut plans = QueryPlan::by_indexes(cluster, &selection, rights);
         if selection.named_keys().is_some() && !plans.is_empty() {
@@ -124,7 +129,12 @@ impl ScanPages {
         self.walk.view_changed(cx.cluster, &self.selection);
     }
 
-    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, id: RequestId, response: PeerResponse) -> Step {
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        id: RequestId,
+        response: PeerResponse,
+    ) -> Step {
         for position in self.walk.on_response(cx, &self.selection, id, response) {
             if self.selection.selects(&position) && self.reads.is_new(&position) {
                 self.reads.push(Candidate {
@@ -171,14 +181,18 @@ impl ScanPages {
             return None;
         }
         let is_serial = is_busy || self.work.is_spent(bytes_max);
-        let (number, candidate) = self.reads.begin(if is_serial { 1 } else { self.reads_max(bytes_max) })?;
+        let (number, candidate) =
+            self.reads.begin(if is_serial { 1 } else { self.reads_max(bytes_max) })?;
         let r = if Rule::NamedKeysAreRead.is_broken() && !self.selection.has_votes() {
             Some(1)
         } else {
             self.selection.scan.r
         };
         let level = Some(self.selection.scope().level());
-        Some((number, Get { place: self.selection.place(&candidate.position), r, min_ctx: None, level }))
+        Some((
+            number,
+            Get { place: self.selection.place(&candidate.position), r, min_ctx: None, level },
+        ))
     }
 
     /// Returns whether this is a backup of a consistent keyspace.
@@ -197,7 +211,8 @@ impl ScanPages {
             Ok(Some((candidate, None))) => {
                 self.work.rows_count += 1;
                 self.work.read_bytes += PAGE_OBJECT_BYTES_MAX as usize;
-                self.results.leave_out(candidate.position, self.walk.plan.is_ordered && !candidate.is_wild);
+                self.results
+                    .leave_out(candidate.position, self.walk.plan.is_ordered && !candidate.is_wild);
             }
             Ok(Some((candidate, Some(got)))) => {
                 let read_bytes = got.object.len();
@@ -238,7 +253,10 @@ impl ScanPages {
         let now = cx.cluster.now.instant;
         let ends_at = *self.ends_at.get_or_insert(now + cx.deadline.since(now) / 4 * 3);
         let (state, wake) = match self.run(cx, ends_at <= now) {
-            Halt::Wait => (State::Waiting, self.walk.wakes_at().chain((now < ends_at).then_some(ends_at)).min()),
+            Halt::Wait => (
+                State::Waiting,
+                self.walk.wakes_at().chain((now < ends_at).then_some(ends_at)).min(),
+            ),
             Halt::Yield => (State::Yielding, Some(now + Duration::from_micros(1))),
             Halt::End => return self.finish(cx, None),
             Halt::Full => return self.finish(cx, self.frontier().cloned()),
@@ -254,7 +272,13 @@ impl ScanPages {
 
     fn run(&mut self, cx: &mut OpContext<'_>, is_late: bool) -> Halt {
         // Since it made the plan, the coordinator may have learned of an index's first addition, or of another region.
-        if self.walk.plan.indexes.iter().any(|access| self.selection.can_miss_rows(cx.cluster, access.index.id)) {
+        if self
+            .walk
+            .plan
+            .indexes
+            .iter()
+            .any(|access| self.selection.can_miss_rows(cx.cluster, access.index.id))
+        {
             self.obstacle = IndexObstacle::Building;
             return Halt::NextPlan;
         }
@@ -278,7 +302,9 @@ impl ScanPages {
                 Next::Row(copies) => self.take(cx, copies),
                 Next::Run { position, before, run } => self.take_run(cx, position, before, run),
                 Next::End if self.reads.len() == 0 => return Halt::End,
-                Next::TooLong if self.walk.is_probing() || !self.walk.plan.is_ordered => return Halt::NextPlan,
+                Next::TooLong if self.walk.is_probing() || !self.walk.plan.is_ordered => {
+                    return Halt::NextPlan;
+                }
                 Next::TooLong if self.reads.len() == 0 => return Halt::Full,
                 Next::Wait | Next::End | Next::TooLong => return wait,
                 Next::NotIndexed => {
@@ -298,12 +324,15 @@ impl ScanPages {
         let is_spent = self.work.is_spent(bytes_max);
         match self.frontier() {
             Some(frontier) => {
-                let is_full = self.results.is_full_at(frontier) || self.work.merged_weight >= MERGED_WEIGHT_MAX;
+                let is_full = self.results.is_full_at(frontier)
+                    || self.work.merged_weight >= MERGED_WEIGHT_MAX;
                 (is_full || is_spent).then_some(Halt::Full)
             }
             None if !is_spent => None,
             // This read will move the frontier.
-            None if self.walk.plan.is_ordered && self.reads.oldest().is_some_and(|read| !read.is_wild) => {
+            None if self.walk.plan.is_ordered
+                && self.reads.oldest().is_some_and(|read| !read.is_wild) =>
+            {
                 Some(Halt::Wait)
             }
             None => Some(Halt::NextPlan),
@@ -322,7 +351,8 @@ impl ScanPages {
         if !self.walk.plan.is_ordered {
             return EXAMINED_ROWS_MAX;
         }
-        let decided = self.walk.taken_count().saturating_sub(self.reads.len()).max(self.work.rows_count);
+        let decided =
+            self.walk.taken_count().saturating_sub(self.reads.len()).max(self.work.rows_count);
         let passed_over = decided - self.results.len();
         (self.selection.scan.limit as usize - self.results.len()).max(2 * passed_over).max(1)
     }
@@ -332,23 +362,41 @@ impl ScanPages {
     }
 
     fn examiner<'a, 'b>(&'a mut self, cx: &'a mut OpContext<'b>) -> Examiner<'a, 'b> {
-        Examiner { cx, selection: &self.selection, by_key: self.walk.plan.by_key, work: &mut self.work }
+        Examiner {
+            cx,
+            selection: &self.selection,
+            by_key: self.walk.plan.by_key,
+            work: &mut self.work,
+        }
     }
 
     /// Decides on the next row of the walk, or queues its read.
     fn take(&mut self, cx: &mut OpContext<'_>, copies: RowCopies) {
         // An index can name a key many times. One read puts it at its own position.
-        if self.walk.plan.has_index() && !self.reads.is_new(&copies.position) && !Rule::OwnPositionOnly.is_broken() {
+        if self.walk.plan.has_index()
+            && !self.reads.is_new(&copies.position)
+            && !Rule::OwnPositionOnly.is_broken()
+        {
             return;
         }
         let stored_bytes = copies.stored_bytes();
         let verdict = self.examiner(cx).copies(&copies);
         let RowCopies { position, before, .. } = copies;
-        self.record_or_read(cx, verdict, Candidate { position, before, stored_bytes, is_wild: false, shown: None });
+        self.record_or_read(
+            cx,
+            verdict,
+            Candidate { position, before, stored_bytes, is_wild: false, shown: None },
+        );
     }
 
     /// Counts the rows that a replica has passed over, and takes the one that it has found at `position`.
-    fn take_run(&mut self, cx: &mut OpContext<'_>, position: Position, before: Option<Position>, run: RowRun) {
+    fn take_run(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        position: Position,
+        before: Option<Position>,
+        run: RowRun,
+    ) {
         self.work.rows_count += run.deleted_count as usize + run.filtered_count as usize;
         cx.noted.deleted_rows += u64::from(run.deleted_count);
         cx.noted.filtered_rows += u64::from(run.filtered_count);
@@ -376,9 +424,16 @@ impl ScanPages {
         match verdict {
             Verdict::Match(position, object) => {
                 cx.noted.live_rows += 1;
-                self.results.insert(position, object, self.selection.scan.limit as usize, cx.response_bytes_max);
+                self.results.insert(
+                    position,
+                    object,
+                    self.selection.scan.limit as usize,
+                    cx.response_bytes_max,
+                );
             }
-            Verdict::TooLarge(position) => self.results.leave_out(position, self.walk.plan.is_ordered),
+            Verdict::TooLarge(position) => {
+                self.results.leave_out(position, self.walk.plan.is_ordered)
+            }
             Verdict::Deleted => {
                 cx.noted.deleted_rows += 1;
                 self.walk.exempt(1, stored_bytes);
@@ -391,9 +446,18 @@ impl ScanPages {
     /// Begins the page again with the next plan.
     fn next_plan(&mut self, cx: &mut OpContext<'_>) -> Step {
         // Nothing else stops the walk of an index in the order of the result.
-        if self.obstacle == IndexObstacle::Missing && self.walk.plan.is_ordered && self.walk.plan.probe_max.is_none() {
-            let is_repairing = self.walk.plan.indexes.iter().any(|access| access.index.stage == IndexStage::Repairing);
-            self.obstacle = if is_repairing { IndexObstacle::Building } else { IndexObstacle::Wild };
+        if self.obstacle == IndexObstacle::Missing
+            && self.walk.plan.is_ordered
+            && self.walk.plan.probe_max.is_none()
+        {
+            let is_repairing = self
+                .walk
+                .plan
+                .indexes
+                .iter()
+                .any(|access| access.index.stage == IndexStage::Repairing);
+            self.obstacle =
+                if is_repairing { IndexObstacle::Building } else { IndexObstacle::Wild };
         }
         let Some(plan) = self.fallbacks.pop_front() else {
             return self.fail(cx, self.selection.needs_index(cx.cluster, self.obstacle));
@@ -401,15 +465,21 @@ impl ScanPages {
         self.walk = ListWalk::new(cx.cluster, plan);
         self.reads.clear();
         self.results = Results::default();
-        self.work =
-            PageWork { earlier_rows_count: self.work.earlier_rows_count + self.work.rows_count, ..PageWork::default() };
+        self.work = PageWork {
+            earlier_rows_count: self.work.earlier_rows_count + self.work.rows_count,
+            ..PageWork::default()
+        };
         self.advance(cx)
     }
 
     /// Responds with the rows up to `frontier`, or with all of them.
     fn finish(&mut self, cx: &OpContext<'_>, frontier: Option<Position>) -> Step {
         self.state = State::Responded;
-        let page = match std::mem::take(&mut self.results).into_page(cx.cluster, &self.selection, frontier) {
+        let page = match std::mem::take(&mut self.results).into_page(
+            cx.cluster,
+            &self.selection,
+            frontier,
+        ) {
             Ok(page) => page,
             Err(error) => return Step::Respond(Err(error)),
         };
@@ -418,7 +488,8 @@ impl ScanPages {
             complete,
             left_out: page.left_out.filter(|_| self.walk.plan.is_ordered),
             horizon: if complete { cx.cluster.calendar.horizon } else { Day::NONE },
-            examined: u32::try_from(self.work.earlier_rows_count + self.work.rows_count).unwrap_or(u32::MAX),
+            examined: u32::try_from(self.work.earlier_rows_count + self.work.rows_count)
+                .unwrap_or(u32::MAX),
             index: self.walk.plan.index_names(),
             ..page
         })))

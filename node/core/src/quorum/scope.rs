@@ -39,7 +39,11 @@ impl Scope {
     }
 
     /// Returns a keyspace that may be served. A region that is leaving a confined area still takes relays.
-    pub(crate) fn keyspace(self, cluster: ClusterView<'_>, id: KeyspaceId) -> Result<&KeyspaceInfo, RequestError> {
+    pub(crate) fn keyspace(
+        self,
+        cluster: ClusterView<'_>,
+        id: KeyspaceId,
+    ) -> Result<&KeyspaceInfo, RequestError> {
         match self {
             Self::Client(_) => validate::keyspace(cluster, id),
             Self::Relay => cluster.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id }),
@@ -54,18 +58,24 @@ impl Scope {
         partition: Partition,
     ) -> Option<ReplicaSet<'a>> {
         // A layout from before regions were named has this node under the empty name.
-        let is_here = |set: &ReplicaSet<'_>| set.region == cluster.region || set.primaries.contains(&cluster.me);
+        let is_here = |set: &ReplicaSet<'_>| {
+            set.region == cluster.region || set.primaries.contains(&cluster.me)
+        };
         let own = ring.own_set(partition, cluster.region);
-        let is_listed = || cluster.rings.iter().any(|ring| ring.sets(partition).any(|set| is_here(&set)));
+        let is_listed =
+            || cluster.rings.iter().any(|ring| ring.sets(partition).any(|set| is_here(&set)));
 
         if own.primaries.is_empty() {
             None
         } else if is_here(&own) {
             Some(own)
-        } else if self == Self::Relay || (Rule::LayoutsWithoutOwnRegionCount.is_broken() && is_listed()) {
+        } else if self == Self::Relay
+            || (Rule::LayoutsWithoutOwnRegionCount.is_broken() && is_listed())
+        {
             None
         } else if Rule::OutsidersUseFirstRegion.is_broken() {
-            let cost = |node: &NodeId| (!cluster.alive.contains(node), cluster.far.get(node).copied());
+            let cost =
+                |node: &NodeId| (!cluster.alive.contains(node), cluster.far.get(node).copied());
             ring.sets(partition).min_by_key(|set| set.primaries.iter().map(cost).max())
         } else {
             Some(own)
@@ -74,7 +84,8 @@ impl Scope {
 
     /// Returns the owners in the own sets of all active layouts, those under the target first.
     pub(crate) fn own_owners(self, cluster: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
-        let mut sets = cluster.rings.iter().filter_map(|ring| self.own_set(cluster, ring, partition));
+        let mut sets =
+            cluster.rings.iter().filter_map(|ring| self.own_set(cluster, ring, partition));
         let mut owners = sets.next().map(|set| set.primaries.to_vec()).unwrap_or_default();
         for node in sets.flat_map(|set| set.primaries) {
             if !owners.contains(node) {
@@ -107,15 +118,22 @@ impl Scope {
             (set.primaries.iter().copied().collect(), needed)
         };
 
-        for ring in cluster.rings.iter().take(if Rule::EveryQuorum.is_broken() { 1 } else { usize::MAX }) {
+        for ring in
+            cluster.rings.iter().take(if Rule::EveryQuorum.is_broken() { 1 } else { usize::MAX })
+        {
             let Some(mut own) = self.own_set(cluster, ring, partition) else { continue };
-            if let Some(requested) = requested.filter(|requested| *requested > own.numbers.n && self != Self::Relay) {
+            if let Some(requested) =
+                requested.filter(|requested| *requested > own.numbers.n && self != Self::Relay)
+            {
                 return Err(RequestError::TooFewNodes { requested, nodes: own.numbers.n });
             }
 
             if !level.is_local() {
                 let sets = ring.sets(partition);
-                tally.require_some(level.regions_needed(sets.len()), sets.map(&mut quorum_of).collect());
+                tally.require_some(
+                    level.regions_needed(sets.len()),
+                    sets.map(&mut quorum_of).collect(),
+                );
             } else if Rule::OwnSetCounts.is_broken() {
                 own.primaries = &ring.preference(partition).primaries[..];
             }
@@ -133,8 +151,14 @@ impl Scope {
 }
 
 /// Returns a tally for the own sets. If the area has no members, no replicas are within its `reach`.
-pub(crate) fn local_quorum(cluster: ClusterView<'_>, partition: Partition, needed: impl Fn(Numbers) -> u8) -> Tally {
-    Scope::LOCAL.quorum(cluster, partition, None, needed).map_or_else(|_| Tally::new(Vec::new()), |(tally, _)| tally)
+pub(crate) fn local_quorum(
+    cluster: ClusterView<'_>,
+    partition: Partition,
+    needed: impl Fn(Numbers) -> u8,
+) -> Tally {
+    Scope::LOCAL
+        .quorum(cluster, partition, None, needed)
+        .map_or_else(|_| Tally::new(Vec::new()), |(tally, _)| tally)
 }
 
 /// Returns a tally that needs a majority in each active layout. The partition is of a consistent keyspace.

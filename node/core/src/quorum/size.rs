@@ -11,7 +11,12 @@ use crate::quorum::{OP_BYTES, overloaded};
 
 /// Counts the bytes of a step's result in `reservation`. If there is no capacity for them, a read is refused; the
 /// second value tells whether this has happened. A read that `is_for_page` may overdraw like its scan.
-pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step, is_for_page: bool) -> (Step, bool) {
+pub(crate) fn reserve(
+    reservation: &mut Reservation,
+    op: &Op,
+    step: Step,
+    is_for_page: bool,
+) -> (Step, bool) {
     let needed = match &step {
         Step::Pending => op.held_bytes(),
         Step::Respond(result) if result.is_ok() || result_bytes(result) > 0 => result_bytes(result),
@@ -30,10 +35,14 @@ pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step, is_for
         Op::Write(_) if needed > reservation.bytes() => reservation.set(needed),
         Op::Write(_) => {}
         // A watch waits for long, and gives back what its probe has needed.
-        Op::Watch(_) if needed <= OP_BYTES && OP_BYTES < reservation.bytes() => reservation.set(OP_BYTES),
+        Op::Watch(_) if needed <= OP_BYTES && OP_BYTES < reservation.bytes() => {
+            reservation.set(OP_BYTES)
+        }
         Op::Proposing(proposing) if proposing.is_write() => {}
         // Otherwise one large row could keep a backup from passing it while another client holds the budget.
-        Op::Scan(_) if matches!(step, Step::Respond(_)) && reservation.overdraw_to(needed) => reservation.set(needed),
+        Op::Scan(_) if matches!(step, Step::Respond(_)) && reservation.overdraw_to(needed) => {
+            reservation.set(needed)
+        }
         Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_)
             if !reservation.grow_to(needed) =>
         {
@@ -66,9 +75,12 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         ClientResponse::ChangedKeys(page) => keys_bytes(&page.keys),
         ClientResponse::Batch(results) => results.iter().map(result_bytes).sum(),
         ClientResponse::Written(written) => written.context.0.len() + written.delta.len(),
-        ClientResponse::Transacted(outcome) => {
-            outcome.iter().flatten().filter_map(|result| result.value.as_ref()).map(|value| value.bytes.len()).sum()
-        }
+        ClientResponse::Transacted(outcome) => outcome
+            .iter()
+            .flatten()
+            .filter_map(|result| result.value.as_ref())
+            .map(|value| value.bytes.len())
+            .sum(),
         ClientResponse::Stepped(result) => result.shown_bytes(),
         ClientResponse::Keyspace(_)
         | ClientResponse::Keyspaces(_)
@@ -94,7 +106,8 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
 }
 
 pub(crate) fn keys_bytes(keys: &[(Bytes, Bytes)]) -> usize {
-    size_of_val(keys) + keys.iter().map(|(collection, key)| collection.len() + key.len()).sum::<usize>()
+    size_of_val(keys)
+        + keys.iter().map(|(collection, key)| collection.len() + key.len()).sum::<usize>()
 }
 
 fn rows_bytes(rows: &[Row]) -> usize {

@@ -54,7 +54,8 @@ impl Choice {
 /// Returns how many more replicas satisfy `is_one` than the quorum needs.
 fn surplus(quorum: &Quorum, is_one: impl Fn(&NodeId) -> bool) -> i16 {
     let (members, needed) = quorum;
-    i16::from(saturating_u8(members.iter().filter(|node| is_one(node)).count())) - i16::from(*needed)
+    i16::from(saturating_u8(members.iter().filter(|node| is_one(node)).count()))
+        - i16::from(*needed)
 }
 
 /// A few different nodes, in any order.
@@ -121,7 +122,10 @@ impl Tally {
 
     /// Returns whether `node` is needed for a quorum, in addition to the nodes that satisfy `is_coming`.
     pub(crate) fn lacks(&self, node: NodeId, is_coming: impl Fn(&NodeId) -> bool) -> bool {
-        let open = self.choices.iter().filter(|choice| surplus(choice.deciding(&is_coming), &is_coming) < 0);
+        let open = self
+            .choices
+            .iter()
+            .filter(|choice| surplus(choice.deciding(&is_coming), &is_coming) < 0);
         let mut quorums = self.layouts.iter().chain(open.flat_map(|choice| &choice.quorums));
         quorums.any(|quorum| quorum.0.contains(&node) && surplus(quorum, &is_coming) < 0)
     }
@@ -195,13 +199,21 @@ impl Tally {
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
-        let are_distinct = |nodes: &[NodeId]| nodes.iter().enumerate().all(|(at, node)| !nodes[..at].contains(node));
+        let are_distinct = |nodes: &[NodeId]| {
+            nodes.iter().enumerate().all(|(at, node)| !nodes[..at].contains(node))
+        };
         ensure("a quorum has a layout", !self.is_empty())?;
         for (members, needed) in self.quorums() {
             ensure("a quorum lists each replica once", are_distinct(members))?;
-            ensure("a quorum needs 1 to N replicas", (1..=members.len()).contains(&usize::from(*needed)))?;
+            ensure(
+                "a quorum needs 1 to N replicas",
+                (1..=members.len()).contains(&usize::from(*needed)),
+            )?;
         }
-        ensure("a replica is counted or lost once", are_distinct(&[&self.responded[..], &self.lost[..]].concat()))
+        ensure(
+            "a replica is counted or lost once",
+            are_distinct(&[&self.responded[..], &self.lost[..]].concat()),
+        )
     }
 }
 
@@ -221,7 +233,10 @@ mod tests {
         let mut tally = Tally::new(vec![layout([1, 2, 3]), layout([3, 4, 5])]);
         tally.count_response(NodeId(1));
         tally.count_response(NodeId(2));
-        assert_eq!((tally.verdict(), tally.responses_count(), tally.needed()), (QuorumVerdict::Pending, 0, 2));
+        assert_eq!(
+            (tally.verdict(), tally.responses_count(), tally.needed()),
+            (QuorumVerdict::Pending, 0, 2)
+        );
         let coming = |node: &NodeId| node.0 <= 3;
         assert!(tally.lacks(NodeId(4), coming) && !tally.lacks(NodeId(1), coming));
         tally.count_response(NodeId(3));
@@ -234,7 +249,9 @@ mod tests {
     #[test]
     fn the_lowest_count_of_all_layouts_is_returned_also_above_the_quorum() {
         let layout = |members: &[u64]| (members.iter().copied().map(NodeId).collect(), 2);
-        for layouts in [[layout(&[1, 2, 4]), layout(&[1, 2, 3])], [layout(&[1, 2, 3]), layout(&[1, 2, 4])]] {
+        for layouts in
+            [[layout(&[1, 2, 4]), layout(&[1, 2, 3])], [layout(&[1, 2, 3]), layout(&[1, 2, 4])]]
+        {
             let mut tally = Tally::new(layouts.into());
             for node in 1..=3 {
                 tally.count_response(NodeId(node));
@@ -304,7 +321,10 @@ mod tests {
             tally.check_invariants().unwrap_err().invariant
         };
         assert_eq!(broken(|tally| tally.layouts.clear()), "a quorum has a layout");
-        assert_eq!(broken(|tally| tally.layouts[0].0.push(NodeId(1))), "a quorum lists each replica once");
+        assert_eq!(
+            broken(|tally| tally.layouts[0].0.push(NodeId(1))),
+            "a quorum lists each replica once"
+        );
         assert_eq!(broken(|tally| tally.layouts[0].1 = 0), "a quorum needs 1 to N replicas");
         assert_eq!(broken(|tally| tally.lost.push(NodeId(1))), "a replica is counted or lost once");
     }

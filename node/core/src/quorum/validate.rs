@@ -23,7 +23,10 @@ use super::{ClusterView, Scope};
 use crate::rules::Rule;
 
 /// Returns the keyspace with this id, if this node may coordinate requests for its data.
-pub(crate) fn keyspace<'a>(cluster: ClusterView<'a>, id: KeyspaceId) -> Result<&'a KeyspaceInfo, RequestError> {
+pub(crate) fn keyspace<'a>(
+    cluster: ClusterView<'a>,
+    id: KeyspaceId,
+) -> Result<&'a KeyspaceInfo, RequestError> {
     let info = cluster.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })?;
     residency(info, cluster.region)?;
     Ok(info)
@@ -32,7 +35,11 @@ pub(crate) fn keyspace<'a>(cluster: ClusterView<'a>, id: KeyspaceId) -> Result<&
 /// Checks that the data of a keyspace may enter `region`. The node adds the addresses to the error.
 pub(crate) fn residency(info: &KeyspaceInfo, region: &str) -> Result<(), RequestError> {
     match &info.area {
-        Some(area) if area.is_confined && !area.lists(region) && !Rule::OutsidersRefuseConfined.is_broken() => {
+        Some(area)
+            if area.is_confined
+                && !area.lists(region)
+                && !Rule::OutsidersRefuseConfined.is_broken() =>
+        {
             Err(RequestError::WrongRegion { regions: area.regions.clone(), addresses: Vec::new() })
         }
         Some(_) | None => Ok(()),
@@ -58,12 +65,16 @@ pub(crate) fn permit(
     // The name of the collection goes into refusals, logs and metrics.
     names(subject.collection.unwrap_or_default(), &[])?;
     // The list of hot keys must not get those of a keyspace that is confined to other regions.
-    if !cluster.region.is_empty() && !matches!(&*request, DataRequest::Step(step) if is_settling_step(step)) {
+    if !cluster.region.is_empty()
+        && !matches!(&*request, DataRequest::Step(step) if is_settling_step(step))
+    {
         keyspace(cluster, subject.keyspace)?;
     }
     // A forged step could decide the transaction of another client.
     if matches!(&*request, DataRequest::Propose(proposal) if proposal.step().is_some()) {
-        return Err(RequestError::BadRequest { reason: "only nodes send the steps of transactions".into() });
+        return Err(RequestError::BadRequest {
+            reason: "only nodes send the steps of transactions".into(),
+        });
     }
     if *rights == Rights::ALL {
         return Ok(Permission::Unrestricted);
@@ -104,7 +115,9 @@ fn restricted_change(proposal: &mut Proposal) -> Result<Option<&mut Change>, Wri
             if matches!(**step, TransactionStep::Begin { .. }) {
                 return Ok(None);
             }
-            let TransactionStep::Prepare { kind: ActionKind::Write(change), fence, .. } = &mut **step else {
+            let TransactionStep::Prepare { kind: ActionKind::Write(change), fence, .. } =
+                &mut **step
+            else {
                 return Err(WriteRefusal::Holds);
             };
             (change, *fence)
@@ -135,12 +148,17 @@ pub(crate) fn place(info: &KeyspaceInfo, place: &Place) -> Result<Partition, Req
         return Err(RequestError::BadRequest { reason: "the key is empty".into() });
     }
     match (info.spec.layout, place.collection.is_empty()) {
-        (KeyspaceLayout::Key, true) | (KeyspaceLayout::Collection, false) => Ok(place.partition(info.spec.class)),
+        (KeyspaceLayout::Key, true) | (KeyspaceLayout::Collection, false) => {
+            Ok(place.partition(info.spec.class))
+        }
         (KeyspaceLayout::Key, false) => Err(RequestError::BadRequest {
             reason: format!("keyspace `{}` has layout key: address it as keyspace/key", info.name),
         }),
         (KeyspaceLayout::Collection, true) => Err(RequestError::BadRequest {
-            reason: format!("keyspace `{}` has layout collection: address it as keyspace/collection/key", info.name),
+            reason: format!(
+                "keyspace `{}` has layout collection: address it as keyspace/collection/key",
+                info.name
+            ),
         }),
     }
 }
@@ -155,7 +173,8 @@ pub(crate) struct Wanted {
 
 /// Checks that a read of a consistent keyspace does not ask for a number of replies.
 pub(crate) fn no_replies(r: Option<u8>) -> Result<(), RequestError> {
-    let reason = "a consistent keyspace always reads a majority of its replicas, so `r` cannot be set";
+    let reason =
+        "a consistent keyspace always reads a majority of its replicas, so `r` cannot be set";
     r.map_or(Ok(()), |_| Err(RequestError::BadRequest { reason: reason.into() }))
 }
 
@@ -173,13 +192,21 @@ pub(crate) fn merges(info: &KeyspaceInfo) -> Result<(), RequestError> {
 }
 
 /// Verifies and decodes a context that a client presents for `place`.
-pub(crate) fn open(cluster: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<Context, RequestError> {
+pub(crate) fn open(
+    cluster: ClusterView<'_>,
+    place: &Place,
+    context: &EncodedContext,
+) -> Result<Context, RequestError> {
     sealed(cluster, place, context)?;
     context.claim().map_err(context_error)
 }
 
 /// Checks that this cluster has sealed a context for `place`.
-pub(crate) fn sealed(cluster: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<(), RequestError> {
+pub(crate) fn sealed(
+    cluster: ClusterView<'_>,
+    place: &Place,
+    context: &EncodedContext,
+) -> Result<(), RequestError> {
     check_contexts(std::slice::from_ref(context))?;
     context.verify(cluster.context_keys, place).map_err(context_error)
 }
@@ -206,7 +233,11 @@ pub(crate) fn open_all(
 }
 
 /// Decodes a delta, and checks that `session` may write it.
-pub(crate) fn delta(cluster: ClusterView<'_>, session: Actor, write: &Write) -> Result<Object, RequestError> {
+pub(crate) fn delta(
+    cluster: ClusterView<'_>,
+    session: Actor,
+    write: &Write,
+) -> Result<Object, RequestError> {
     let delta = Object::decode_delta(&write.delta).map_err(|error| {
         let reason = if error != DecodeError::TooMany {
             format!("cannot decode the delta: {error}")
@@ -222,10 +253,16 @@ pub(crate) fn delta(cluster: ClusterView<'_>, session: Actor, write: &Write) -> 
     let wall = cluster.now.wall;
     session_lives(session, cluster.calendar.day_at(wall))?;
     delta.authored_by(session, &presented, cluster.calendar.horizon).map_err(|error| {
-        if error == AuthorError::NoDot { RequestError::ForeignSession } else { RequestError::ForgedContext }
+        if error == AuthorError::NoDot {
+            RequestError::ForeignSession
+        } else {
+            RequestError::ForgedContext
+        }
     })?;
     if delta.hlc_max().is_implausible(wall) {
-        return Err(RequestError::ClockSkew { ahead_ms: delta.hlc_max().wall().0.saturating_sub(wall.0) });
+        return Err(RequestError::ClockSkew {
+            ahead_ms: delta.hlc_max().wall().0.saturating_sub(wall.0),
+        });
     }
     Ok(delta)
 }
@@ -243,7 +280,10 @@ pub(crate) fn time_known(
 
     // A wrong date is replaced by the next write, but a wrong expiry stays.
     let expires = expires || info.spec.ttl_s().is_some();
-    let dispute = cluster.clock_dispute_ms.filter(|_| expires || info.spec.conflict().is_lww()).map(clock_dispute);
+    let dispute = cluster
+        .clock_dispute_ms
+        .filter(|_| expires || info.spec.conflict().is_lww())
+        .map(clock_dispute);
     let reason = dispute.or_else(|| step_ms.filter(|_| expires).map(clock_step));
     reason.map_or(Ok(()), |reason| Err(RequestError::NotServing { reason }))
 }

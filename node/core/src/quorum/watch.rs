@@ -63,7 +63,10 @@ impl Watch {
         // As in `Watched`, copies let go of the request's buffer.
         let from = watch.from.as_deref().map(Bytes::copy_from_slice);
         let to = watch.to.as_deref().map(Bytes::copy_from_slice);
-        let keys = (from.map_or(Bound::Unbounded, Bound::Included), to.map_or(Bound::Unbounded, Bound::Excluded));
+        let keys = (
+            from.map_or(Bound::Unbounded, Bound::Included),
+            to.map_or(Bound::Unbounded, Bound::Excluded),
+        );
 
         let unbounded = match watch.cursor {
             Some(bytes) => Self::at(WatchCursor::decode(&bytes, watched.hash)?, watched),
@@ -76,11 +79,23 @@ impl Watch {
         let (poll, waits_at, joins_until, failure, quiet_at) = Default::default();
         let lsns_sum = lsns_sum(&cursor.marks);
         let keys = (Bound::Unbounded, Bound::Unbounded);
-        Self { watched, keys, cursor, lsns_sum, poll, waits_at, joins_until, failure, quiet_at, has_responded: false }
+        Self {
+            watched,
+            keys,
+            cursor,
+            lsns_sum,
+            poll,
+            waits_at,
+            joins_until,
+            failure,
+            quiet_at,
+            has_responded: false,
+        }
     }
 
     fn polling(cluster: ClusterView<'_>, watched: Watched, kind: PollKind, marks: Marks) -> Self {
-        let poll = Some(Box::new(ChangePoll::new(watched.clone(), kind, marks, watched.horizon(cluster))));
+        let poll =
+            Some(Box::new(ChangePoll::new(watched.clone(), kind, marks, watched.horizon(cluster))));
         Self { poll, ..Self::at(WatchCursor::default(), watched) }
     }
 
@@ -100,7 +115,12 @@ impl Watch {
             self.joins_until = None;
             let marks = self.cursor.marks.clone();
             let horizon = self.cursor.horizon;
-            self.poll = Some(Box::new(ChangePoll::new(self.watched.clone(), PollKind::Own, marks, horizon)));
+            self.poll = Some(Box::new(ChangePoll::new(
+                self.watched.clone(),
+                PollKind::Own,
+                marks,
+                horizon,
+            )));
         }
         self.step_poll(cx, ChangePoll::woken)
     }
@@ -136,7 +156,8 @@ impl Watch {
         if self.poll.is_some() {
             return self.step_poll(cx, |poll, cx| poll.expired(cx));
         }
-        self.follow(cx).unwrap_or_else(|| self.respond_with(Vec::new(), cx.cluster.calendar.horizon, false))
+        self.follow(cx)
+            .unwrap_or_else(|| self.respond_with(Vec::new(), cx.cluster.calendar.horizon, false))
     }
 
     /// Fails if the keyspace was dropped, because no replica reports that.
@@ -147,7 +168,8 @@ impl Watch {
 
     /// Returns the size of the marks, of the reports, and of the objects read so far.
     pub(crate) fn held_bytes(&self) -> usize {
-        MARK_BYTES * self.cursor.marks.len() + self.poll.as_ref().map_or(0, |poll| poll.held_bytes())
+        MARK_BYTES * self.cursor.marks.len()
+            + self.poll.as_ref().map_or(0, |poll| poll.held_bytes())
     }
 
     /// Returns the size of the objects that wait for those of further replicas.
@@ -187,13 +209,18 @@ impl Watch {
         cx: &mut OpContext<'_>,
         take: impl FnOnce(&mut ChangePoll, &mut OpContext<'_>) -> Step,
     ) -> Step {
-        let Some(mut poll) = self.poll.take_if(|_| !self.has_responded) else { return Step::Pending };
+        let Some(mut poll) = self.poll.take_if(|_| !self.has_responded) else {
+            return Step::Pending;
+        };
         let mut step = take(&mut poll, cx);
         if matches!(step, Step::Pending) && poll.is_probed() {
             let now = cx.cluster.now.instant;
             let until = *self.joins_until.get_or_insert(now + transit(cx));
-            let shared = cx.shared_polls.join(now, &self.watched, cx.account, || poll.present_marks());
-            if let Some((id, recent)) = shared.filter(|(_, recent)| recent.covers(cx.cluster, poll.read_marks())) {
+            let shared =
+                cx.shared_polls.join(now, &self.watched, cx.account, || poll.present_marks());
+            if let Some((id, recent)) =
+                shared.filter(|(_, recent)| recent.covers(cx.cluster, poll.read_marks()))
+            {
                 if poll.is_read_by(cx.cluster, recent.marks()) {
                     self.cursor.move_to(id, poll.read_marks().clone());
                     if let Some(step) = self.follow(cx) {
@@ -226,9 +253,16 @@ impl Watch {
         let has_more = self.filter(&mut rows);
         self.cursor.horizon = self.watched.horizon(cx.cluster);
 
-        let quiet_at = *self.quiet_at.get_or_insert_with(|| now + cx.deadline.since(now).saturating_sub(transit(cx)));
-        let is_due = !rows.is_empty() || quiet_at <= now || has_aged(self.lsns_sum, &self.cursor.marks);
-        Some(if is_due { self.respond_with(rows, horizon, has_more) } else { self.wait(cx, id, quiet_at) })
+        let quiet_at = *self
+            .quiet_at
+            .get_or_insert_with(|| now + cx.deadline.since(now).saturating_sub(transit(cx)));
+        let is_due =
+            !rows.is_empty() || quiet_at <= now || has_aged(self.lsns_sum, &self.cursor.marks);
+        Some(if is_due {
+            self.respond_with(rows, horizon, has_more)
+        } else {
+            self.wait(cx, id, quiet_at)
+        })
     }
 
     /// Waits for the next round of a shared poll.
@@ -245,7 +279,8 @@ impl Watch {
     /// Removes the rows outside of the range. Returns whether all rows were so many that a limit may have cut them short.
     fn filter(&self, rows: &mut Vec<Row>) -> bool {
         let has_more = rows.len() >= BACKLOG_ROWS_MIN
-            || rows.iter().map(|row| row.key.len() + row.object.len()).sum::<usize>() >= BACKLOG_BYTES_MIN;
+            || rows.iter().map(|row| row.key.len() + row.object.len()).sum::<usize>()
+                >= BACKLOG_BYTES_MIN;
         rows.retain(|row| self.keys.contains(&row.key));
         has_more
     }

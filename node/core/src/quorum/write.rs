@@ -26,7 +26,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{self, ClientResponse, KeyspaceInfo, QuorumMode, Written, check_contexts};
+use shoal_protocol::client::{
+    self, ClientResponse, KeyspaceInfo, QuorumMode, Written, check_contexts,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::object::Object;
@@ -111,14 +113,22 @@ enum WriteStage {
 
 impl Write {
     /// Creates a write from a delta that the session of the client's connection has bound.
-    pub(crate) fn bound(cluster: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
+    pub(crate) fn bound(
+        cluster: ClusterView<'_>,
+        session: Actor,
+        write: client::Write,
+    ) -> Result<Self, RequestError> {
         let info = validate::keyspace(cluster, write.place.keyspace)?;
         check_contexts(&write.contexts)?;
         let delta = validate::delta(cluster, session, &write)?;
         info.spec.check_delta(&delta)?;
         let has_value = delta.has_value();
         validate::time_known(cluster, info, || has_value.then(|| !delta.expiring().is_empty()))?;
-        let wanted = validate::Wanted { w: write.w, quorum: write.quorum, scope: Scope::of(info, write.level) };
+        let wanted = validate::Wanted {
+            w: write.w,
+            quorum: write.quorum,
+            scope: Scope::of(info, write.level),
+        };
         let must_win = (info.spec.conflict().is_lww() && has_value).then_some(write.must_win);
         let payload = Payload::Bound {
             delta: write.delta,
@@ -157,11 +167,13 @@ impl Write {
 
         // Refuse at once if the reachable nodes cannot make a quorum. A relay has its own fallbacks, and stores what it can.
         let is_reachable = |node: &NodeId| {
-            cluster.alive.contains(node) || (mode == QuorumMode::Sloppy && relays.reaches(cluster, *node))
+            cluster.alive.contains(node)
+                || (mode == QuorumMode::Sloppy && relays.reaches(cluster, *node))
         };
         let (replied, needed) = tally.reach(is_reachable);
         if replied < needed && scope != Scope::Relay {
-            let (far_replied, far_needed) = tally.reach(|node| is_reachable(node) || primaries.contains(node));
+            let (far_replied, far_needed) =
+                tally.reach(|node| is_reachable(node) || primaries.contains(node));
             if far_replied < far_needed || fallbacks.left() < usize::from(needed - replied) {
                 return Err(cluster.unavailable(partition, &tally, is_reachable));
             }
@@ -183,7 +195,9 @@ impl Write {
             payload,
             bound: None,
             weak,
-            is_relaxed: weak || mode == QuorumMode::Sloppy || wanted.w.unwrap_or(info.spec.class.w) == 1,
+            is_relaxed: weak
+                || mode == QuorumMode::Sloppy
+                || wanted.w.unwrap_or(info.spec.class.w) == 1,
             author: None,
             returns_delta: false,
             cause: ApplyCause::Write,
@@ -209,7 +223,9 @@ impl Write {
 
         // The sender of a relay would count acks from behind a fence under its older view.
         self.relayed_acks = None;
-        if let Ok((tally, _)) = self.scope.quorum(cx.cluster, self.partition, self.w, |numbers| numbers.w) {
+        if let Ok((tally, _)) =
+            self.scope.quorum(cx.cluster, self.partition, self.w, |numbers| numbers.w)
+        {
             self.tally.add_quorums(tally);
         }
 
@@ -235,13 +251,18 @@ impl Write {
         }
 
         if self.scope != Scope::Relay {
-            self.relays.add_owners(cx.cluster, self.partition, |node| self.primaries.contains(&node));
+            self.relays
+                .add_owners(cx.cluster, self.partition, |node| self.primaries.contains(&node));
             self.send_to_relays(cx);
         }
     }
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
-        self.validators.leave_to_full(cx.full_replicas, self.primaries.len(), cx.cluster.now.instant);
+        self.validators.leave_to_full(
+            cx.full_replicas,
+            self.primaries.len(),
+            cx.cluster.now.instant,
+        );
         let step = if self.scope == Scope::Relay {
             self.spread(cx);
             self.decide(cx)
@@ -252,7 +273,12 @@ impl Write {
         step
     }
 
-    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        response: PeerResponse,
+    ) -> Step {
         if self.awaits_relay(from) {
             return self.on_relay_end(cx, from, Some(response));
         }
@@ -380,7 +406,9 @@ impl Write {
             return match self.payload {
                 Payload::Bound { .. } => self.send_to_next_validator(cx),
                 Payload::Unbound { .. } if !self.may_be_stored => self.send_to_next_validator(cx),
-                Payload::Unbound { .. } | Payload::Sent => self.respond(Err(self.outcome_unknown())),
+                Payload::Unbound { .. } | Payload::Sent => {
+                    self.respond(Err(self.outcome_unknown()))
+                }
             };
         }
         self.decide(cx)
@@ -400,14 +428,19 @@ impl Write {
     /// Counts an ack, and revokes earlier acks of stores that are now known to be replaced.
     fn acked(&mut self, cx: &OpContext<'_>, from: NodeId, applied: Applied) {
         if let Some(acks) = &mut self.relayed_acks {
-            acks.push(RelayedAck { node: from, kept_for: self.fallbacks.primary_of(from), applied: applied.clone() });
+            acks.push(RelayedAck {
+                node: from,
+                kept_for: self.fallbacks.primary_of(from),
+                applied: applied.clone(),
+            });
         }
         self.tally.count_response(self.fallbacks.note_stored(from).unwrap_or(from));
         self.acks.take(from, applied);
         let void: Vec<NodeId> = self.acks.void(cx.cluster.replaced).collect();
         for node in void {
             let primary = self.fallbacks.lose(node).unwrap_or(node);
-            let is_acked = self.acks.counts(primary, cx.cluster.replaced) || self.fallbacks.has_hint_for(primary);
+            let is_acked = self.acks.counts(primary, cx.cluster.replaced)
+                || self.fallbacks.has_hint_for(primary);
             if !is_acked {
                 self.tally.revoke(primary);
             }
@@ -423,17 +456,25 @@ impl Write {
         match self.tally.verdict() {
             QuorumVerdict::Pending => Step::Pending,
             // No replica has accepted the write yet. The missing responses decide whether it is refused or unknown.
-            QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
+            QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => {
+                Step::Pending
+            }
             // Any ack spares the sender of a relay a handoff.
-            QuorumVerdict::Impossible if self.scope == Scope::Relay && !self.waiting.is_empty() => Step::Pending,
+            QuorumVerdict::Impossible if self.scope == Scope::Relay && !self.waiting.is_empty() => {
+                Step::Pending
+            }
             QuorumVerdict::Impossible => self.respond(Err(self.outcome_unknown())),
             QuorumVerdict::Reached => {
                 if let Some(author) = self.author.take() {
                     cx.hint_authors.give_back(&self.place, *author);
                 }
                 // Only now is the view final under which replicas have taken the write.
-                let skips_read = self.weak || (self.scope == Scope::Relay && Rule::RelaysEndWithRepair.is_broken());
-                if cx.cluster.indexes_merged_values(&self.place) && !skips_read && self.fallbacks_count() == 0 {
+                let skips_read = self.weak
+                    || (self.scope == Scope::Relay && Rule::RelaysEndWithRepair.is_broken());
+                if cx.cluster.indexes_merged_values(&self.place)
+                    && !skips_read
+                    && self.fallbacks_count() == 0
+                {
                     self.read_after = Some((Box::new(self.place.clone()), self.scope));
                 }
                 let (context, hlc) = self.bound.clone().unwrap_or_default();
@@ -464,8 +505,14 @@ impl Write {
         let role = match self.fallbacks.primary_of(node) {
             Some(target) => WriteRole::StoreHint { target },
             // While a slow replica may still bind the operation, a mint here could make it count twice.
-            None if self.is_unbound() && (node != cx.cluster.me || self.validators.has_passed()) => WriteRole::Bind,
-            None if self.validators.at().is_some() && self.cause == ApplyCause::Write => WriteRole::Validate,
+            None if self.is_unbound()
+                && (node != cx.cluster.me || self.validators.has_passed()) =>
+            {
+                WriteRole::Bind
+            }
+            None if self.validators.at().is_some() && self.cause == ApplyCause::Write => {
+                WriteRole::Validate
+            }
             None => WriteRole::Apply(self.cause),
         };
         if matches!(role, WriteRole::Bind) {

@@ -67,7 +67,11 @@ impl RepairCalls {
     }
 
     /// Returns the number of peers whose roots take long, although this node has made its own cut.
-    pub(super) fn long_waits_count(&self, now: Instant, is_meant: impl Fn(NodeId) -> bool) -> usize {
+    pub(super) fn long_waits_count(
+        &self,
+        now: Instant,
+        is_meant: impl Fn(NodeId) -> bool,
+    ) -> usize {
         let mut waits: SortedMap<NodeId, bool> = SortedMap::new();
         for call in self.open.values() {
             if let CallPurpose::Exchange { with, side, tag: Tag::Roots } = call.purpose
@@ -104,7 +108,8 @@ impl RepairCalls {
     }
 
     pub(super) fn take(&mut self, which: impl Fn(&RepairCall) -> bool) -> Vec<RepairCall> {
-        let ids: Vec<RequestId> = self.open.iter().filter(|(_, call)| which(call)).map(|(id, _)| *id).collect();
+        let ids: Vec<RequestId> =
+            self.open.iter().filter(|(_, call)| which(call)).map(|(id, _)| *id).collect();
         ids.into_iter().filter_map(|id| self.finish(id)).collect()
     }
 }

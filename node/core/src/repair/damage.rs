@@ -15,7 +15,12 @@ impl Repair {
     }
 
     /// Handles the report on a step of the scrub. The store follows up the damage in it.
-    pub(super) fn verified(&mut self, partition: Partition, report: VerifyReport, out: &mut Vec<RepairEffect>) {
+    pub(super) fn verified(
+        &mut self,
+        partition: Partition,
+        report: VerifyReport,
+        out: &mut Vec<RepairEffect>,
+    ) {
         self.scrub.verified(self.now, partition, report);
         out.extend(self.scrub.position_to_store(self.now).map(RepairEffect::StoreScrubPosition));
     }
@@ -36,13 +41,23 @@ impl Repair {
     }
 
     /// Begins to restore ranges in which rows may be missing. Their loss is counted first.
-    pub(super) fn quarantined(&mut self, partition: Partition, quarantine: Quarantine, out: &mut Vec<RepairEffect>) {
+    pub(super) fn quarantined(
+        &mut self,
+        partition: Partition,
+        quarantine: Quarantine,
+        out: &mut Vec<RepairEffect>,
+    ) {
         if is_hint_partition(partition) {
             // No other node has these hints. Anti-entropy gives their targets what other replicas have.
-            return out.push(RepairEffect::Release { partition, rest: Quarantine { spans: Vec::new(), ..quarantine } });
+            return out.push(RepairEffect::Release {
+                partition,
+                rest: Quarantine { spans: Vec::new(), ..quarantine },
+            });
         }
         // A list from before this loss could lack the lost key.
-        self.calls.take(|call| matches!(&call.purpose, CallPurpose::List(scan) if scan.partition == partition));
+        self.calls.take(
+            |call| matches!(&call.purpose, CallPurpose::List(scan) if scan.partition == partition),
+        );
         self.heals.quarantined(partition, quarantine);
         out.push(RepairEffect::Refill([partition].into()));
     }
@@ -63,7 +78,9 @@ impl Repair {
                 let request = PeerRequest::Replica(ReplicaRequest::Scan(scan.clone()));
                 self.send_request(to, CallPurpose::List(scan), request, out);
             }
-            HealStep::Release { partition, rest } => out.push(RepairEffect::Release { partition, rest }),
+            HealStep::Release { partition, rest } => {
+                out.push(RepairEffect::Release { partition, rest })
+            }
             HealStep::Write { key, object } => {
                 let deadline = self.now + CALL_MAX;
                 let request_id = self.calls.begin(RepairCall {

@@ -91,16 +91,31 @@ impl<T> Sources<T> {
     /// Returns whether enough holders have responded. If any are `excused`, their refusals count, and those of the damaged ones.
     fn are_enough(&self, holding: &Holding, excused: Option<&BTreeSet<NodeId>>) -> bool {
         let excused_count = excused.map_or(0, |excused| {
-            self.refused.iter().filter(|node| excused.contains(node) || self.damaged.contains(node)).count()
+            self.refused
+                .iter()
+                .filter(|node| excused.contains(node) || self.damaged.contains(node))
+                .count()
         });
         !self.responses.is_empty() && self.responses.len() + excused_count >= holding.heal_count
     }
 
     /// Returns the next node to ask.
-    fn next(&mut self, now: Instant, holding: &Holding, is_alive: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let is_asked =
-            |node| self.requested.contains(node) || self.refused.contains(node) || self.responses.contains_key(node);
-        let to = holding.others.difference(&holding.unasked).find(|node| is_alive(**node) && !is_asked(*node)).copied();
+    fn next(
+        &mut self,
+        now: Instant,
+        holding: &Holding,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let is_asked = |node| {
+            self.requested.contains(node)
+                || self.refused.contains(node)
+                || self.responses.contains_key(node)
+        };
+        let to = holding
+            .others
+            .difference(&holding.unasked)
+            .find(|node| is_alive(**node) && !is_asked(*node))
+            .copied();
         self.requested.extend(to);
         if self.requested.is_empty() {
             // Nodes that refused or were away may respond later.
@@ -126,7 +141,8 @@ pub struct Holding {
 impl Holding {
     /// Returns the other holders of a partition that `me` owns.
     pub(crate) fn of(rings: &Rings, me: NodeId, partition: Partition) -> Self {
-        let others: BTreeSet<NodeId> = rings.each_owner(partition).filter(|node| *node != me).collect();
+        let others: BTreeSet<NodeId> =
+            rings.each_owner(partition).filter(|node| *node != me).collect();
         let target = rings.target();
         let region = rings.region_of(me);
         // The own replica set has all that this node has acknowledged, unless it has no other copy or is being filled.
@@ -134,12 +150,15 @@ impl Holding {
             ring.regions(partition.class).eq(target.regions(partition.class))
                 && ring.own_set(partition, region).numbers.n > 1
         });
-        let is_unasked = |node: &NodeId| suffices && !partition.class.is_spread && rings.region_of(*node) != region;
+        let is_unasked = |node: &NodeId| {
+            suffices && !partition.class.is_spread && rings.region_of(*node) != region
+        };
         let unasked: BTreeSet<NodeId> = others.iter().copied().filter(is_unasked).collect();
 
         // During rebalancing it is not certain which holders are complete, so all of them are asked.
         let few = target.own_set(partition, region).numbers.pulls_of_others();
-        let heal_count = if suffices && rings.older().is_empty() { few } else { others.len() - unasked.len() };
+        let heal_count =
+            if suffices && rings.older().is_empty() { few } else { others.len() - unasked.len() };
         Self { others, unasked, heal_count, is_leftover: false }
     }
 }
@@ -179,7 +198,8 @@ impl Heals {
         self.consistent = held.consistent.clone();
         self.keep(|key| {
             let keyspaces = held.keyspaces.get(&key.partition().class);
-            held.partitions.contains_key(&key.partition()) && keyspaces.is_none_or(|all| all.contains(&key.keyspace()))
+            held.partitions.contains_key(&key.partition())
+                && keyspaces.is_none_or(|all| all.contains(&key.keyspace()))
         });
     }
 
@@ -219,7 +239,8 @@ impl Heals {
         if let Some(step) = self.next_for_ranges(now, held, &is_alive) {
             return Some(step);
         }
-        let open = self.jobs.iter_mut().filter(|(_, job)| !job.is_writing && job.sources.is_due(now));
+        let open =
+            self.jobs.iter_mut().filter(|(_, job)| !job.is_writing && job.sources.is_due(now));
         for (key, job) in open.take(OPEN_MAX) {
             let Some(holding) = held.get(&key.partition()) else { continue };
             let excused = (!self.consistent.contains(&key.keyspace())).then_some(&self.replaced);
@@ -257,8 +278,11 @@ impl Heals {
             }
 
             job.pending.retain(|key| self.jobs.contains_key(key));
-            let has_failed = |jobs: &BTreeMap<RowKey, HealJob>, key: &RowKey| jobs[key].sources.has_failed();
-            while job.pending.len() < PASSED_MAX && job.pending.iter().all(|key| has_failed(&self.jobs, key)) {
+            let has_failed =
+                |jobs: &BTreeMap<RowKey, HealJob>, key: &RowKey| jobs[key].sources.has_failed();
+            while job.pending.len() < PASSED_MAX
+                && job.pending.iter().all(|key| has_failed(&self.jobs, key))
+            {
                 let Some(scan) = job.scan(partition, keyspaces) else { break };
                 let excused = (!self.consistent.contains(&scan.keyspace)).then_some(&self.replaced);
                 if !job.sources.are_enough(holding, excused) {
@@ -268,12 +292,19 @@ impl Heals {
                 for (key, damaged) in job.turn_page() {
                     let row = self.jobs.entry(key).or_insert_with(|| {
                         self.damaged_count += 1;
-                        HealJob { sources: Sources { is_counted: true, ..Sources::new() }, is_writing: false }
+                        HealJob {
+                            sources: Sources { is_counted: true, ..Sources::new() },
+                            is_writing: false,
+                        }
                     });
                     row.sources.damaged = damaged;
                 }
             }
-            let rest = if Rule::QuarantineAwaitsPull.is_broken() { Some(Vec::new()) } else { job.rest_when_due(now) };
+            let rest = if Rule::QuarantineAwaitsPull.is_broken() {
+                Some(Vec::new())
+            } else {
+                job.rest_when_due(now)
+            };
             if let Some(rest) = rest.filter(|rest| *rest != job.quarantine.spans) {
                 return self.release(partition, rest);
             }
@@ -292,7 +323,12 @@ impl Heals {
     /// Returns when the next delayed job continues.
     pub(super) fn next_at(&self, now: Instant) -> Option<Instant> {
         let ranges = self.ranges.values().map(|job| job.sources.not_before);
-        self.jobs.values().map(|job| job.sources.not_before).chain(ranges).filter(|at| *at > now).min()
+        self.jobs
+            .values()
+            .map(|job| job.sources.not_before)
+            .chain(ranges)
+            .filter(|at| *at > now)
+            .min()
     }
 
     /// Handles a node's response; `None` if the node cannot provide the object.
@@ -361,13 +397,17 @@ mod tests {
     fn a_row_is_healed_within_its_region_unless_that_has_no_other_copy() {
         use crate::cluster::ring::{Intent, Layout, NodeRole};
 
-        let role =
-            |(node, region): (u64, &str)| (NodeId(node), NodeRole { region: region.into(), ..NodeRole::active("z") });
+        let role = |(node, region): (u64, &str)| {
+            (NodeId(node), NodeRole { region: region.into(), ..NodeRole::active("z") })
+        };
         let intent = Intent::first((0..).zip(["ap", "eu", "eu", "eu"]).map(role).collect());
         let rings = Rings::new(&[Layout::new(intent, BTreeMap::new())], None).unwrap();
         let asked = |me| {
-            let holding =
-                Holding::of(&rings, NodeId(me), Partition { class: ReplicationClass::new(3, 0, 0), index: 0 });
+            let holding = Holding::of(
+                &rings,
+                NodeId(me),
+                Partition { class: ReplicationClass::new(3, 0, 0), index: 0 },
+            );
             let mut sources = Sources::<()>::new();
             let nodes = std::iter::from_fn(|| sources.next(Instant(0), &holding, |_| true));
             (nodes.map(|node| node.0).collect::<Vec<_>>(), holding.heal_count)
@@ -395,7 +435,10 @@ mod tests {
         assert!(heals.next(now, &held(), |_| true).is_none(), "one is not enough");
 
         let later = heals.next_at(now).unwrap();
-        assert!(matches!(heals.next(later, &held(), |_| true), Some(HealStep::Request { to: NodeId(3), .. })));
+        assert!(matches!(
+            heals.next(later, &held(), |_| true),
+            Some(HealStep::Request { to: NodeId(3), .. })
+        ));
         heals.on_response(NodeId(3), &key("a"), Some(Object::default()));
         assert!(matches!(heals.next(later, &held(), |_| true), Some(HealStep::Write { .. })));
         heals.written(&key("a"), true);
@@ -432,15 +475,29 @@ mod tests {
         loop {
             match heals.next(Instant(0), &held(), |_| true).unwrap() {
                 HealStep::List { to, scan } => {
-                    let names = if to == NodeId(2) { &["y", "x", "w", "v", "b", "a"][..] } else { &["x", "c"] };
+                    let names = if to == NodeId(2) {
+                        &["y", "x", "w", "v", "b", "a"][..]
+                    } else {
+                        &["x", "c"]
+                    };
                     let mut names = names
                         .iter()
                         .map(|name| Bytes::from(*name))
                         .filter(|name| *name < scan.after.as_ref().unwrap().1);
-                    let rows = names.by_ref().take(2).map(|name| (Bytes::new(), name, Bytes::new())).collect();
-                    heals.listed(to, &scan, Some(PeerResponse::Rows { rows, finished: names.next().is_none() }));
+                    let rows = names
+                        .by_ref()
+                        .take(2)
+                        .map(|name| (Bytes::new(), name, Bytes::new()))
+                        .collect();
+                    heals.listed(
+                        to,
+                        &scan,
+                        Some(PeerResponse::Rows { rows, finished: names.next().is_none() }),
+                    );
                 }
-                HealStep::Request { to, key } => heals.on_response(to, &key, Some(Object::default())),
+                HealStep::Request { to, key } => {
+                    heals.on_response(to, &key, Some(Object::default()))
+                }
                 HealStep::Write { key, .. } => {
                     heals.written(&key, true);
                     restored.insert(key);
@@ -448,7 +505,10 @@ mod tests {
                 HealStep::Release { rest, .. } => break assert_eq!(rest.spans, []),
             }
         }
-        assert_eq!((restored, heals.counts(&held())), (["b", "c", "v", "w", "x"].map(key).into(), (5, 5)));
+        assert_eq!(
+            (restored, heals.counts(&held())),
+            (["b", "c", "v", "w", "x"].map(key).into(), (5, 5))
+        );
     }
 
     #[test]
@@ -460,12 +520,20 @@ mod tests {
             let rest = (0..99).find_map(|_| {
                 match heals.next(now, &held(), |_| true) {
                     Some(HealStep::List { to, scan }) => {
-                        let row =
-                            |name| (Bytes::new(), Bytes::from(name), vec![1; is_damaged(to, &key(name)).into()].into());
+                        let row = |name| {
+                            (
+                                Bytes::new(),
+                                Bytes::from(name),
+                                vec![1; is_damaged(to, &key(name)).into()].into(),
+                            )
+                        };
                         heals.listed(
                             to,
                             &scan,
-                            Some(PeerResponse::Rows { rows: ["m", "k"].map(row).into(), finished: true }),
+                            Some(PeerResponse::Rows {
+                                rows: ["m", "k"].map(row).into(),
+                                finished: true,
+                            }),
                         );
                     }
                     Some(HealStep::Request { to, key }) => {
@@ -477,14 +545,19 @@ mod tests {
                 }
                 None
             });
-            assert_eq!(rest, Some(Vec::from_iter(is_consistent.then(|| KeySpan::only(key("k").position())))));
+            assert_eq!(
+                rest,
+                Some(Vec::from_iter(is_consistent.then(|| KeySpan::only(key("k").position()))))
+            );
         }
     }
 
     #[test]
     fn without_other_holders_only_lost_rows_of_consistent_keyspaces_stay_in_quarantine() {
         let alone = BTreeMap::from([(PARTITION, Holding::default())]);
-        for (has_lost_rows, is_consistent, ends) in [(true, true, false), (true, false, true), (false, true, true)] {
+        for (has_lost_rows, is_consistent, ends) in
+            [(true, true, false), (true, false, true), (false, true, true)]
+        {
             let step = quarantined(has_lost_rows, is_consistent).next(Instant(0), &alone, |_| true);
             assert_eq!(matches!(step, Some(HealStep::Release { .. })), ends);
         }

@@ -31,7 +31,8 @@ use shoal_storage::{FeedPage, FeedRow, data_partition};
 
 use self::delivery::{Delivery, OutgoingRow, can_be_sent};
 use self::effect::{
-    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow, HintsPage, JobId,
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow,
+    HintsPage, JobId,
 };
 use self::hints::{HeldHints, Hints};
 use self::pace::Pace;
@@ -117,7 +118,13 @@ impl Handoff {
 
     /// Notes that `target` may have missed changes of `partition` after `after`, an lsn of this node's change
     /// feed.
-    pub fn note_pending_handoff(&mut self, now: Instant, target: NodeId, partition: Partition, after: Lsn) {
+    pub fn note_pending_handoff(
+        &mut self,
+        now: Instant,
+        target: NodeId,
+        partition: Partition,
+        after: Lsn,
+    ) {
         self.pending_handoffs.note_pending_handoff(target, partition, after);
         self.wake_for(now, target);
     }
@@ -140,7 +147,13 @@ impl Handoff {
     }
 
     /// Counts one more hint of `bytes`, for a target and a partition, if the limits allow it. Returns whether they do.
-    pub fn admit(&mut self, now: Instant, to: (NodeId, Partition), of: Option<Tenant>, bytes: usize) -> bool {
+    pub fn admit(
+        &mut self,
+        now: Instant,
+        to: (NodeId, Partition),
+        of: Option<Tenant>,
+        bytes: usize,
+    ) -> bool {
         let fits = self.hints.admit(now, to, of, bytes);
         if fits {
             self.wake_for(now, to.0);
@@ -167,7 +180,8 @@ impl Handoff {
     /// searches for again.
     pub fn reopened(&mut self, now: Instant, is_of_store: impl Fn(Partition) -> bool) {
         let of_store = |job: &HandoffJob| is_of_store(job.partition);
-        let jobs: Vec<JobId> = self.jobs.iter().filter(|(_, job)| of_store(job)).map(|(id, _)| *id).collect();
+        let jobs: Vec<JobId> =
+            self.jobs.iter().filter(|(_, job)| of_store(job)).map(|(id, _)| *id).collect();
         for job in jobs {
             self.fail(now, job);
         }
@@ -219,8 +233,11 @@ impl Handoff {
         if self.reachable == reachable {
             return;
         }
-        let goes_on = |job: &HandoffJob| reachable.contains(&job.target) || self.hands_on && job.source.is_hints();
-        let lost: Vec<JobId> = self.jobs.iter().filter(|(_, job)| !goes_on(job)).map(|(id, _)| *id).collect();
+        let goes_on = |job: &HandoffJob| {
+            reachable.contains(&job.target) || self.hands_on && job.source.is_hints()
+        };
+        let lost: Vec<JobId> =
+            self.jobs.iter().filter(|(_, job)| !goes_on(job)).map(|(id, _)| *id).collect();
         for job in lost {
             self.fail(now, job);
         }
@@ -234,7 +251,8 @@ impl Handoff {
             return;
         }
         let is_stuck = |job: &HandoffJob| job.since + STUCK <= now;
-        let stuck: Vec<JobId> = self.jobs.iter().filter(|(_, job)| is_stuck(job)).map(|(id, _)| *id).collect();
+        let stuck: Vec<JobId> =
+            self.jobs.iter().filter(|(_, job)| is_stuck(job)).map(|(id, _)| *id).collect();
         for job in stuck {
             self.fail(now, job);
         }
@@ -252,7 +270,13 @@ impl Handoff {
     }
 
     /// Handles a page of a change feed.
-    pub fn feed_read(&mut self, now: Instant, id: JobId, page: FeedPage, out: &mut Vec<HandoffEffect>) {
+    pub fn feed_read(
+        &mut self,
+        now: Instant,
+        id: JobId,
+        page: FeedPage,
+        out: &mut Vec<HandoffEffect>,
+    ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let JobSource::Feed(stretch) = &mut job.source else { return };
         if page.floor > stretch.from {
@@ -269,7 +293,12 @@ impl Handoff {
         // An object that cannot be sent would hold up all later writes. It is left to anti-entropy.
         let fits = |change: &FeedRow| change.object.len() <= PAGE_OBJECT_BYTES_MAX as usize;
         let is_lost = !page.damaged.is_empty() || !page.changes.iter().all(fits);
-        *stretch = FeedStretch { from: stretch.from, through: page.next, limit: page.limit, finished: page.finished };
+        *stretch = FeedStretch {
+            from: stretch.from,
+            through: page.next,
+            limit: page.limit,
+            finished: page.finished,
+        };
         let to = job.target;
         let outgoing = page.changes.into_iter().filter(fits).map(|change| OutgoingRow {
             to,
@@ -285,7 +314,13 @@ impl Handoff {
         self.give(now, id, out);
     }
 
-    pub fn hints_read(&mut self, now: Instant, id: JobId, page: HintsPage, out: &mut Vec<HandoffEffect>) {
+    pub fn hints_read(
+        &mut self,
+        now: Instant,
+        id: JobId,
+        page: HintsPage,
+        out: &mut Vec<HandoffEffect>,
+    ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let JobSource::Hints { through, next, .. } = &mut job.source else { return };
         through.get_or_insert(page.at);
@@ -303,7 +338,10 @@ impl Handoff {
 
         if page.is_damaged {
             self.metrics.pending_handoffs_lost += 1;
-            out.push(HandoffEffect::Lost { peer: target, partition: data_partition(job.partition) });
+            out.push(HandoffEffect::Lost {
+                peer: target,
+                partition: data_partition(job.partition),
+            });
         }
         if is_nobodys {
             self.fail(now, id);
@@ -313,9 +351,17 @@ impl Handoff {
     }
 
     /// Handles the response to the delivery of an object.
-    pub fn given(&mut self, now: Instant, id: DeliveryId, outcome: DeliveryOutcome, out: &mut Vec<HandoffEffect>) {
+    pub fn given(
+        &mut self,
+        now: Instant,
+        id: DeliveryId,
+        outcome: DeliveryOutcome,
+        out: &mut Vec<HandoffEffect>,
+    ) {
         let is_its = |job: &HandoffJob| matches!(&job.stage, JobStage::Giving(delivery) if delivery.is_open(id));
-        let Some((&job_id, job)) = self.jobs.iter_mut().find(|(_, job)| is_its(job)) else { return };
+        let Some((&job_id, job)) = self.jobs.iter_mut().find(|(_, job)| is_its(job)) else {
+            return;
+        };
         let JobStage::Giving(delivery) = &mut job.stage else { return };
         let Some((bytes, sent_at)) = delivery.taken(id) else { return };
 
@@ -333,7 +379,8 @@ impl Handoff {
             }
             DeliveryOutcome::Taken | DeliveryOutcome::Void => {
                 self.metrics.keys += u64::from(outcome == DeliveryOutcome::Taken);
-                self.metrics.bytes += if outcome == DeliveryOutcome::Taken { bytes as u64 } else { 0 };
+                self.metrics.bytes +=
+                    if outcome == DeliveryOutcome::Taken { bytes as u64 } else { 0 };
                 self.give(now, job_id, out);
             }
         }
@@ -341,7 +388,9 @@ impl Handoff {
 
     /// Ends a job after its hints were deleted.
     pub fn dropped(&mut self, now: Instant, id: JobId) {
-        let Some(HandoffJob { target, source: JobSource::Hints { held, .. }, .. }) = self.jobs.remove(&id) else {
+        let Some(HandoffJob { target, source: JobSource::Hints { held, .. }, .. }) =
+            self.jobs.remove(&id)
+        else {
             return;
         };
         self.hints.given(target, held);
@@ -358,18 +407,26 @@ impl Handoff {
         let id = JobId(self.fresh());
         let prefers_hints = self.hints_next.remove(&target) && self.hints.first(target).is_some();
         let reads_feed = self.reachable.contains(&target) && !prefers_hints;
-        if let Some((partition, from)) = if reads_feed { self.pending_handoffs.begin(target) } else { None } {
+        if let Some((partition, from)) =
+            if reads_feed { self.pending_handoffs.begin(target) } else { None }
+        {
             self.hints_next.insert(target);
             tracing::debug!(node = %target, ?partition, "handing off missed writes");
             let source = JobSource::Feed(FeedStretch::after(from));
-            self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
+            self.jobs.insert(
+                id,
+                HandoffJob { target, partition, source, stage: JobStage::Reading, since: now },
+            );
             out.push(HandoffEffect::ReadFeed { job: id, partition, after: from });
         } else if let Some((_, partition)) = self.hints.first(target)
             && let Some(held) = self.hints.take((target, partition))
         {
             tracing::debug!(node = %target, ?partition, "handing off hints");
             let source = JobSource::Hints { held, through: None, next: None };
-            self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
+            self.jobs.insert(
+                id,
+                HandoffJob { target, partition, source, stage: JobStage::Reading, since: now },
+            );
             out.push(HandoffEffect::ReadHints { job: id, target, partition, after: None });
         }
     }
@@ -412,7 +469,8 @@ impl Handoff {
                 if progress == FeedProgress::GivenUp {
                     out.push(HandoffEffect::Lost { peer: target, partition });
                 }
-                let goes_on = progress == FeedProgress::Unfinished && !are_due(&self.hints, now, target);
+                let goes_on =
+                    progress == FeedProgress::Unfinished && !are_due(&self.hints, now, target);
                 let next = if goes_on { self.pending_handoffs.begin(target) } else { None };
                 if let Some((partition, after)) = next {
                     job.partition = partition;
@@ -431,13 +489,20 @@ impl Handoff {
             }
             JobSource::Hints { next: after @ Some(_), .. } => {
                 job.stage = JobStage::Reading;
-                out.push(HandoffEffect::ReadHints { job: id, target, partition, after: after.take() });
+                out.push(HandoffEffect::ReadHints {
+                    job: id,
+                    target,
+                    partition,
+                    after: after.take(),
+                });
             }
         }
     }
 
     fn fail(&mut self, now: Instant, id: JobId) {
-        let Some(HandoffJob { target, partition, source, .. }) = self.jobs.remove(&id) else { return };
+        let Some(HandoffJob { target, partition, source, .. }) = self.jobs.remove(&id) else {
+            return;
+        };
         if let JobSource::Hints { held, .. } = source {
             self.hints.put_back(now, (target, partition), held);
         }
@@ -448,12 +513,17 @@ impl Handoff {
     /// Returns the reachable targets for which there is something to deliver and no job.
     fn startable(&self) -> BTreeSet<NodeId> {
         let is_busy = |target: &NodeId| self.jobs.values().any(|job| job.target == *target);
-        let pending_handoffs =
-            self.pending_handoffs.targets().into_iter().filter(|target| self.reachable.contains(target));
+        let pending_handoffs = self
+            .pending_handoffs
+            .targets()
+            .into_iter()
+            .filter(|target| self.reachable.contains(target));
         let can_have = |target: &NodeId| self.hands_on || self.reachable.contains(target);
         let hints = self.hints.targets().into_iter().filter(can_have);
         let all: BTreeSet<NodeId> = pending_handoffs.chain(hints).collect();
-        all.into_iter().filter(|target| !self.rest.contains_key(target) && !is_busy(target)).collect()
+        all.into_iter()
+            .filter(|target| !self.rest.contains_key(target) && !is_busy(target))
+            .collect()
     }
 
     /// Plans the next job after a successful one. New writes for the target must not delay hints that are due.
@@ -466,12 +536,13 @@ impl Handoff {
 
     /// Computes when `tick` must be called next.
     fn plan(&mut self, now: Instant) {
-        let window = |job: &HandoffJob| self.paces.get(&job.target).copied().unwrap_or_default().window();
-        let is_held_up =
-            |job: &HandoffJob| matches!(&job.stage, JobStage::Giving(delivery) if delivery.next(window(job)).is_some());
+        let window =
+            |job: &HandoffJob| self.paces.get(&job.target).copied().unwrap_or_default().window();
+        let is_held_up = |job: &HandoffJob| matches!(&job.stage, JobStage::Giving(delivery) if delivery.next(window(job)).is_some());
         let open = self.jobs.values().any(is_held_up).then(|| self.budget.ready_at(now));
         let stuck = self.jobs.values().map(|job| job.since + STUCK);
-        let rested = self.rest.iter().filter(|(target, _)| self.hands_on || self.reachable.contains(target));
+        let rested =
+            self.rest.iter().filter(|(target, _)| self.hands_on || self.reachable.contains(target));
         let begins = (self.jobs.len() < JOBS_MAX && !self.startable().is_empty()).then_some(now);
         self.wake = stuck.chain(open).chain(rested.map(|(_, at)| *at)).chain(begins).min();
     }
@@ -538,19 +609,28 @@ mod tests {
 
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
         // A hint that does not fit into a frame is passed over.
-        let too_large = HandoffRow { place: place.clone(), delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into() };
+        let too_large = HandoffRow {
+            place: place.clone(),
+            delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into(),
+        };
         let rows = vec![too_large, HandoffRow { place, delta: Bytes::new() }];
         let receivers = vec![heir];
         let hint_for = Some(target);
-        let page = HintsPage { rows, receivers, hint_for, next: None, is_damaged: false, at: Lsn(9) };
+        let page =
+            HintsPage { rows, receivers, hint_for, next: None, is_damaged: false, at: Lsn(9) };
         let mut effects = Vec::new();
         handoff.hints_read(now, job, page, &mut effects);
-        let [HandoffEffect::Give { id, to, hint_for, .. }] = effects[..] else { panic!("{effects:?}") };
+        let [HandoffEffect::Give { id, to, hint_for, .. }] = effects[..] else {
+            panic!("{effects:?}")
+        };
         assert_eq!((to, hint_for, handoff.has_no_hints()), (heir, Some(target), false));
 
         let mut effects = Vec::new();
         handoff.given(now, id, DeliveryOutcome::Taken, &mut effects);
-        assert!(matches!(effects[..], [HandoffEffect::DropHints { through: Lsn(9), .. }]), "{effects:?}");
+        assert!(
+            matches!(effects[..], [HandoffEffect::DropHints { through: Lsn(9), .. }]),
+            "{effects:?}"
+        );
         handoff.dropped(now, job);
         assert!(handoff.has_no_hints());
     }
@@ -567,7 +647,9 @@ mod tests {
             handoff.note_pending_handoff(now, target, partition(index), Lsn(0));
         }
 
-        let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
+        let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else {
+            panic!("no job")
+        };
         let page = FeedPage {
             changes: Vec::new(),
             damaged: Vec::new(),
@@ -602,7 +684,14 @@ mod tests {
                     let changes = Vec::new();
                     let damaged = Vec::new();
                     let end = Lsn(1);
-                    let page = FeedPage { changes, damaged, next: end, limit: end, finished: true, floor: Lsn(0) };
+                    let page = FeedPage {
+                        changes,
+                        damaged,
+                        next: end,
+                        limit: end,
+                        finished: true,
+                        floor: Lsn(0),
+                    };
                     handoff.feed_read(now, job, page, &mut effects);
                 }
                 Some(HandoffEffect::ReadHints { job, partition, .. }) => {
@@ -623,13 +712,28 @@ mod tests {
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
         handoff.reach(now, BTreeSet::from([NodeId(5)]));
         handoff.note_pending_handoff(now, NodeId(5), partition, Lsn(0));
-        let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
+        let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else {
+            panic!("no job")
+        };
 
-        let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() });
-        let row = |bytes: u32| FeedRow { key: key.clone(), lsn: Lsn(1), object: vec![0; bytes as usize].into() };
+        let key = RowKey::new(
+            partition,
+            &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() },
+        );
+        let row = |bytes: u32| FeedRow {
+            key: key.clone(),
+            lsn: Lsn(1),
+            object: vec![0; bytes as usize].into(),
+        };
         let changes = vec![row(PAGE_OBJECT_BYTES_MAX + 1), row(1)];
-        let page =
-            FeedPage { changes, damaged: Vec::new(), next: Lsn(1), limit: Lsn(1), finished: true, floor: Lsn(0) };
+        let page = FeedPage {
+            changes,
+            damaged: Vec::new(),
+            next: Lsn(1),
+            limit: Lsn(1),
+            finished: true,
+            floor: Lsn(0),
+        };
         let mut effects = Vec::new();
         handoff.feed_read(now, job, page, &mut effects);
         assert!(
@@ -644,10 +748,17 @@ mod tests {
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
         handoff.reach(now, BTreeSet::from([NodeId(5)]));
         handoff.note_pending_handoff(now, NodeId(5), partition, Lsn(0));
-        let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
+        let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else {
+            panic!("no job")
+        };
 
         let mut effects = Vec::new();
-        handoff.feed_read(now, job, FeedPage { floor: Lsn(1), ..FeedPage::default() }, &mut effects);
+        handoff.feed_read(
+            now,
+            job,
+            FeedPage { floor: Lsn(1), ..FeedPage::default() },
+            &mut effects,
+        );
         assert!(matches!(effects[..], [HandoffEffect::Lost { .. }]), "{effects:?}");
         assert_eq!(handoff.pending_handoff_targets(), []);
     }
@@ -662,10 +773,19 @@ mod tests {
         handoff.note_pending_handoff(now, target, partition, Lsn(0));
         let effects = later(&mut handoff, &mut now);
         let [HandoffEffect::ReadFeed { job, .. }] = effects[..] else { panic!("{effects:?}") };
-        let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() });
+        let key = RowKey::new(
+            partition,
+            &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() },
+        );
         let changes = vec![FeedRow { key, lsn: Lsn(1), object: Bytes::new() }];
-        let page =
-            FeedPage { changes, damaged: Vec::new(), next: Lsn(1), limit: Lsn(1), finished: true, floor: Lsn(0) };
+        let page = FeedPage {
+            changes,
+            damaged: Vec::new(),
+            next: Lsn(1),
+            limit: Lsn(1),
+            finished: true,
+            floor: Lsn(0),
+        };
         let mut effects = Vec::new();
         handoff.feed_read(now, job, page, &mut effects);
         let [HandoffEffect::Give { id, .. }] = effects[..] else { panic!("{effects:?}") };

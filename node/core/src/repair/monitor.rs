@@ -36,10 +36,10 @@ impl Monitor {
 
     pub(super) fn on_sizes(&mut self, from: NodeId, response: PeerResponse) {
         if let PeerResponse::Repair(RepairResponse::Sizes(sizes)) = response {
-            let before = self
-                .meter
-                .sizes
-                .insert(from, sizes.into_iter().map(|(partition, size)| (partition, size.bytes)).collect());
+            let before = self.meter.sizes.insert(
+                from,
+                sizes.into_iter().map(|(partition, size)| (partition, size.bytes)).collect(),
+            );
             if before.is_some_and(|before| before != self.meter.sizes[&from]) {
                 self.stalls.flushing(from);
             }
@@ -79,14 +79,20 @@ impl Repair {
             }
 
             let step = |node, fault, kind| FailedStep { began, at: self.now, node, fault, kind };
-            if let PartitionVerdict::Failed(failure) | PartitionVerdict::OnlyPulled(failure) = verdict {
+            if let PartitionVerdict::Failed(failure) | PartitionVerdict::OnlyPulled(failure) =
+                verdict
+            {
                 if let Some((node, fault)) = blame(failure, [self.me, peer]) {
                     stalls.failed(pair, &step(node, fault, kind_of(tag)));
                 }
             } else if *verdict == PartitionVerdict::CleanButTooLarge {
                 stalls.failed(
                     pair,
-                    &step(peer, "differs in an object that is too large to send".into(), FailedStepKind::Omission),
+                    &step(
+                        peer,
+                        "differs in an object that is too large to send".into(),
+                        FailedStepKind::Omission,
+                    ),
                 );
             } else {
                 stalls.succeeded(pair);
@@ -113,13 +119,15 @@ impl Repair {
             self.monitor.meter.sample(now, &sources);
             self.request_sizes(&sources, out);
         }
-        let has_work =
-            !sources.is_empty() || !self.exchanges.is_empty() || self.monitor.stalls.pairs().next().is_some();
+        let has_work = !sources.is_empty()
+            || !self.exchanges.is_empty()
+            || self.monitor.stalls.pairs().next().is_some();
         self.monitor.check_at = has_work.then_some(now + CHECK_PERIOD);
     }
 
     fn request_sizes(&mut self, sources: &[OpenSource], out: &mut Vec<RepairEffect>) {
-        let peers = sources.iter().map(|source| source.peer).filter(|peer| self.alive.contains(peer));
+        let peers =
+            sources.iter().map(|source| source.peer).filter(|peer| self.alive.contains(peer));
         let mut nodes: BTreeSet<NodeId> = peers.chain([self.me]).collect();
         for call in self.calls.iter().filter(|call| matches!(call.purpose, CallPurpose::Sizes)) {
             nodes.remove(&call.to);
@@ -138,21 +146,36 @@ impl Repair {
         let now = self.now;
         let Monitor { stalls, exhausted, .. } = &mut self.monitor;
         // Requests for roots can wait for an hour, and ingestions for ever.
-        for RepairCall { to, began, purpose, .. } in self.calls.iter().filter(|call| now.since(call.began) > CALL_MAX) {
-            let (CallPurpose::Exchange { with, tag, .. } | CallPurpose::Ingest { with, tag }) = purpose else {
+        for RepairCall { to, began, purpose, .. } in
+            self.calls.iter().filter(|call| now.since(call.began) > CALL_MAX)
+        {
+            let (CallPurpose::Exchange { with, tag, .. } | CallPurpose::Ingest { with, tag }) =
+                purpose
+            else {
                 continue;
             };
-            let Some(exchange) = self.exchanges.get(&with.peer).filter(|open| open.number == with.number) else {
+            let Some(exchange) =
+                self.exchanges.get(&with.peer).filter(|open| open.number == with.number)
+            else {
                 continue;
             };
-            let step = FailedStep { began: *began, at: now, node: *to, fault: SILENT.into(), kind: kind_of(*tag) };
-            for partition in tag.page().map_or_else(|| exchange.unfinished(), |page| vec![page.partition]) {
+            let step = FailedStep {
+                began: *began,
+                at: now,
+                node: *to,
+                fault: SILENT.into(),
+                kind: kind_of(*tag),
+            };
+            for partition in
+                tag.page().map_or_else(|| exchange.unfinished(), |page| vec![page.partition])
+            {
                 stalls.overdue((partition, with.peer), &step);
             }
         }
 
         let is_shared = |pair: ReplicaPair| {
-            self.alive.contains(&pair.1) && self.held.get(&pair.0).is_some_and(|held| held.others.contains(&pair.1))
+            self.alive.contains(&pair.1)
+                && self.held.get(&pair.0).is_some_and(|held| held.others.contains(&pair.1))
         };
         stalls.retain(is_shared);
         exhausted.retain(|pair| is_shared(*pair));
@@ -160,7 +183,9 @@ impl Repair {
 
     fn open_sources(&self) -> Vec<OpenSource> {
         let source = |pair: ReplicaPair, need| OpenSource { partition: pair.0, peer: pair.1, need };
-        let may_give = |pair: &ReplicaPair| self.alive.contains(&pair.1) && !self.monitor.exhausted.contains(pair);
+        let may_give = |pair: &ReplicaPair| {
+            self.alive.contains(&pair.1) && !self.monitor.exhausted.contains(pair)
+        };
         let need = |pair: ReplicaPair| {
             if self.schedule.clean_at(pair.0, pair.1).is_some() {
                 SourceNeed::Confirmation
@@ -168,7 +193,8 @@ impl Repair {
                 SourceNeed::Transfer
             }
         };
-        let mut sources: Vec<_> = self.schedule.open_pulls().map(|pair| source(pair, need(pair))).collect();
+        let mut sources: Vec<_> =
+            self.schedule.open_pulls().map(|pair| source(pair, need(pair))).collect();
 
         let mut checked: Option<BTreeSet<Partition>> = None;
         for (partition, peer, _) in
@@ -177,16 +203,30 @@ impl Repair {
             let checked = checked.get_or_insert_with(|| {
                 self.clean().filter(|(_, _, clean)| clean.at.is_some()).map(|(of, ..)| of).collect()
             });
-            let need = if checked.contains(&partition) { SourceNeed::Unchecked } else { SourceNeed::Transfer };
+            let need = if checked.contains(&partition) {
+                SourceNeed::Unchecked
+            } else {
+                SourceNeed::Transfer
+            };
             sources.push(source((partition, peer), need));
         }
 
-        for (peer, exchange) in self.exchanges.iter().filter(|(_, exchange)| exchange.has_walked()) {
-            sources.extend(exchange.unfinished().into_iter().map(|of| source((of, *peer), SourceNeed::Repair)));
+        for (peer, exchange) in self.exchanges.iter().filter(|(_, exchange)| exchange.has_walked())
+        {
+            sources.extend(
+                exchange.unfinished().into_iter().map(|of| source((of, *peer), SourceNeed::Repair)),
+            );
         }
-        sources.extend(self.monitor.stalls.pairs().filter(may_give).map(|pair| source(pair, SourceNeed::Repair)));
+        sources.extend(
+            self.monitor
+                .stalls
+                .pairs()
+                .filter(may_give)
+                .map(|pair| source(pair, SourceNeed::Repair)),
+        );
         // A partition that was given away gets no more writes, so it always seems to lack some.
-        sources.retain(|source| self.held.get(&source.partition).is_none_or(|held| !held.is_leftover));
+        sources
+            .retain(|source| self.held.get(&source.partition).is_none_or(|held| !held.is_leftover));
         sources
     }
 }
@@ -200,7 +240,9 @@ fn blame(failure: &WalkFailure, sides: [NodeId; 2]) -> Option<(NodeId, String)> 
         WalkFailure::Refused(side, Refusal::Request(error)) => {
             (sides[*side as usize], format!("refuses: {}", error.code()))
         }
-        WalkFailure::Refused(side, refusal) => (sides[*side as usize], format!("refuses: {refusal}")),
+        WalkFailure::Refused(side, refusal) => {
+            (sides[*side as usize], format!("refuses: {refusal}"))
+        }
         WalkFailure::Damaged(side) => (sides[*side as usize], "has damaged rows".into()),
         WalkFailure::Unmergeable => (sides[1], "sends data that cannot be merged".into()),
     })

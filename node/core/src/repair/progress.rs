@@ -69,17 +69,24 @@ impl ProgressMeter {
         if lacking.is_empty() {
             return RepairProgress::default();
         }
-        let arrived = self.peaks.iter().map(|(of, peak)| peak.saturating_sub(lacking.get(of).copied().unwrap_or(0)));
+        let arrived = self
+            .peaks
+            .iter()
+            .map(|(of, peak)| peak.saturating_sub(lacking.get(of).copied().unwrap_or(0)));
         let mut progress = RepairProgress {
             left: lacking.len() as u64,
-            done: self.peaks.keys().filter(|partition| !lacking.contains_key(partition)).count() as u64,
+            done: self.peaks.keys().filter(|partition| !lacking.contains_key(partition)).count()
+                as u64,
             bytes_done: self.moved_bytes.max(arrived.sum()),
             bytes_left: lacking.values().sum(),
-            is_transfer: sources.iter().any(|source| source.need != SourceNeed::Repair && self.lack(source).is_some()),
+            is_transfer: sources
+                .iter()
+                .any(|source| source.need != SourceNeed::Repair && self.lack(source).is_some()),
             ..RepairProgress::default()
         };
 
-        if let (Some((from, first)), Some((to, last))) = (self.samples.front(), self.samples.back()) {
+        if let (Some((from, first)), Some((to, last))) = (self.samples.front(), self.samples.back())
+        {
             let seconds = to.since(*from).as_secs();
             let bytes = last.bytes_done.saturating_sub(first.bytes_done);
             let (left, done) = match progress.bytes_left {
@@ -95,7 +102,9 @@ impl ProgressMeter {
     /// Returns the unfinished partitions, each with the bytes that it lacks of its largest source.
     fn lacking(&self, sources: &[OpenSource]) -> BTreeMap<Partition, u64> {
         let mut lacking = BTreeMap::new();
-        for (partition, bytes) in sources.iter().filter_map(|source| Some((source.partition, self.lack(source)?))) {
+        for (partition, bytes) in
+            sources.iter().filter_map(|source| Some((source.partition, self.lack(source)?)))
+        {
             let most = lacking.entry(partition).or_default();
             *most = bytes.max(*most);
         }
@@ -105,7 +114,9 @@ impl ProgressMeter {
     /// Returns how much more a source has, as far as that is known; `None` if it does not count.
     fn lack(&self, source: &OpenSource) -> Option<u64> {
         let size = |node| Some(self.sizes.get(&node)?.get(&source.partition).copied().unwrap_or(0));
-        let bytes = size(source.peer).zip(size(self.me)).map_or(0, |(there, here)| there.saturating_sub(here));
+        let bytes = size(source.peer)
+            .zip(size(self.me))
+            .map_or(0, |(there, here)| there.saturating_sub(here));
         match source.need {
             SourceNeed::Transfer | SourceNeed::Repair => Some(bytes),
             SourceNeed::Confirmation => Some(0),
@@ -116,7 +127,8 @@ impl ProgressMeter {
 
 /// Caps the speed at the rate limit. Pages that were requested under a higher limit arrive in a burst.
 pub(super) fn within_limit(progress: RepairProgress, bytes_per_s: u64) -> RepairProgress {
-    let seconds_left = progress.seconds_left.map(|seconds| seconds.max(progress.bytes_left.div_ceil(bytes_per_s)));
+    let seconds_left =
+        progress.seconds_left.map(|seconds| seconds.max(progress.bytes_left.div_ceil(bytes_per_s)));
     RepairProgress { bytes_per_s: progress.bytes_per_s.min(bytes_per_s), seconds_left, ..progress }
 }
 
@@ -141,7 +153,8 @@ mod tests {
 
     #[test]
     fn each_partition_counts_once_with_its_size_and_the_time_follows_the_recent_speed() {
-        let sources = [(0, 2), (0, 3), (1, 2), (1, 3)].map(|(index, peer)| source(index, peer, SourceNeed::Transfer));
+        let sources = [(0, 2), (0, 3), (1, 2), (1, 3)]
+            .map(|(index, peer)| source(index, peer, SourceNeed::Transfer));
         let mut meter = ProgressMeter::new(NodeId(1), Instant(0));
         tell(&mut meter, 2, [100, 900]);
         tell(&mut meter, 3, [100, 800]);
@@ -159,9 +172,16 @@ mod tests {
 
     #[test]
     fn the_estimate_is_never_faster_than_the_rate_limit() {
-        let burst =
-            RepairProgress { bytes_left: 6_000, bytes_per_s: 750, seconds_left: Some(8), ..RepairProgress::default() };
-        assert_eq!(within_limit(burst, 20), RepairProgress { bytes_per_s: 20, seconds_left: Some(300), ..burst });
+        let burst = RepairProgress {
+            bytes_left: 6_000,
+            bytes_per_s: 750,
+            seconds_left: Some(8),
+            ..RepairProgress::default()
+        };
+        assert_eq!(
+            within_limit(burst, 20),
+            RepairProgress { bytes_per_s: 20, seconds_left: Some(300), ..burst }
+        );
         assert_eq!(within_limit(burst, 1_000), burst);
     }
 

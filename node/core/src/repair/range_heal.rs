@@ -53,10 +53,18 @@ impl RangeHeal {
     }
 
     /// Returns the request for the current page; `None` when all keys were listed.
-    pub(super) fn scan(&mut self, partition: Partition, keyspaces: &BTreeSet<KeyspaceId>) -> Option<PeerScan> {
+    pub(super) fn scan(
+        &mut self,
+        partition: Partition,
+        keyspaces: &BTreeSet<KeyspaceId>,
+    ) -> Option<PeerScan> {
         let (keyspace, span) = loop {
             let span = self.left.last()?;
-            match keyspaces.iter().rev().find_map(|keyspace| Some((*keyspace, part_in(span, *keyspace)?))) {
+            match keyspaces
+                .iter()
+                .rev()
+                .find_map(|keyspace| Some((*keyspace, part_in(span, *keyspace)?)))
+            {
                 Some(part) => break part,
                 None => self.left.pop(),
             };
@@ -85,16 +93,26 @@ impl RangeHeal {
     }
 
     /// Handles a node's response to `scan`, or its silence.
-    pub(super) fn on_response(&mut self, from: NodeId, scan: &PeerScan, response: Option<PeerResponse>) {
-        let key = |collection, key| RowKey::new(scan.partition, &Place { keyspace: scan.keyspace, collection, key });
+    pub(super) fn on_response(
+        &mut self,
+        from: NodeId,
+        scan: &PeerScan,
+        response: Option<PeerResponse>,
+    ) {
+        let key = |collection, key| {
+            RowKey::new(scan.partition, &Place { keyspace: scan.keyspace, collection, key })
+        };
         let mut page = None;
         if let Some(PeerResponse::Rows { rows, finished }) = response {
-            let keys =
-                rows.into_iter().map(|(collection, name, mark)| (key(collection, name), !mark.is_empty())).collect();
+            let keys = rows
+                .into_iter()
+                .map(|(collection, name, mark)| (key(collection, name), !mark.is_empty()))
+                .collect();
             page = Some(KeysPage { keys, is_last: finished });
         }
         if self.scan.as_ref() == Some(scan) {
-            self.sources.on_response(from, page.filter(|page| page.is_last || !page.keys.is_empty()));
+            self.sources
+                .on_response(from, page.filter(|page| page.is_last || !page.keys.is_empty()));
         }
     }
 
@@ -103,13 +121,22 @@ impl RangeHeal {
     pub(super) fn turn_page(&mut self) -> BTreeMap<RowKey, BTreeSet<NodeId>> {
         let mut keys = BTreeMap::<_, BTreeSet<_>>::new();
         let Some((scan, span)) = self.scan.take().zip(self.left.last_mut()) else { return keys };
-        let ends =
-            self.sources.responses.values().filter(|page| !page.is_last).filter_map(|page| page.keys.keys().next());
-        let end = ends.max().map_or_else(|| start_of(scan.keyspace.0), |key| Bytes::copy_from_slice(key.position()));
+        let ends = self
+            .sources
+            .responses
+            .values()
+            .filter(|page| !page.is_last)
+            .filter_map(|page| page.keys.keys().next());
+        let end = ends.max().map_or_else(
+            || start_of(scan.keyspace.0),
+            |key| Bytes::copy_from_slice(key.position()),
+        );
 
         for (node, page) in &self.sources.responses {
-            for (key, is_damaged) in
-                page.keys.iter().filter(|(key, _)| span.contains(key.position()) && end <= key.position())
+            for (key, is_damaged) in page
+                .keys
+                .iter()
+                .filter(|(key, _)| span.contains(key.position()) && end <= key.position())
             {
                 keys.entry(key.clone()).or_default().extend(is_damaged.then_some(*node));
             }
@@ -121,12 +148,14 @@ impl RangeHeal {
 
     /// Returns the spans that are not restored, if it is time to release the others.
     pub(super) fn rest_when_due(&mut self, now: Instant) -> Option<Vec<KeySpan>> {
-        if !self.left.is_empty() && now.since(*self.released_at.get_or_insert(now)) < RELEASE_PERIOD {
+        if !self.left.is_empty() && now.since(*self.released_at.get_or_insert(now)) < RELEASE_PERIOD
+        {
             return None;
         }
         self.released_at = Some(now);
         let left = self.left.iter().filter(|span| span.ends_after(&span.from)).cloned();
-        let mut rest: Vec<_> = left.chain(self.pending.iter().map(|key| KeySpan::only(key.position()))).collect();
+        let mut rest: Vec<_> =
+            left.chain(self.pending.iter().map(|key| KeySpan::only(key.position()))).collect();
         rest.sort_by(|a, b| a.from.cmp(&b.from));
         Some(rest)
     }
@@ -134,14 +163,16 @@ impl RangeHeal {
     /// Returns the spans that stay in quarantine if no other node has their rows. A lock must not be granted again.
     pub(super) fn unrecoverable(&self, consistent: &BTreeSet<KeyspaceId>) -> Vec<KeySpan> {
         let lost = self.quarantine.spans.iter().filter(|_| self.quarantine.has_lost_rows);
-        lost.flat_map(|span| consistent.iter().filter_map(|keyspace| part_in(span, *keyspace))).collect()
+        lost.flat_map(|span| consistent.iter().filter_map(|keyspace| part_in(span, *keyspace)))
+            .collect()
     }
 }
 
 /// Returns the part of a span that lies in a keyspace, unless it is empty.
 fn part_in(span: &KeySpan, keyspace: KeyspaceId) -> Option<KeySpan> {
     let to = keyspace.0.checked_add(1).map(start_of).into_iter().chain(span.to.clone()).min();
-    Some(KeySpan { from: start_of(keyspace.0).max(span.from.clone()), to }).filter(|part| part.ends_after(&part.from))
+    Some(KeySpan { from: start_of(keyspace.0).max(span.from.clone()), to })
+        .filter(|part| part.ends_after(&part.from))
 }
 
 /// Returns a position between the keys of this keyspace and those of the one before.

@@ -39,18 +39,26 @@ pub(super) struct RegionRepair {
 }
 
 impl RegionMap {
-    pub(crate) fn of(rings: &Rings, me: NodeId, partitions: impl Iterator<Item = Partition>) -> Self {
+    pub(crate) fn of(
+        rings: &Rings,
+        me: NodeId,
+        partitions: impl Iterator<Item = Partition>,
+    ) -> Self {
         let members = rings.iter().flat_map(|ring| ring.layout().members().iter().copied());
         let far = members.filter(|node| rings.region_of(*node) != rings.region_of(me));
-        let mut map =
-            Self { far: far.map(|node| (node, rings.region_of(node).to_owned())).collect(), ..Self::default() };
+        let mut map = Self {
+            far: far.map(|node| (node, rings.region_of(node).to_owned())).collect(),
+            ..Self::default()
+        };
         if map.far.is_empty() {
             return map;
         }
         for partition in partitions.filter(|partition| !partition.class.is_spread) {
             // New holders come last. As gateways they would fetch from afar what their neighbors have.
             let mut holders = rings.owners(partition);
-            holders.sort_by_key(|node| !rings.older().iter().all(|ring| ring.preference(partition).is_primary(*node)));
+            holders.sort_by_key(|node| {
+                !rings.older().iter().all(|ring| ring.preference(partition).is_primary(*node))
+            });
             if holders.iter().any(|node| map.is_far(*node)) {
                 map.holders.insert(partition, holders);
             }
@@ -68,15 +76,21 @@ impl RegionMap {
 
     /// Returns the holders in a far region.
     fn holders_in(&self, partition: Partition, region: &str) -> Vec<NodeId> {
-        self.holders_of(partition).filter(|node| self.far.get(node).is_some_and(|of| of == region)).collect()
+        self.holders_of(partition)
+            .filter(|node| self.far.get(node).is_some_and(|of| of == region))
+            .collect()
     }
 }
 
 impl Repair {
     /// Takes the holders under a new layout.
     pub(super) fn hold_regions(&mut self, map: RegionMap, new_partitions: &[Partition]) {
-        self.regions.given.retain(|(partition, node), _| self.held.contains_key(partition) && map.is_far(*node));
-        self.regions.backlogs.retain(|(partition, region), _| !map.holders_in(*partition, region).is_empty());
+        self.regions
+            .given
+            .retain(|(partition, node), _| self.held.contains_key(partition) && map.is_far(*node));
+        self.regions
+            .backlogs
+            .retain(|(partition, region), _| !map.holders_in(*partition, region).is_empty());
         self.regions.map = map;
         for &partition in new_partitions {
             for node in self.regions.map.holders_of(partition).collect::<Vec<_>>() {

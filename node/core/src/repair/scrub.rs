@@ -84,8 +84,11 @@ impl Scrub {
             return None;
         }
         self.share = self.period / u32::try_from(held.clone().count().max(1)).unwrap_or(u32::MAX);
-        let rest =
-            self.rest.take().map(|(step, _)| step).filter(|step| held.clone().any(|held| held == step.partition));
+        let rest = self
+            .rest
+            .take()
+            .map(|(step, _)| step)
+            .filter(|step| held.clone().any(|held| held == step.partition));
         let step = rest.or_else(|| {
             let first = held.clone().next();
             self.last = held.find(|partition| self.last < Some(*partition)).or(first);
@@ -117,13 +120,17 @@ impl Scrub {
             return None;
         }
         self.stored_at = Some(now);
-        Some(codec::encode(&(self.last?, self.rest.as_ref().map(|(step, _)| step.from.clone()))).freeze())
+        Some(
+            codec::encode(&(self.last?, self.rest.as_ref().map(|(step, _)| step.from.clone())))
+                .freeze(),
+        )
     }
 
     fn resume(&mut self, stored: &[u8]) {
         if let Ok((partition, from)) = codec::decode::<(Partition, Option<Bytes>)>(stored) {
             self.last = Some(partition);
-            self.rest = from.map(|from| (ScrubRequest { from, ..ScrubRequest::first(partition) }, Instant(0)));
+            self.rest = from
+                .map(|from| (ScrubRequest { from, ..ScrubRequest::first(partition) }, Instant(0)));
         }
     }
 
@@ -155,8 +162,9 @@ mod tests {
 
     #[test]
     fn a_pass_takes_a_period_and_leaves_nothing_out() {
-        let held: Vec<Partition> =
-            (0..10).map(|index| Partition { class: ReplicationClass::new(3, 0, 0), index }).collect();
+        let held: Vec<Partition> = (0..10)
+            .map(|index| Partition { class: ReplicationClass::new(3, 0, 0), index })
+            .collect();
         let mut scrub = Scrub::new(Duration::from_secs(100));
         assert_eq!(scrub.next(Instant(0), held.iter().copied()), None);
         scrub.begin(Instant(0), Some(held[6]));
@@ -174,18 +182,29 @@ mod tests {
         // Without a result, the scrub repeats its step, and then continues.
         let step = scrub.next(now, held.iter().copied());
         assert_eq!(scrub.next(scrub.next_at().unwrap(), held.iter().copied()), step);
-        assert_eq!(scrub.next(scrub.next_at().unwrap(), held.iter().copied()), Some(ScrubRequest::first(held[8])));
+        assert_eq!(
+            scrub.next(scrub.next_at().unwrap(), held.iter().copied()),
+            Some(ScrubRequest::first(held[8]))
+        );
     }
 
     #[test]
     fn after_a_restart_the_scrub_continues_within_its_partition() {
-        let held = [0, 1, 2].map(|index| Partition { class: ReplicationClass::new(3, 0, 0), index });
+        let held =
+            [0, 1, 2].map(|index| Partition { class: ReplicationClass::new(3, 0, 0), index });
         let mut scrub = Scrub::new(Duration::from_secs(100));
         let mut restarted = Scrub::new(Duration::from_secs(100));
         scrub.begin(Instant(0), Some(held[0]));
         scrub.next(Instant(0), held.into_iter());
-        scrub.verified(Instant(0), held[1], VerifyReport { next: Some("k".into()), ..VerifyReport::default() });
-        assert_eq!((scrub.position_to_store(Instant(0)), scrub.next_at()), (None, Some(Instant(0) + PAUSE_MAX)));
+        scrub.verified(
+            Instant(0),
+            held[1],
+            VerifyReport { next: Some("k".into()), ..VerifyReport::default() },
+        );
+        assert_eq!(
+            (scrub.position_to_store(Instant(0)), scrub.next_at()),
+            (None, Some(Instant(0) + PAUSE_MAX))
+        );
 
         restarted.resume(&scrub.position_to_store(Instant(0) + STORE_PERIOD).unwrap());
         restarted.begin(Instant(0), Some(held[2]));

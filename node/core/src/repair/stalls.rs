@@ -66,15 +66,18 @@ impl Stalls {
         let successes_count = self.successes.get(&pair.1).copied().unwrap_or(0);
         // A cut may take all the time that it was given for its flush.
         let since = if step.kind == FailedStepKind::Cut { step.at } else { step.began };
-        let setback = self.setbacks.or_insert_with(pair, || Setback { since, ..Setback::default() });
+        let setback =
+            self.setbacks.or_insert_with(pair, || Setback { since, ..Setback::default() });
         setback.last = Some(step.clone());
         setback.merged_count = 0;
         setback.successes_count = successes_count;
 
         // If all walks with a peer time out one after the other, none is tried again for long.
         if step.kind == FailedStepKind::Walk {
-            let unrelieved =
-                self.setbacks.iter_mut().filter(|(of, one)| of.1 == pair.1 && one.successes_count == successes_count);
+            let unrelieved = self
+                .setbacks
+                .iter_mut()
+                .filter(|(of, one)| of.1 == pair.1 && one.successes_count == successes_count);
             for last in unrelieved.filter_map(|(_, one)| one.last.as_mut()) {
                 last.at = step.at;
             }
@@ -91,7 +94,9 @@ impl Stalls {
 
     /// Notes that the rows of a node have changed. A cut that waits for its flush is then only slow.
     pub(super) fn flushing(&mut self, node: NodeId) {
-        let waits = |last: &FailedStep| last.kind == FailedStepKind::Cut && last.node == node && last.fault == SILENT;
+        let waits = |last: &FailedStep| {
+            last.kind == FailedStepKind::Cut && last.node == node && last.fault == SILENT
+        };
         self.setbacks.retain(|_, setback| !setback.last.as_ref().is_some_and(waits));
     }
 
@@ -102,13 +107,17 @@ impl Stalls {
 
     /// Notes that both sides have told their roots.
     pub(super) fn cut(&mut self, peer: NodeId) {
-        let is_of_cut = |setback: &Setback| setback.last.as_ref().is_some_and(|last| last.kind == FailedStepKind::Cut);
+        let is_of_cut = |setback: &Setback| {
+            setback.last.as_ref().is_some_and(|last| last.kind == FailedStepKind::Cut)
+        };
         self.setbacks.retain(|(_, with), setback| *with != peer || !is_of_cut(setback));
     }
 
     /// Notes that the peer has sent the rows from a position on.
     pub(super) fn reached(&mut self, now: Instant, pair: ReplicaPair, position: &[u8]) {
-        if let Some(setback) = self.setbacks.get_mut(&pair).filter(|setback| *setback.furthest < *position) {
+        if let Some(setback) =
+            self.setbacks.get_mut(&pair).filter(|setback| *setback.furthest < *position)
+        {
             setback.since = now;
             setback.last = None;
             setback.furthest = Bytes::copy_from_slice(position);
@@ -135,15 +144,22 @@ impl Stalls {
     }
 
     /// Returns the failures, grouped by peer and cause.
-    pub(super) fn report(&self, now: Instant, name_of: impl Fn(NodeId) -> String) -> Vec<FailingRepair> {
+    pub(super) fn report(
+        &self,
+        now: Instant,
+        name_of: impl Fn(NodeId) -> String,
+    ) -> Vec<FailingRepair> {
         let mut groups = BTreeMap::new();
         for (&(partition, peer), Setback { since, last, .. }) in &self.setbacks {
-            let Some(last) = last.as_ref().filter(|last| !self.waits_its_turn(last)) else { continue };
+            let Some(last) = last.as_ref().filter(|last| !self.waits_its_turn(last)) else {
+                continue;
+            };
             let is_stalled = last.at.since(*since) >= STALL_AFTER;
-            let group = groups.entry((peer, last.node, &last.fault, is_stalled)).or_insert_with(|| {
-                let cause = format!("{} {}", name_of(last.node), last.fault);
-                FailingRepair { peer, partitions: Vec::new(), cause, for_s: 0, is_stalled }
-            });
+            let group =
+                groups.entry((peer, last.node, &last.fault, is_stalled)).or_insert_with(|| {
+                    let cause = format!("{} {}", name_of(last.node), last.fault);
+                    FailingRepair { peer, partitions: Vec::new(), cause, for_s: 0, is_stalled }
+                });
             group.partitions.push(partition);
             group.for_s = group.for_s.max(now.since(*since).as_secs());
         }
@@ -172,7 +188,8 @@ mod tests {
     use super::FailedStepKind::{Cut, Walk};
     use super::*;
 
-    const PAIR: ReplicaPair = (Partition { class: ReplicationClass::new(3, 0, 0), index: 7 }, NodeId(2));
+    const PAIR: ReplicaPair =
+        (Partition { class: ReplicationClass::new(3, 0, 0), index: 7 }, NodeId(2));
 
     fn step(minute: u8, kind: FailedStepKind) -> FailedStep {
         let at = Instant(u64::from(minute) * 60_000_000);
@@ -190,7 +207,10 @@ mod tests {
     }
 
     fn is_stalled(stalls: &Stalls) -> bool {
-        stalls.report(step(200, Walk).at, |_| String::new()).iter().any(|failing| failing.is_stalled)
+        stalls
+            .report(step(200, Walk).at, |_| String::new())
+            .iter()
+            .any(|failing| failing.is_stalled)
     }
 
     #[test]
@@ -204,8 +224,16 @@ mod tests {
 
     #[test]
     fn attempts_that_get_further_are_not_stalled() {
-        assert!(!is_stalled(&after_attempts(Walk, |stalls, now, minute| stalls.reached(now, PAIR, &[minute]))));
-        assert!(!is_stalled(&after_attempts(Walk, |stalls, now, _| stalls.merged(now, PAIR, PROGRESS_COUNT_MIN))));
+        assert!(!is_stalled(&after_attempts(Walk, |stalls, now, minute| stalls.reached(
+            now,
+            PAIR,
+            &[minute]
+        ))));
+        assert!(!is_stalled(&after_attempts(Walk, |stalls, now, _| stalls.merged(
+            now,
+            PAIR,
+            PROGRESS_COUNT_MIN
+        ))));
     }
 
     #[test]

@@ -51,7 +51,9 @@ impl Authors {
     /// Returns the next dot of an author that may bind an operation on `key`; `None` while all authors are
     /// away from it. The author ends with `last_day`.
     pub(super) fn next(&mut self, now: Instant, key: &RowKey, last_day: Day) -> Option<Dot> {
-        let is_abandoned = |away: &Vec<(Dot, Instant)>| away.iter().any(|(_, since)| *since + ABANDONED_AFTER < now);
+        let is_abandoned = |away: &Vec<(Dot, Instant)>| {
+            away.iter().any(|(_, since)| *since + ABANDONED_AFTER < now)
+        };
         if self.away.get(key).is_some_and(is_abandoned) {
             self.away.remove(key);
             *self.abandoned.entry(key.clone()).or_default() += 1;
@@ -108,7 +110,9 @@ fn actors(process: u64, round: u64) -> [Actor; AUTHORS_COUNT] {
 pub(super) fn actor(name: [u64; 3], index: usize) -> Actor {
     let [process, round, times] = name;
     let hash = blake3::hash(&[process, round, times, index as u64].map(u64::to_be_bytes).concat());
-    Actor::incarnation(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")))
+    Actor::incarnation(u64::from_be_bytes(
+        *hash.as_bytes().first_chunk().expect("a hash has 32 bytes"),
+    ))
 }
 
 /// Operations on one key that can be on their way at once; further ones wait. The number is small because
@@ -129,7 +133,10 @@ mod tests {
 
     fn key(name: &'static str) -> RowKey {
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 7 };
-        RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: "c".into(), key: name.into() })
+        RowKey::new(
+            partition,
+            &Place { keyspace: KeyspaceId(1), collection: "c".into(), key: name.into() },
+        )
     }
 
     fn bind(authors: &mut Authors, now: Instant, name: &'static str) -> Option<Dot> {
@@ -145,7 +152,11 @@ mod tests {
         let first = bind(&mut authors, now, "a").unwrap();
         let second = bind(&mut authors, now, "a").unwrap();
         assert_ne!(first.actor, second.actor);
-        assert_eq!(bind(&mut authors, now, "b").unwrap().actor, first.actor, "it is away from one key only");
+        assert_eq!(
+            bind(&mut authors, now, "b").unwrap().actor,
+            first.actor,
+            "it is away from one key only"
+        );
         let mut context = Context::default();
         context.insert(first);
         assert!(!authors.covered(&key("b"), &context) && authors.covered(&key("a"), &context));
@@ -166,7 +177,8 @@ mod tests {
         assert!(!actors(1, 0).contains(&second.actor) && first.n < second.n);
         assert_eq!(bind(&mut authors, later, "b").unwrap().actor, first.actor);
         // The second delta does not come back, either.
-        let third = bind(&mut authors, later + ABANDONED_AFTER + Duration::from_secs(1), "a").unwrap();
+        let third =
+            bind(&mut authors, later + ABANDONED_AFTER + Duration::from_secs(1), "a").unwrap();
         assert!(![first.actor, second.actor].contains(&third.actor));
     }
 }

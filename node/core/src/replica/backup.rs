@@ -59,7 +59,9 @@ impl<T: Clone> Replica<T> {
         }
 
         let places = page.changes.iter().map(|change| change.key.place());
-        let keys = places.filter(|place| place.keyspace == request.keyspace).map(|place| (place.collection, place.key));
+        let keys = places
+            .filter(|place| place.keyspace == request.keyspace)
+            .map(|place| (place.collection, place.key));
         let next = (page.floor <= after).then_some(page.next);
         let found = FeedKeys { keys: keys.collect(), next, finished: page.finished };
         ReplicaEffect::ChangedKeys { to: from, partition: request.partition, found }

@@ -10,7 +10,11 @@ use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
 
 impl<T: Clone> Replica<T> {
-    pub(super) fn look_up(&mut self, cx: RequestContext<'_, T>, lookup: &PeerLookup) -> Result<(), Unserved> {
+    pub(super) fn look_up(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        lookup: &PeerLookup,
+    ) -> Result<(), Unserved> {
         let id = self.store.look_up(lookup, &mut self.store_effects)?;
         self.lookups.insert(id, (cx.from, cx.tenant));
         if let Some(tenant) = cx.tenant {
@@ -19,12 +23,19 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
-    pub(super) fn looked_up(&mut self, id: LookupId, page: Result<IndexPage, Refusal>) -> Option<ReplicaEffect<T>> {
+    pub(super) fn looked_up(
+        &mut self,
+        id: LookupId,
+        page: Result<IndexPage, Refusal>,
+    ) -> Option<ReplicaEffect<T>> {
         let (to, tenant) = self.lookups.remove(&id)?;
         if let Some(tenant) = tenant {
             self.scheduler.scan_ended(tenant);
         }
         self.charge(tenant, page.as_ref().map_or(0, IndexPage::bytes_count));
-        Some(ReplicaEffect::Respond { to, response: page.map_or_else(PeerResponse::Refused, PeerResponse::Entries) })
+        Some(ReplicaEffect::Respond {
+            to,
+            response: page.map_or_else(PeerResponse::Refused, PeerResponse::Entries),
+        })
     }
 }

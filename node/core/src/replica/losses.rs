@@ -16,8 +16,11 @@ pub(super) fn keys(page: &ScanPage) -> PeerResponse {
     if page.may_lack_rows {
         return PeerResponse::Refused(Refusal::NotSynced);
     }
-    let keys =
-        page.rows.iter().map(|row| (row.key.place(), "")).chain(page.damaged.iter().map(|key| (key.place(), "!")));
+    let keys = page
+        .rows
+        .iter()
+        .map(|row| (row.key.place(), ""))
+        .chain(page.damaged.iter().map(|key| (key.place(), "!")));
     let rows = keys.map(|(place, mark)| (place.collection, place.key, mark.into())).collect();
     PeerResponse::Rows { rows, finished: page.finished }
 }
@@ -30,7 +33,12 @@ impl<T: Clone> Replica<T> {
 
     /// Notes the store generation under which a node holds a partition, if it is later than the known one. Must be
     /// called when this node loses rows of a partition, and when another node reports that it did.
-    pub fn note_store_generation(&mut self, node: NodeId, partition: Partition, store: StoreGeneration) {
+    pub fn note_store_generation(
+        &mut self,
+        node: NodeId,
+        partition: Partition,
+        store: StoreGeneration,
+    ) {
         if self.refills.note(node, partition, store) {
             self.write_refills();
         }
@@ -43,13 +51,23 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Writes a whole object over a row that cannot be read. Responds with an `Ack` once the object is synced.
-    pub fn heal(&mut self, from: T, key: &RowKey, object: &Object, out: &mut Vec<ReplicaEffect<T>>) {
+    pub fn heal(
+        &mut self,
+        from: T,
+        key: &RowKey,
+        object: &Object,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) {
         if !self.store.is_serving() {
             out.push(refuse(from, Refusal::Storage));
             return;
         }
         let lsn = self.store.heal(key, object, object.encode(), &mut self.store_effects);
-        self.leave_at(lsn, ReplicaEffect::Ack { to: from, partition: key.partition(), lsn, minted: None }, out);
+        self.leave_at(
+            lsn,
+            ReplicaEffect::Ack { to: from, partition: key.partition(), lsn, minted: None },
+            out,
+        );
     }
 
     /// Returns how much was merged here for repair.
@@ -59,7 +77,8 @@ impl<T: Clone> Replica<T> {
     }
 
     pub(super) fn write_refills(&mut self) {
-        let persist_id = self.store.persist(REFILLS_BLOB, self.refills.bytes(), &mut self.store_effects);
+        let persist_id =
+            self.store.persist(REFILLS_BLOB, self.refills.bytes(), &mut self.store_effects);
         self.refills.writing(persist_id);
     }
 }

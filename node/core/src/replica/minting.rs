@@ -11,7 +11,9 @@ use std::borrow::Cow;
 use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::OfflineTerms;
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::object::{BindError, Mint, Object, Operation, bind_offline, bind_seen, own_total};
+use shoal_protocol::object::{
+    BindError, Mint, Object, Operation, bind_offline, bind_seen, own_total,
+};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Day, Hlc, WallTime};
 use shoal_storage::RowKey;
@@ -39,12 +41,19 @@ pub(super) struct Basis<'a> {
 impl Basis<'_> {
     /// Lets an offline put count as one of now if it meets an implausible date, which would hide it until that date.
     fn at(self, operation: &Operation, visible: &Object, wall: WallTime) -> Self {
-        let is_hidden = || operation.is_blind_put() && visible.hlc_before(operation).is_implausible(wall);
+        let is_hidden =
+            || operation.is_blind_put() && visible.hlc_before(operation).is_implausible(wall);
         Self { offline: self.offline.filter(|_| !is_hidden()), ..self }
     }
 
     /// Returns the delta of an operation on the object `visible`.
-    fn delta(&self, operation: &Operation, visible: &Object, mint: Mint, horizon: Day) -> Result<Object, Refusal> {
+    fn delta(
+        &self,
+        operation: &Operation,
+        visible: &Object,
+        mint: Mint,
+        horizon: Day,
+    ) -> Result<Object, Refusal> {
         let delta = if let Some(OfflineTerms { removal, .. }) = self.offline {
             check_additions(operation, visible, mint)?;
             let removal = Object::decode_shared(removal).map_err(|_| Refusal::Malformed)?;
@@ -67,7 +76,10 @@ impl Basis<'_> {
         // A delete must find the totals of counters, too. Any key that is not known as a register may have some.
         let may_count = || *operation == Operation::Delete && visible.siblings().next().is_none();
         let must_find = || {
-            removes_part(operation) || operation.writes_base() || may_count() || visible.resets_more_than(operation, 0)
+            removes_part(operation)
+                || operation.writes_base()
+                || may_count()
+                || visible.resets_more_than(operation, 0)
         };
         if !self.observed.is_none_or(is_seen) && must_find() {
             return Err(Refusal::Behind);
@@ -96,8 +108,10 @@ impl Basis<'_> {
         }
         let held = visible.hlc_before(operation);
         // A write that this replica has missed may have prolonged a field that seems to have expired.
-        let is_doubtful =
-            || self.dated_after.is_implausible(now.wall()) || visible.is_restarted_by(operation, now.wall());
+        let is_doubtful = || {
+            self.dated_after.is_implausible(now.wall())
+                || visible.is_restarted_by(operation, now.wall())
+        };
         if self.dated_after > held && is_doubtful() {
             return Err(Refusal::Behind);
         }
@@ -148,16 +162,30 @@ impl<T: Clone> Replica<T> {
 
         let dot = Dot { n: dot.n + operation.dots_count() - 1, ..dot };
         let prev = visible.context().max(dot.actor);
-        let delta = basis.delta(operation, visible, Mint { dot, prev, hlc, total: None }, self.calendar.horizon)?;
+        let delta = basis.delta(
+            operation,
+            visible,
+            Mint { dot, prev, hlc, total: None },
+            self.calendar.horizon,
+        )?;
         checks.check_content(visible, &delta, basis.offline.is_none())?;
         let bytes = delta.encode();
-        self.amplification.add(cx.now.instant, cx.tenant, bytes.len().saturating_sub(operation.bytes_count()))?;
+        self.amplification.add(
+            cx.now.instant,
+            cx.tenant,
+            bytes.len().saturating_sub(operation.bytes_count()),
+        )?;
         checks.take_space(visible, &delta, &mut self.last_space, &self.quotas)?;
 
         if basis.is_mint {
             self.minter.note_used(dot);
             let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
-            let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: Some(bytes) };
+            let ack = ReplicaEffect::Ack {
+                to: cx.from,
+                partition: cx.partition,
+                lsn,
+                minted: Some(bytes),
+            };
             self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
             return Ok(());
         }
@@ -175,7 +203,12 @@ impl<T: Clone> Replica<T> {
 }
 
 /// Returns the delta of an operation on the object `visible`.
-fn bound(operation: &Operation, observed: Option<&Context>, visible: &Object, mint: Mint) -> Result<Object, Refusal> {
+fn bound(
+    operation: &Operation,
+    observed: Option<&Context>,
+    visible: &Object,
+    mint: Mint,
+) -> Result<Object, Refusal> {
     check_additions(operation, visible, mint)?;
     bind_seen(operation, &mint, visible, observed.unwrap_or(visible.context())).map_err(invalid)
 }
@@ -196,7 +229,11 @@ fn check_additions(operation: &Operation, visible: &Object, mint: Mint) -> Resul
 fn check_addition(total: u64, amount: u64) -> Result<(), Refusal> {
     let max = LARGE_TOTAL_MAX.saturating_sub(total).max(SMALL_AMOUNT_MAX);
     if amount > max {
-        return Err(Refusal::Request(RequestError::Limit { limit: "addition".into(), actual: amount, max }));
+        return Err(Refusal::Request(RequestError::Limit {
+            limit: "addition".into(),
+            actual: amount,
+            max,
+        }));
     }
     Ok(())
 }
@@ -206,9 +243,12 @@ fn check_addition(total: u64, amount: u64) -> Result<(), Refusal> {
 fn removes_part(operation: &Operation) -> bool {
     match operation {
         Operation::MapUpdate { operation, .. } => {
-            matches!(**operation, Operation::Replace { .. } | Operation::Delete) || removes_part(operation)
+            matches!(**operation, Operation::Replace { .. } | Operation::Delete)
+                || removes_part(operation)
         }
-        Operation::Patch(patch) => patch.is_whole() || patch.parts().any(|(_, part)| !part.brings_content()),
+        Operation::Patch(patch) => {
+            patch.is_whole() || patch.parts().any(|(_, part)| !part.brings_content())
+        }
         Operation::Disable
         | Operation::SetRemove { .. }
         | Operation::SetClear
@@ -258,17 +298,30 @@ mod tests {
         let healed = first.clone();
         let third_replica = merge(&first, &second);
         let elements = |object: &Object| {
-            let View::Set(elements) = object.view(Conflict::Siblings, WallTime(0)) else { panic!("{object:?}") };
+            let View::Set(elements) = object.view(Conflict::Siblings, WallTime(0)) else {
+                panic!("{object:?}")
+            };
             elements.len()
         };
         let going_on = add(3, 20, healed.context().max(STORE), &healed);
-        assert_eq!(elements(&merge(&third_replica, &going_on)), 2, "the second add is taken for removed");
+        assert_eq!(
+            elements(&merge(&third_replica, &going_on)),
+            2,
+            "the second add is taken for removed"
+        );
     }
 
     #[test]
     fn a_replica_that_lacks_an_addition_does_not_delete_a_counter_for_a_client_that_saw_it() {
-        let mint = |n| Mint { dot: Dot { actor: STORE, n }, prev: n - 1, hlc: Hlc::default(), total: None };
-        let count = |n, visible: &Object| bound(&Operation::CounterAdd { by: 1 }, None, visible, mint(n)).unwrap();
+        let mint = |n| Mint {
+            dot: Dot { actor: STORE, n },
+            prev: n - 1,
+            hlc: Hlc::default(),
+            total: None,
+        };
+        let count = |n, visible: &Object| {
+            bound(&Operation::CounterAdd { by: 1 }, None, visible, mint(n)).unwrap()
+        };
         let behind = count(1, &Object::default());
         let seen = merge(&behind, &count(2, &behind));
         let basis = Basis {
@@ -280,19 +333,33 @@ mod tests {
         };
         let check = |visible| basis.check(&Operation::Delete, visible, Day::NONE);
         let empty = Object::default();
-        assert_eq!([&empty, &behind, &seen].map(check), [Err(Refusal::Behind), Err(Refusal::Behind), Ok(())]);
-        assert!(merge(&seen, &bound(&Operation::Delete, basis.observed, &seen, mint(3)).unwrap()).is_vacant());
+        assert_eq!(
+            [&empty, &behind, &seen].map(check),
+            [Err(Refusal::Behind), Err(Refusal::Behind), Ok(())]
+        );
+        assert!(
+            merge(&seen, &bound(&Operation::Delete, basis.observed, &seen, mint(3)).unwrap())
+                .is_vacant()
+        );
     }
 
     #[test]
     fn large_additions_leave_capacity_for_small_ones() {
         let count = |by, n, visible: &Object| {
-            let mint = Mint { dot: Dot { actor: STORE, n }, prev: n - 1, hlc: Hlc::default(), total: None };
+            let mint = Mint {
+                dot: Dot { actor: STORE, n },
+                prev: n - 1,
+                hlc: Hlc::default(),
+                total: None,
+            };
             bound(&Operation::CounterAdd { by }, None, visible, mint)
         };
         for by in [i64::MAX, i64::MIN] {
             let first = count(by, 1, &Object::default()).unwrap();
-            assert!(matches!(count(by, 2, &first), Err(Refusal::Request(RequestError::Limit { .. }))));
+            assert!(matches!(
+                count(by, 2, &first),
+                Err(Refusal::Request(RequestError::Limit { .. }))
+            ));
             assert!(count(by.signum() << 24, 2, &first).is_ok());
         }
     }

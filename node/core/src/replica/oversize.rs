@@ -39,7 +39,8 @@ impl Oversize {
 
     /// Returns whether the object of a suspect is oversized. If not, the key is no suspect any more.
     pub(super) fn confirms(&mut self, key: &RowKey, object: &Object, limits: &Limits) -> bool {
-        let is_oversized = object.weight() > limits.object_bytes_max.saturating_mul(OVERSIZE_FACTOR);
+        let is_oversized =
+            object.weight() > limits.object_bytes_max.saturating_mul(OVERSIZE_FACTOR);
         if !is_oversized {
             self.suspects.remove(key);
         }

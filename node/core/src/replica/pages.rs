@@ -34,7 +34,9 @@ pub(super) fn response(
         return losses::keys(&page);
     }
     match (rows(page), key) {
-        (PeerResponse::Rows { rows, finished }, Some(key)) => request.response(rows, finished, key, weight),
+        (PeerResponse::Rows { rows, finished }, Some(key)) => {
+            request.response(rows, finished, key, weight)
+        }
         (response, _) => response,
     }
 }

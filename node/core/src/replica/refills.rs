@@ -31,9 +31,16 @@ pub(crate) struct DurableRefills(Arc<RefillCounts>);
 
 impl DurableRefills {
     /// Returns how often this incarnation of a node has refilled a partition.
-    pub(crate) fn count(&self, node: NodeId, partition: Partition, incarnation: Actor) -> RefillCount {
+    pub(crate) fn count(
+        &self,
+        node: NodeId,
+        partition: Partition,
+        incarnation: Actor,
+    ) -> RefillCount {
         let noted = self.0.get(&(node, partition));
-        noted.filter(|store| store.incarnation == incarnation).map_or_else(RefillCount::default, |c| c.refill)
+        noted
+            .filter(|store| store.incarnation == incarnation)
+            .map_or_else(RefillCount::default, |c| c.refill)
     }
 
     /// Returns the latest store generation of a node that is noted for a partition.
@@ -65,10 +72,16 @@ impl Refills {
         let bad = |error: codec::CodecError| damaged(error.to_string());
         let entries: Vec<(NodeId, Partition, StoreGeneration)> = match version {
             VERSION => codec::decode(body).map_err(bad)?,
-            other => return Err(damaged(format!("unsupported version {other}; this build reads {VERSION}"))),
+            other => {
+                return Err(damaged(format!(
+                    "unsupported version {other}; this build reads {VERSION}"
+                )));
+            }
         };
-        let noted: RefillCounts =
-            entries.into_iter().map(|(node, partition, store)| ((node, partition), store)).collect();
+        let noted: RefillCounts = entries
+            .into_iter()
+            .map(|(node, partition, store)| ((node, partition), store))
+            .collect();
         let durable = DurableRefills(Arc::new(noted.clone()));
         let opened = Self { durable, noted, writing: None };
         if opened.bytes() != stored {
@@ -78,7 +91,12 @@ impl Refills {
     }
 
     /// Notes a store generation if it is later than the known one. Returns whether the counts must be written.
-    pub(crate) fn note(&mut self, node: NodeId, partition: Partition, store: StoreGeneration) -> bool {
+    pub(crate) fn note(
+        &mut self,
+        node: NodeId,
+        partition: Partition,
+        store: StoreGeneration,
+    ) -> bool {
         let is_later = self.noted.get(&(node, partition)).is_none_or(|known| *known < store);
         if is_later {
             self.noted.insert((node, partition), store);
@@ -88,7 +106,11 @@ impl Refills {
 
     /// Encodes the counts for storage.
     pub(crate) fn bytes(&self) -> Bytes {
-        let counts: Vec<_> = self.noted.iter().map(|(&(node, partition), &store)| (node, partition, store)).collect();
+        let counts: Vec<_> = self
+            .noted
+            .iter()
+            .map(|(&(node, partition), &store)| (node, partition, store))
+            .collect();
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&codec::encode(&counts));
         bytes.into()
@@ -141,7 +163,10 @@ mod tests {
         assert_eq!(refills.durable.count(NODE, PARTITION, Actor(5)), RefillCount(1));
         let again = Refills::open(Some(&refills.bytes())).unwrap();
         assert_eq!(again.durable.count(NODE, PARTITION, Actor(5)), RefillCount(1));
-        assert_eq!(again.durable.count(NODE, Partition { index: 8, ..PARTITION }, Actor(5)), RefillCount(0));
+        assert_eq!(
+            again.durable.count(NODE, Partition { index: 8, ..PARTITION }, Actor(5)),
+            RefillCount(0)
+        );
         assert_eq!(again.durable.count(NodeId(2), PARTITION, Actor(5)), RefillCount(0));
     }
 
@@ -154,7 +179,10 @@ mod tests {
         assert!(!refills.note(NODE, PARTITION, store_generation(0, 5, 9)));
         let again = Refills::open(Some(&refills.bytes())).unwrap();
         assert_eq!(again.durable.count(NODE, PARTITION, Actor(5)), RefillCount(0));
-        assert_eq!(again.durable.0.values().copied().collect::<Vec<_>>(), [store_generation(1, 3, 0)]);
+        assert_eq!(
+            again.durable.0.values().copied().collect::<Vec<_>>(),
+            [store_generation(1, 3, 0)]
+        );
     }
 
     #[test]

@@ -100,11 +100,15 @@ impl Need {
             ReplicaRequest::Watch(WatchRequest::Show { place, .. }) => {
                 Some(Self::Shown(RowKey::new(incoming.partition, place)))
             }
-            ReplicaRequest::Vote { place, .. } => Some(Self::Vote(RowKey::new(incoming.partition, place))),
+            ReplicaRequest::Vote { place, .. } => {
+                Some(Self::Vote(RowKey::new(incoming.partition, place)))
+            }
             ReplicaRequest::Get { place, .. }
             | ReplicaRequest::Validate { place, .. }
             | ReplicaRequest::Mint { place, .. }
-            | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(incoming.partition, place))),
+            | ReplicaRequest::Bind { place, .. } => {
+                Some(Self::Object(RowKey::new(incoming.partition, place)))
+            }
             ReplicaRequest::ChangedKeys(request) => request.reads_keys().then_some(Self::Scan),
             ReplicaRequest::Scan(_) | ReplicaRequest::Lookup(_) => Some(Self::Scan),
             ReplicaRequest::Apply { .. }
@@ -114,7 +118,9 @@ impl Need {
             | ReplicaRequest::Batch { .. }
             | ReplicaRequest::Propose(_)
             | ReplicaRequest::Watch(
-                WatchRequest::Changes { .. } | WatchRequest::PartitionChanges { .. } | WatchRequest::Cancel { .. },
+                WatchRequest::Changes { .. }
+                | WatchRequest::PartitionChanges { .. }
+                | WatchRequest::Cancel { .. },
             ) => None,
         }
     }
@@ -165,7 +171,10 @@ impl<T> Scheduler<T> {
             Need::Shown(_) | Need::Scan => !queue.queues[need.queue()].is_empty(),
         });
         let is_ready = !self.held.waits_for_store(gate, tenant, &need);
-        if is_ready && !is_behind_others && (gate.quantum.has_time() || matches!(need, Need::Vote(_))) {
+        if is_ready
+            && !is_behind_others
+            && (gate.quantum.has_time() || matches!(need, Need::Vote(_)))
+        {
             return Some(Released::Served(incoming));
         }
 
@@ -185,9 +194,13 @@ impl<T> Scheduler<T> {
             Arrival::New => requests.len(),
             Arrival::Resumed => {
                 // A request whose row was evicted comes back a second time, and is older than those that have stayed.
-                let has_stayed = |queued: &Queued<T>| queued.since < gate.now && queued.need == need;
+                let has_stayed =
+                    |queued: &Queued<T>| queued.since < gate.now && queued.need == need;
                 let end = requests.partition_point(|queued| queued.arrival == arrival);
-                is_behind_others.then(|| requests.range(..end).position(has_stayed)).flatten().unwrap_or(end)
+                is_behind_others
+                    .then(|| requests.range(..end).position(has_stayed))
+                    .flatten()
+                    .unwrap_or(end)
             }
         };
         requests.insert(index, Queued { since: gate.now, arrival, need, incoming });
@@ -212,7 +225,11 @@ impl<T> Scheduler<T> {
         if queue.is_idle() {
             self.queues.remove(&tenant);
         }
-        Some(if incoming.deadline < gate.now { Released::Expired(incoming) } else { Released::Served(incoming) })
+        Some(if incoming.deadline < gate.now {
+            Released::Expired(incoming)
+        } else {
+            Released::Served(incoming)
+        })
     }
 
     /// Asks for tickets for the requests that can go on. Call it after each completion of the store, and at `next_deadline`.
@@ -230,7 +247,10 @@ impl<T> Scheduler<T> {
     pub(super) fn wake_subjects(&mut self, gate: &mut Gate<'_>, credential: u64) {
         let Some(cursor) = self.cursors.remove(&credential) else { return };
         let (first, last) = cursor.credential_range().into_inner();
-        let subjects = self.queues.range((Excluded(cursor), Included(last))).chain(self.queues.range(first..=cursor));
+        let subjects = self
+            .queues
+            .range((Excluded(cursor), Included(last)))
+            .chain(self.queues.range(first..=cursor));
         for (tenant, queue) in subjects.take(HEADS_MAX) {
             self.cursors.insert(credential, *tenant);
             if queue.ready_kind(&self.held, gate, *tenant).is_some() {
@@ -240,7 +260,10 @@ impl<T> Scheduler<T> {
     }
 
     /// Removes and returns the waiting requests that `is_taken` selects.
-    pub(super) fn take_if(&mut self, is_taken: impl Fn(&IncomingRequest<T>) -> bool) -> Vec<IncomingRequest<T>> {
+    pub(super) fn take_if(
+        &mut self,
+        is_taken: impl Fn(&IncomingRequest<T>) -> bool,
+    ) -> Vec<IncomingRequest<T>> {
         let mut taken = Vec::new();
         for queue in self.queues.values_mut() {
             for kind in 0..queue.queues.len() {
@@ -280,7 +303,8 @@ impl<T> Scheduler<T> {
 
     /// Stops counting the responses that have left.
     pub(super) fn on_synced(&mut self, synced: Lsn) {
-        while let Some((_, tenant, bytes)) = self.unsynced.pop_front_if(|(lsn, ..)| *lsn <= synced) {
+        while let Some((_, tenant, bytes)) = self.unsynced.pop_front_if(|(lsn, ..)| *lsn <= synced)
+        {
             self.held.unsynced.remove(tenant, bytes);
         }
     }
@@ -305,7 +329,8 @@ impl StoreShares {
         match need {
             Need::Scan => self.scans.of(tenant).has_reached(SCANS_COUNT_MAX),
             Need::Object(key) | Need::Shown(key) | Need::Vote(key) => {
-                self.unsynced.of(tenant).has_reached(UNSYNCED_BYTES_MAX) || (gate.lacks_row)(tenant, key)
+                self.unsynced.of(tenant).has_reached(UNSYNCED_BYTES_MAX)
+                    || (gate.lacks_row)(tenant, key)
             }
         }
     }
@@ -322,9 +347,11 @@ impl<T> TenantQueue<T> {
 
     /// Returns the queue with the oldest request that can go on, or has expired.
     fn ready_kind(&self, held: &StoreShares, gate: &Gate<'_>, tenant: Tenant) -> Option<usize> {
-        let ready = self.queues.iter().filter_map(VecDeque::front).filter(|Queued { need, incoming, .. }| {
-            incoming.deadline < gate.now || !held.waits_for_store(gate, tenant, need)
-        });
+        let ready = self.queues.iter().filter_map(VecDeque::front).filter(
+            |Queued { need, incoming, .. }| {
+                incoming.deadline < gate.now || !held.waits_for_store(gate, tenant, need)
+            },
+        );
         ready.min_by_key(|queued| queued.since).map(|queued| queued.need.queue())
     }
 

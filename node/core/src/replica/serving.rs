@@ -16,7 +16,9 @@ use shoal_protocol::object::{Digest, Footprint, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{ShownRow, WatchRequest, WatchResponse};
-use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
+use shoal_storage::{
+    DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition,
+};
 
 use super::backpressure::queue::Passage;
 use super::backpressure::space::{ROW_BYTES, check_space};
@@ -82,7 +84,12 @@ impl<T> RequestContext<'_, T> {
 
 impl<T: Clone> Replica<T> {
     /// Handles a request.
-    pub fn handle_request(&mut self, now: Now, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
+    pub fn handle_request(
+        &mut self,
+        now: Now,
+        incoming: IncomingRequest<T>,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) {
         if self.store.is_serving() {
             self.serve_scheduled(now, incoming, Arrival::New, out);
         } else {
@@ -91,7 +98,12 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Serves the requests that waited for `key`. The first one needs no quantum, so that the row was not read in vain.
-    pub(super) fn resume_parked(&mut self, now: Now, key: &RowKey, out: &mut Vec<ReplicaEffect<T>>) {
+    pub(super) fn resume_parked(
+        &mut self,
+        now: Now,
+        key: &RowKey,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) {
         let mut requests = self.parked.take(key).into_iter();
         let bytes = self.store.cached_bytes(key);
         if bytes > 0
@@ -143,11 +155,15 @@ impl<T: Clone> Replica<T> {
         out: &mut Vec<ReplicaEffect<T>>,
     ) {
         let may_wait = |tenant| {
-            !self.quantum.has_time() || self.scheduler.knows(tenant) || self.parked.is_full_for(now.instant, tenant)
+            !self.quantum.has_time()
+                || self.scheduler.knows(tenant)
+                || self.parked.is_full_for(now.instant, tenant)
         };
         match incoming.tenant {
             Some(tenant) if may_wait(tenant) => {
-                let released = self.at_gate(now, |scheduler, gate| scheduler.admit(gate, tenant, incoming, arrival));
+                let released = self.at_gate(now, |scheduler, gate| {
+                    scheduler.admit(gate, tenant, incoming, arrival)
+                });
                 if let Some(released) = released {
                     self.release(now, released, out);
                 }
@@ -159,15 +175,25 @@ impl<T: Clone> Replica<T> {
     fn release(&mut self, now: Now, released: Released<T>, out: &mut Vec<ReplicaEffect<T>>) {
         match released {
             Released::Served(incoming) => self.serve(now, incoming, out),
-            Released::Refused(incoming) => out.push(refuse(incoming.from, Refusal::overloaded(Resource::Cpu))),
+            Released::Refused(incoming) => {
+                out.push(refuse(incoming.from, Refusal::overloaded(Resource::Cpu)))
+            }
             Released::Expired(incoming) => out.push(ReplicaEffect::Dropped { to: incoming.from }),
         }
     }
 
-    fn at_gate<R>(&mut self, now: Now, run: impl FnOnce(&mut Scheduler<T>, &mut Gate<'_>) -> R) -> R {
-        let lacks_row =
-            |tenant, key: &RowKey| self.parked.is_full_for(now.instant, tenant) && self.store.cached_bytes(key) == 0;
-        run(&mut self.scheduler, &mut Gate { now: now.instant, quantum: &mut self.quantum, lacks_row: &lacks_row })
+    fn at_gate<R>(
+        &mut self,
+        now: Now,
+        run: impl FnOnce(&mut Scheduler<T>, &mut Gate<'_>) -> R,
+    ) -> R {
+        let lacks_row = |tenant, key: &RowKey| {
+            self.parked.is_full_for(now.instant, tenant) && self.store.cached_bytes(key) == 0
+        };
+        run(
+            &mut self.scheduler,
+            &mut Gate { now: now.instant, quantum: &mut self.quantum, lacks_row: &lacks_row },
+        )
     }
 
     fn serve(&mut self, now: Now, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
@@ -209,7 +235,8 @@ impl<T: Clone> Replica<T> {
             self.writes.charge(incoming.tenant.into(), passage, cost);
         }
         if let Some(tenant) = incoming.tenant.filter(|_| bytes >= COUNTED_BYTES) {
-            let shows = matches!(incoming.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
+            let shows =
+                matches!(incoming.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
             if shows && self.unsynced.len() > unsynced_count {
                 self.scheduler.on_response(tenant, self.unsynced.last_lsn(), bytes);
             }
@@ -231,7 +258,8 @@ impl<T: Clone> Replica<T> {
         out: &mut Vec<ReplicaEffect<T>>,
     ) -> Result<(), Unserved> {
         let IncomingRequest { deadline, partition, tenant, .. } = *incoming;
-        let cx = RequestContext { now, from: incoming.from.clone(), deadline, partition, tenant, out };
+        let cx =
+            RequestContext { now, from: incoming.from.clone(), deadline, partition, tenant, out };
         let key = |place: &Place| RowKey::new(partition, place);
 
         let is_mint = matches!(incoming.request, ReplicaRequest::Mint { .. });
@@ -241,36 +269,71 @@ impl<T: Clone> Replica<T> {
                 &key(place),
                 WantedCopy { have: *have, bytes_max: *bytes_max, footprint: footprint.as_ref() },
             ),
-            ReplicaRequest::Validate { place, delta, visitor, must_win, has_read } => self.validate(
-                cx,
-                &key(place),
-                delta,
-                WriterTerms { visitor: *visitor, must_win: *must_win, has_read: *has_read },
-            ),
+            ReplicaRequest::Validate { place, delta, visitor, must_win, has_read } => self
+                .validate(
+                    cx,
+                    &key(place),
+                    delta,
+                    WriterTerms { visitor: *visitor, must_win: *must_win, has_read: *has_read },
+                ),
             ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused } => {
                 self.free_author(cx, &key(place), delta)
             }
-            ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), delta, *cause),
-            ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind, offline }
-            | ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline } => {
+            ReplicaRequest::Apply { place, delta, cause } => {
+                self.join(cx, &key(place), delta, *cause)
+            }
+            ReplicaRequest::Mint {
+                place,
+                operation,
+                expires_at,
+                observed,
+                dated_after,
+                is_blind,
+                offline,
+            }
+            | ReplicaRequest::Bind {
+                place,
+                operation,
+                expires_at,
+                observed,
+                dated_after,
+                is_blind,
+                offline,
+            } => {
                 operation.expire_values_by_default(*expires_at);
                 let observed = observed.as_deref();
                 let offline = offline.as_deref();
-                let basis = Basis { observed, dated_after: *dated_after, is_blind: *is_blind, offline, is_mint };
+                let basis = Basis {
+                    observed,
+                    dated_after: *dated_after,
+                    is_blind: *is_blind,
+                    offline,
+                    is_mint,
+                };
                 self.bind(cx, &key(place), operation, basis)
             }
-            ReplicaRequest::StoreHint { target, place, delta } => {
-                self.join(cx, &HintKey { target: *target, place }.row_key(partition), delta, ApplyCause::Handoff)
+            ReplicaRequest::StoreHint { target, place, delta } => self.join(
+                cx,
+                &HintKey { target: *target, place }.row_key(partition),
+                delta,
+                ApplyCause::Handoff,
+            ),
+            ReplicaRequest::Held { target, place } => self.read(
+                cx,
+                &HintKey { target: *target, place }.row_key(partition),
+                WantedCopy::default(),
+            ),
+            ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max }) => {
+                self.show(cx, &key(place), *bytes_max)
             }
-            ReplicaRequest::Held { target, place } => {
-                self.read(cx, &HintKey { target: *target, place }.row_key(partition), WantedCopy::default())
-            }
-            ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max }) => self.show(cx, &key(place), *bytes_max),
             &mut ReplicaRequest::Watch(
                 ref watch @ (WatchRequest::Changes { after, wait_ms, watch_number, .. }
                 | WatchRequest::PartitionChanges { after, wait_ms, watch_number, .. }),
             ) => {
-                let wait = WatchEnd { until: now.instant + Duration::from_millis(wait_ms.into()), watch_number };
+                let wait = WatchEnd {
+                    until: now.instant + Duration::from_millis(wait_ms.into()),
+                    watch_number,
+                };
                 self.watch(cx, watch, after, wait);
                 Ok(())
             }
@@ -280,9 +343,9 @@ impl<T: Clone> Replica<T> {
             }
             ReplicaRequest::Vote { place, request } => self.vote(cx, &key(place), request),
             // The node gives these to its proposer or its coordinator, or takes them apart.
-            ReplicaRequest::Propose(_) | ReplicaRequest::Batch { .. } | ReplicaRequest::Relay { .. } => {
-                Err(Refusal::Malformed.into())
-            }
+            ReplicaRequest::Propose(_)
+            | ReplicaRequest::Batch { .. }
+            | ReplicaRequest::Relay { .. } => Err(Refusal::Malformed.into()),
             ReplicaRequest::Lookup(lookup) => self.look_up(cx, lookup),
             ReplicaRequest::ChangedKeys(request) => {
                 self.list_changes(cx, *request);
@@ -304,7 +367,11 @@ impl<T: Clone> Replica<T> {
     ) -> Result<(), Unserved> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let excerpt = footprint.map(|footprint| visible.object().excerpt(footprint).encode());
-        let digest = if let Some(excerpt) = &excerpt { visible.digest_of(excerpt) } else { visible.digest() };
+        let digest = if let Some(excerpt) = &excerpt {
+            visible.digest_of(excerpt)
+        } else {
+            visible.digest()
+        };
         let response = match digest {
             None => PeerResponse::Refused(Refusal::NotSynced),
             Some(digest) if have == Some(digest) => PeerResponse::Same,
@@ -319,7 +386,12 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Responds to a watch with the object and its position in the change feed.
-    fn show(&mut self, cx: RequestContext<'_, T>, key: &RowKey, bytes_max: Option<u32>) -> Result<(), Unserved> {
+    fn show(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        bytes_max: Option<u32>,
+    ) -> Result<(), Unserved> {
         // A row that was removed has no lsn any more. Its watch still needs a response that is newer than its last
         // change.
         let place = key.place();
@@ -331,7 +403,8 @@ impl<T: Clone> Replica<T> {
         let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
         let object = bytes_max.is_none_or(|max| bytes <= max).then_some(object);
         let Place { collection, key, .. } = place;
-        let row = ShownRow { collection, key, object, digest, bytes, at: self.mark(lsn.max(limit)) };
+        let row =
+            ShownRow { collection, key, object, digest, bytes, at: self.mark(lsn.max(limit)) };
         let response = PeerResponse::Watch(WatchResponse::Shown(Box::new(row)));
         self.leave_at(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
         Ok(())
@@ -365,14 +438,20 @@ impl<T: Clone> Replica<T> {
         if is_write || is_hint_partition(partition) {
             check_actor(&delta, self.calendar)?;
         }
-        if (cause == ApplyCause::Write || is_new_hint) && self.oversize.suspects(key, &delta, &self.limits) {
+        if (cause == ApplyCause::Write || is_new_hint)
+            && self.oversize.suspects(key, &delta, &self.limits)
+        {
             let checks = self.write_checks(&cx, key, true);
             let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
             if self.oversize.confirms(key, visible.object(), &self.limits) {
                 checks.check_fit(visible.object(), &delta)?;
             }
         }
-        if is_write && now.instant < self.checks_dates_until && self.store.is_lww(key) && delta.has_value() {
+        if is_write
+            && now.instant < self.checks_dates_until
+            && self.store.is_lww(key)
+            && delta.has_value()
+        {
             match cx.load(&mut self.store, key, &mut self.store_effects) {
                 Ok(mut visible) => check_date(visible.object(), &delta, false, now.wall)?,
                 // A damaged row hides nothing.
@@ -432,7 +511,12 @@ impl<T: Clone> Replica<T> {
 
     /// Frees the author of an unused delta. Its dots are not stored: the other replicas would lack them, and they may
     /// cover values that the delta was to replace. The author's next delta on the key covers the unused dot.
-    fn free_author(&mut self, cx: RequestContext<'_, T>, key: &RowKey, dots: &Bytes) -> Result<(), Unserved> {
+    fn free_author(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        dots: &Bytes,
+    ) -> Result<(), Unserved> {
         let dots = Object::decode_shared(dots).map_err(|_| Refusal::Malformed)?;
         cx.out.push(ReplicaEffect::Respond { to: cx.from, response: PeerResponse::Same });
         if self.authors.covered(key, dots.context()) {
@@ -443,7 +527,10 @@ impl<T: Clone> Replica<T> {
 
     fn scan(&mut self, cx: RequestContext<'_, T>, scan: &PeerScan) {
         let id = self.store.scan(scan, &mut self.store_effects);
-        self.scans.insert(id, super::RunningScan { from: cx.from, tenant: cx.tenant, request: scan.clone() });
+        self.scans.insert(
+            id,
+            super::RunningScan { from: cx.from, tenant: cx.tenant, request: scan.clone() },
+        );
         if let Some(tenant) = cx.tenant {
             self.scheduler.scan_began(tenant);
         }

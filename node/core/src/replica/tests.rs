@@ -16,13 +16,15 @@ use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
-use shoal_protocol::object::{Digest, DigestKey, Mint, Object, Operation, Totals, Value, Versioned, bind, merge};
+use shoal_protocol::object::{
+    Digest, DigestKey, Mint, Object, Operation, Totals, Value, Versioned, bind, merge,
+};
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::{Mark, WatchRequest, WatchResponse};
 use shoal_storage::{
-    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScanPage, ScanRow, ScannedRow, ScannedRows,
-    StoreBudget, StoreLeases, StoredRow, Visible,
+    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScanPage, ScanRow,
+    ScannedRow, ScannedRows, StoreBudget, StoreLeases, StoredRow, Visible,
 };
 
 use super::*;
@@ -55,8 +57,16 @@ impl Bench {
         let rows = RowsAt::default();
         let blobs = BTreeMap::new();
         let free_space = DiskSpace::Enough;
-        let recovered =
-            Recovered { created: true, cluster: None, leases, memtable, free_space, rows, blobs, damaged_records: 0 };
+        let recovered = Recovered {
+            created: true,
+            cluster: None,
+            leases,
+            memtable,
+            free_space,
+            rows,
+            blobs,
+            damaged_records: 0,
+        };
         let mut store = Store::new(budget, recovered, &mut Vec::new());
         store.set_digest_key(DigestKey([1; 32]), &mut Vec::new());
         let replica = Replica::new(1, store, Limits::default(), None).unwrap();
@@ -73,13 +83,20 @@ impl Bench {
         let deadline = self.now.instant + Duration::from_secs(60);
         let from = tenant;
         // The upper half of the number is the subject.
-        let tenant = Some(Tenant { credential: tenant % (1 << 32), subject: tenant >> 32, weight: self.weight });
+        let tenant = Some(Tenant {
+            credential: tenant % (1 << 32),
+            subject: tenant >> 32,
+            weight: self.weight,
+        });
         let incoming = IncomingRequest::new(from, deadline, PARTITION, tenant, request);
         self.replica.handle_request(self.now, incoming, &mut self.out);
     }
 
     fn get(&mut self, tenant: u64, key: u32) {
-        self.request(tenant, ReplicaRequest::Get { place: place(key), have: None, bytes_max: None, footprint: None });
+        self.request(
+            tenant,
+            ReplicaRequest::Get { place: place(key), have: None, bytes_max: None, footprint: None },
+        );
     }
 
     /// Writes a field of `bytes` into a map.
@@ -88,7 +105,13 @@ impl Bench {
         let delta = field(self.dots_count, bytes).encode();
         self.request(
             tenant,
-            ReplicaRequest::Validate { place: place(key), delta, visitor: None, must_win: false, has_read: false },
+            ReplicaRequest::Validate {
+                place: place(key),
+                delta,
+                visitor: None,
+                must_win: false,
+                has_read: false,
+            },
         );
     }
 
@@ -123,10 +146,20 @@ impl Bench {
     fn complete(&mut self, object: &Object) -> Vec<RowKey> {
         let mut loaded = Vec::new();
         let at = RowsAt::default();
-        let row = Some(RowRead::Found(StoredRow { object: object.encode(), lsn: Lsn(0), digest: Some(Digest(1)) }));
+        let row = Some(RowRead::Found(StoredRow {
+            object: object.encode(),
+            lsn: Lsn(0),
+            digest: Some(Digest(1)),
+        }));
         for read in self.reads() {
             let done = if let ReadEffect::Scan(request) = read {
-                StoreDone::Scanned(ScannedRows { id: request.id, rows: Vec::new(), suspect: None, finished: true, at })
+                StoreDone::Scanned(ScannedRows {
+                    id: request.id,
+                    rows: Vec::new(),
+                    suspect: None,
+                    finished: true,
+                    at,
+                })
             } else {
                 let ReadEffect::Load { keys } = read else { continue };
                 loaded.extend(keys.iter().cloned());
@@ -169,7 +202,11 @@ fn place(key: u32) -> Place {
 
 fn field(n: u64, bytes: usize) -> Object {
     let put = Operation::Put { value: Value::json("1".repeat(bytes)) };
-    delta(n, &Operation::MapUpdate { field: n.to_string(), operation: Box::new(put) }, &Object::default())
+    delta(
+        n,
+        &Operation::MapUpdate { field: n.to_string(), operation: Box::new(put) },
+        &Object::default(),
+    )
 }
 
 /// Returns a map of 3 MB.
@@ -179,7 +216,12 @@ fn large() -> Object {
 
 fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
     let total = Some(Totals { p: 1, n: 0 });
-    bind(operation, &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total }, seen).unwrap()
+    bind(
+        operation,
+        &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total },
+        seen,
+    )
+    .unwrap()
 }
 
 #[test]
@@ -190,7 +232,10 @@ fn a_full_disk_takes_a_little_read_repair_and_no_other_repair() {
             bench.replica.stored(bench.now, StoreDone::Space(free_space), &mut bench.out);
         }
         bench.out.clear();
-        bench.request(OTHER, ReplicaRequest::Apply { place: place(1), delta: field(1, bytes).encode(), cause });
+        bench.request(
+            OTHER,
+            ReplicaRequest::Apply { place: place(1), delta: field(1, bytes).encode(), cause },
+        );
         bench.responses(OTHER) != [&PeerResponse::Refused(Refusal::Full)]
     };
     assert!(is_taken(Some(DiskSpace::Low), ApplyCause::AntiEntropy, 10));
@@ -211,8 +256,10 @@ fn writes_that_another_replica_has_validated_cannot_grow_an_object_without_end()
         bench.responses(HOG).is_empty()
     };
 
-    let taken: Vec<_> =
-        (1..1_000).map(|n| field(n, 1_000)).filter(|write| is_taken(write, ApplyCause::Write)).collect();
+    let taken: Vec<_> = (1..1_000)
+        .map(|n| field(n, 1_000))
+        .filter(|write| is_taken(write, ApplyCause::Write))
+        .collect();
     assert!((20..200).contains(&taken.len()), "{}", taken.len());
     assert!(is_taken(&field(1_000, 1_000), ApplyCause::Handoff));
 
@@ -229,8 +276,13 @@ fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_validated() {
     let delta = delta(1, &Operation::Delete, &Object::default()).encode();
     bench.request(HOG, ReplicaRequest::Apply { place: place(1), delta, cause: ApplyCause::Write });
 
-    let rows = vec![LoadedRow { key: RowKey::new(PARTITION, &place(1)), row: Some(RowRead::Absent) }];
-    bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
+    let rows =
+        vec![LoadedRow { key: RowKey::new(PARTITION, &place(1)), row: Some(RowRead::Absent) }];
+    bench.replica.stored(
+        bench.now,
+        StoreDone::Loaded { rows, at: RowsAt::default() },
+        &mut bench.out,
+    );
     assert_eq!(bench.responses(HOG), [&PeerResponse::Refused(Refusal::Full)]);
 }
 
@@ -260,11 +312,20 @@ fn copies_of_a_changing_object_do_not_pile_up_before_a_sync() {
     }
     bench.complete(&large());
 
-    assert!((2..=12).contains(&bench.replica.unsynced.len()), "{} responses wait", bench.replica.unsynced.len());
+    assert!(
+        (2..=12).contains(&bench.replica.unsynced.len()),
+        "{} responses wait",
+        bench.replica.unsynced.len()
+    );
 
     bench.replica.view_changed(&mut bench.out);
-    let is_refused = |response: &&PeerResponse| **response == PeerResponse::Refused(Refusal::UnknownView);
-    let validated_count = bench.responses(HOG).iter().filter(|response| ***response == PeerResponse::Validated).count();
+    let is_refused =
+        |response: &&PeerResponse| **response == PeerResponse::Refused(Refusal::UnknownView);
+    let validated_count = bench
+        .responses(HOG)
+        .iter()
+        .filter(|response| ***response == PeerResponse::Validated)
+        .count();
     assert_eq!(bench.responses(HOG).into_iter().filter(is_refused).count() + validated_count, 100);
 }
 
@@ -309,7 +370,12 @@ fn the_watches_of_one_principal_do_not_keep_out_those_of_another() {
         let after = Some(Mark { store: Actor(9), lsn: Lsn(0) });
         bench.request(
             tenant,
-            ReplicaRequest::Watch(WatchRequest::Changes { place: place(0), after, wait_ms: 9_000, watch_number }),
+            ReplicaRequest::Watch(WatchRequest::Changes {
+                place: place(0),
+                after,
+                wait_ms: 9_000,
+                watch_number,
+            }),
         );
         !bench.responses(tenant).is_empty()
     };
@@ -324,7 +390,12 @@ fn a_watch_with_a_mark_beyond_the_feed_is_served_at_once() {
         let after = Some(Mark { lsn: Lsn(lsn), ..bench.replica.mark(Lsn(0)) });
         bench.request(
             HOG,
-            ReplicaRequest::Watch(WatchRequest::Changes { place: place(0), after, wait_ms: 9_000, watch_number: lsn }),
+            ReplicaRequest::Watch(WatchRequest::Changes {
+                place: place(0),
+                after,
+                wait_ms: 9_000,
+                watch_number: lsn,
+            }),
         );
         assert_eq!(bench.responses(HOG).len(), usize::from(lsn > 0));
     }
@@ -333,14 +404,21 @@ fn a_watch_with_a_mark_beyond_the_feed_is_served_at_once() {
 #[test]
 fn a_key_without_a_row_is_shown_as_newer_than_every_reported_change() {
     let mut bench = Bench::new();
-    let through =
-        bench.replica.store.apply(&RowKey::new(PARTITION, &place(1)), &field(1, 1), Bytes::new(), &mut Vec::new());
+    let through = bench.replica.store.apply(
+        &RowKey::new(PARTITION, &place(1)),
+        &field(1, 1),
+        Bytes::new(),
+        &mut Vec::new(),
+    );
     let leases = StoreLeases { lsns_end: 1 << 30, ..bench.replica.store.leases() };
     for done in [StoreDone::Leased(leases), StoreDone::Synced { through, wal_end: 1 }] {
         bench.replica.stored(bench.now, done, &mut Vec::new());
     }
 
-    bench.request(OTHER, ReplicaRequest::Watch(WatchRequest::Show { place: place(0), bytes_max: None }));
+    bench.request(
+        OTHER,
+        ReplicaRequest::Watch(WatchRequest::Show { place: place(0), bytes_max: None }),
+    );
     bench.complete(&Object::default());
     let [PeerResponse::Watch(WatchResponse::Shown(row))] = bench.responses(OTHER)[..] else {
         panic!("{:?}", bench.out)
@@ -368,10 +446,18 @@ fn a_page_ends_before_a_row_that_is_too_large_and_the_next_one_names_it() {
         object: vec![0; *bytes as usize].into(),
         lsn: Lsn(1),
     };
-    let page = |sizes: &[_]| ScanPage { rows: sizes.iter().map(row).collect(), finished: true, ..ScanPage::default() };
+    let page = |sizes: &[_]| ScanPage {
+        rows: sizes.iter().map(row).collect(),
+        finished: true,
+        ..ScanPage::default()
+    };
     let sizes = [(1, 9), (2, PAGE_OBJECT_BYTES_MAX + 1), (3, 9)];
-    assert!(matches!(pages::rows(page(&sizes)), PeerResponse::Rows { rows, finished: false } if rows.len() == 1));
-    assert!(matches!(pages::rows(page(&sizes[1..])), PeerResponse::TooLarge { key, .. } if key == place(2).key));
+    assert!(
+        matches!(pages::rows(page(&sizes)), PeerResponse::Rows { rows, finished: false } if rows.len() == 1)
+    );
+    assert!(
+        matches!(pages::rows(page(&sizes[1..])), PeerResponse::TooLarge { key, .. } if key == place(2).key)
+    );
 }
 
 #[test]
@@ -380,8 +466,9 @@ fn a_replica_is_stalled_while_its_writes_wait_and_none_is_synced() {
     bench.now.instant = bench.now.instant + Duration::from_secs(60);
     let delta = field(1, 1).encode();
     bench.request(HOG, ReplicaRequest::Apply { place: place(0), delta, cause: ApplyCause::Write });
-    let is_stalled_after =
-        |bench: &Bench, seconds| bench.replica.is_stalled(bench.now.instant + Duration::from_secs(seconds));
+    let is_stalled_after = |bench: &Bench, seconds| {
+        bench.replica.is_stalled(bench.now.instant + Duration::from_secs(seconds))
+    };
     assert!(!is_stalled_after(&bench, 19) && is_stalled_after(&bench, 20));
 
     let leases = StoreLeases { incarnation: Actor(9), lsns_end: 1 << 20 };

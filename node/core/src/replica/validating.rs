@@ -60,7 +60,10 @@ impl<T: Clone> Replica<T> {
         checks.take_space(object, &delta, &mut self.last_space, &self.quotas)?;
 
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
-        cx.out.push(ReplicaEffect::Respond { to: cx.from.clone(), response: PeerResponse::Validated });
+        cx.out.push(ReplicaEffect::Respond {
+            to: cx.from.clone(),
+            response: PeerResponse::Validated,
+        });
         let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: None };
         self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
         Ok(())
@@ -75,7 +78,15 @@ impl<T: Clone> Replica<T> {
     ) -> WriteChecks<'k> {
         let write = RowWrite::new(cx.tenant, key, &self.store);
         let is_lww = self.store.is_lww(key);
-        WriteChecks { key, write, is_lww, limits: self.limits, now: cx.now, calendar: self.calendar, has_read }
+        WriteChecks {
+            key,
+            write,
+            is_lww,
+            limits: self.limits,
+            now: cx.now,
+            calendar: self.calendar,
+            has_read,
+        }
     }
 }
 
@@ -104,7 +115,12 @@ impl WriteChecks<'_> {
     }
 
     /// Does the same, and checks the date.
-    pub(super) fn check_content(&self, current: &Object, delta: &Object, must_win: bool) -> Result<(), Refusal> {
+    pub(super) fn check_content(
+        &self,
+        current: &Object,
+        delta: &Object,
+        must_win: bool,
+    ) -> Result<(), Refusal> {
         self.check_fit(current, delta)?;
         if self.is_lww { check_date(current, delta, must_win, self.now.wall) } else { Ok(()) }
     }
@@ -123,7 +139,12 @@ impl WriteChecks<'_> {
 }
 
 /// Checks that no older value of an `lww` key hides the value of `delta`; see `Object::superseding`.
-pub(super) fn check_date(current: &Object, delta: &Object, must_win: bool, wall: WallTime) -> Result<(), Refusal> {
+pub(super) fn check_date(
+    current: &Object,
+    delta: &Object,
+    must_win: bool,
+    wall: WallTime,
+) -> Result<(), Refusal> {
     let later = current.superseding(delta, must_win, wall).filter(|_| !Rule::PutsWin.is_broken());
     later.map_or(Ok(()), |hlc| Err(Refusal::Request(RequestError::Superseded { hlc })))
 }
@@ -135,7 +156,11 @@ pub(super) fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refu
         return Err(Refusal::Behind);
     }
     let has_ended = !calendar.closed().is_none() && delta.is_of_ended_actor(calendar.closed());
-    if has_ended && !Rule::ActorsEnd.is_broken() { Err(Refusal::Request(RequestError::SessionExpired)) } else { Ok(()) }
+    if has_ended && !Rule::ActorsEnd.is_broken() {
+        Err(Refusal::Request(RequestError::SessionExpired))
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns whether an object has used more than three quarters of its size limit, or of the sessions that may

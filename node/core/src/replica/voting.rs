@@ -27,12 +27,19 @@ pub fn vote(
 ) -> Result<(Vote, Option<(Object, Bytes)>), Refusal> {
     let before = Standing::of(&Object::context_in(held).map_err(|_| Refusal::Malformed)?);
     let shown = |have| (before.accepted > have).then(|| held.clone());
-    let floor = if Rule::ClosedDaysTakeNoVotes.is_broken() { Epoch(0) } else { Epoch::floor(calendar.closed()) };
+    let floor = if Rule::ClosedDaysTakeNoVotes.is_broken() {
+        Epoch(0)
+    } else {
+        Epoch::floor(calendar.closed())
+    };
     let promised = before.promised.max(floor);
-    let refusal = (Vote { is_granted: false, standing: Standing { promised, ..before }, object: None }, None);
+    let refusal =
+        (Vote { is_granted: false, standing: Standing { promised, ..before }, object: None }, None);
 
     Ok(match request {
-        VoteRequest::Read { have } => (Vote { is_granted: true, standing: before, object: shown(*have) }, None),
+        VoteRequest::Read { have } => {
+            (Vote { is_granted: true, standing: before, object: shown(*have) }, None)
+        }
         VoteRequest::Prepare { epoch, have } => {
             if *epoch < promised || *epoch == promised && !Rule::EpochsAreUnique.is_broken() {
                 return Ok(refusal);
@@ -46,7 +53,8 @@ pub fn vote(
         VoteRequest::Accept { object: bytes } => {
             let object = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
             let standing = Standing::of(object.context());
-            let is_outdated = standing.accepted.epoch() < promised && !Rule::PromisesAreKept.is_broken();
+            let is_outdated =
+                standing.accepted.epoch() < promised && !Rule::PromisesAreKept.is_broken();
             if is_outdated || standing.accepted < before.accepted {
                 return Ok(refusal);
             }
@@ -75,24 +83,35 @@ impl<T: Clone> Replica<T> {
             return Ok(());
         };
 
-        let is_hidden = matches!(request, VoteRequest::Prepare { .. }) || visible.object().has_same_write(&delta);
+        let is_hidden = matches!(request, VoteRequest::Prepare { .. })
+            || visible.object().has_same_write(&delta);
 
         // A nearly full disk still lets existing keys be read, deleted and renewed.
         let is_new = Object::context_in(&held).is_ok_and(|context| context.is_empty());
-        let step = if free_space >= DiskSpace::Scarce && !is_new { BareStep::of(&held, &delta) } else { None };
-        if free_space >= DiskSpace::Low && step.is_none() && (is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES)
+        let step = if free_space >= DiskSpace::Scarce && !is_new {
+            BareStep::of(&held, &delta)
+        } else {
+            None
+        };
+        if free_space >= DiskSpace::Low
+            && step.is_none()
+            && (is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES)
         {
             return Err(Refusal::Full.into());
         }
         // While space is only scarce, other writes are limited by their senders' shares, but deletes are not.
-        let deletes =
-            || !is_new && delta.has_only_ledger() && Object::decode(&held).is_ok_and(|held| !held.has_only_ledger());
+        let deletes = || {
+            !is_new
+                && delta.has_only_ledger()
+                && Object::decode(&held).is_ok_and(|held| !held.has_only_ledger())
+        };
         if step == Some(BareStep::Continues) {
             // A refusal would keep keys blocked. The proposer limits the size of records.
         } else if free_space >= DiskSpace::Low || free_space == DiskSpace::Scarce && deletes() {
             self.last_space.grow(cx.tenant, bytes.len().saturating_sub(held.len()))?;
         } else if free_space == DiskSpace::Scarce {
-            let added = self.last_space.add(cx.tenant, key, (!is_new).then_some(held.len()), bytes.len());
+            let added =
+                self.last_space.add(cx.tenant, key, (!is_new).then_some(held.len()), bytes.len());
             // The proposer lets a stopped tenant renew its locks.
             if step.is_none() && (is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES) {
                 added?;

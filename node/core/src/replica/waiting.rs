@@ -68,7 +68,10 @@ impl<T> Parked<T> {
     }
 
     /// Removes and returns the requests that `is_taken` selects.
-    pub(crate) fn take_if(&mut self, is_taken: impl Fn(&IncomingRequest<T>) -> bool) -> Vec<IncomingRequest<T>> {
+    pub(crate) fn take_if(
+        &mut self,
+        is_taken: impl Fn(&IncomingRequest<T>) -> bool,
+    ) -> Vec<IncomingRequest<T>> {
         let mut taken = Vec::new();
         self.by_key.retain(|_, requests| {
             taken.extend(requests.extract_if(.., |incoming| is_taken(incoming)));
@@ -86,8 +89,10 @@ impl<T> Parked<T> {
 
     /// Returns whether a tenant has as many requests here as it may have. Others wait behind their rows.
     pub(crate) fn is_full_for(&self, now: Instant, tenant: Tenant) -> bool {
-        let large = self.large_rows.get(&tenant).filter(|(_, until)| now < self.shared_until.min(*until));
-        let count_max = large.map_or(TENANT_COUNT_MAX, |(bytes, _)| TENANT_BYTES_MAX.div_ceil(*bytes));
+        let large =
+            self.large_rows.get(&tenant).filter(|(_, until)| now < self.shared_until.min(*until));
+        let count_max =
+            large.map_or(TENANT_COUNT_MAX, |(bytes, _)| TENANT_BYTES_MAX.div_ceil(*bytes));
         self.len() >= count_max && self.counts.of(tenant).has_reached(count_max)
     }
 
@@ -140,7 +145,9 @@ impl<T> Unsynced<T> {
     /// Sends every response whose lsn is synced.
     pub(crate) fn release(&mut self, now: Instant, synced: Lsn, out: &mut Vec<ReplicaEffect<T>>) {
         self.moved_at = now;
-        out.extend(self.responses.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, response)| response));
+        out.extend(
+            self.responses.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, response)| response),
+        );
         if self.responses.is_empty() {
             self.responses.shrink_to(KEPT_COUNT);
         }

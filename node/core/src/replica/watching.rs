@@ -38,7 +38,12 @@ pub(super) struct WatchEnd {
 
 impl<T> Default for Watchers<T> {
     fn default() -> Self {
-        Self { watchers: BTreeMap::new(), shares: Shares::default(), ends: BTreeSet::new(), by_number: BTreeMap::new() }
+        Self {
+            watchers: BTreeMap::new(),
+            shares: Shares::default(),
+            ends: BTreeSet::new(),
+            by_number: BTreeMap::new(),
+        }
     }
 }
 
@@ -77,7 +82,9 @@ impl<T: Clone> Replica<T> {
             return out.push(refuse(from, Refusal::Storage));
         }
         // A watch with a forged mark beyond the feed would wake for each change, and never end.
-        let is_own = |mark: &Mark| mark.store == self.store.leases().incarnation && mark.lsn <= self.store.feed_end();
+        let is_own = |mark: &Mark| {
+            mark.store == self.store.leases().incarnation && mark.lsn <= self.store.feed_end()
+        };
         let Some(after) = after.filter(is_own) else {
             let through = self.store.watch_limit(partition, place, below);
             return out.push(self.empty_report(from, through, true));
@@ -92,9 +99,10 @@ impl<T: Clone> Replica<T> {
         if !waits {
             wait.until = deadline;
         }
-        let id = self
-            .store
-            .watch(NewWatch { partition, place, below, after: after.lsn, tenant, waits }, &mut self.store_effects);
+        let id = self.store.watch(
+            NewWatch { partition, place, below, after: after.lsn, tenant, waits },
+            &mut self.store_effects,
+        );
         self.watches.watchers.insert(id, (from, wait, tenant, bytes));
         self.watches.shares.add(tenant, bytes);
         self.watches.ends.insert((wait.until, id));
@@ -118,7 +126,8 @@ impl<T: Clone> Replica<T> {
             let through = self.mark(shortened.unwrap_or(through));
             let has_more = has_more || shortened.is_some();
             let places = keys.into_iter().map(|(key, lsn)| (key.place(), lsn));
-            let (collections, keys) = places.map(|(place, lsn)| (place.collection, (place.key, lsn))).unzip();
+            let (collections, keys) =
+                places.map(|(place, lsn)| (place.collection, (place.key, lsn))).unzip();
             let response = WatchResponse::Changed { keys, through, is_gap, collections, has_more };
             out.push(ReplicaEffect::Respond { to: from, response: PeerResponse::Watch(response) });
         }
@@ -146,7 +155,8 @@ impl<T: Clone> Replica<T> {
         let keys = Vec::new();
         let collections = Vec::new();
         let through = self.mark(through);
-        let response = WatchResponse::Changed { keys, through, is_gap, collections, has_more: true };
+        let response =
+            WatchResponse::Changed { keys, through, is_gap, collections, has_more: true };
         ReplicaEffect::Respond { to, response: PeerResponse::Watch(response) }
     }
 }
@@ -181,8 +191,15 @@ mod tests {
     #[test]
     fn a_report_of_long_names_ends_early_and_its_mark_stays_before_the_rest() {
         let change = |lsn: u64| {
-            let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: format!("{lsn:0500}").into() };
-            (RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 0 }, &place), Lsn(lsn))
+            let place = Place {
+                keyspace: KeyspaceId(1),
+                collection: "c".into(),
+                key: format!("{lsn:0500}").into(),
+            };
+            (
+                RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 0 }, &place),
+                Lsn(lsn),
+            )
         };
         let mut keys: Vec<_> = (1..=256).rev().map(change).collect();
         let through = shorten(&mut keys).unwrap();

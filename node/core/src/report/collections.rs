@@ -14,18 +14,24 @@ use crate::coordinator::Coordinator;
 
 impl<T: Copy> ReportView<'_, T> {
     /// Returns the largest collections in descending order, with the names of their keyspaces.
-    pub(super) fn largest_collections(&self) -> impl Iterator<Item = (&KeyspaceName, &SizedCollection)> {
+    pub(super) fn largest_collections(
+        &self,
+    ) -> impl Iterator<Item = (&KeyspaceName, &SizedCollection)> {
         // Each collection is in one partition, so none is listed twice.
         let mut largest: Vec<_> = self.stores.largest.iter().collect();
         largest.sort_by_key(|one| Reverse(one.bytes));
-        let named =
-            largest.into_iter().filter_map(|one| Some((&self.view.metadata.keyspace_by_id(one.keyspace)?.name, one)));
+        let named = largest
+            .into_iter()
+            .filter_map(|one| Some((&self.view.metadata.keyspace_by_id(one.keyspace)?.name, one)));
         named.take(LARGEST_COUNT)
     }
 
     /// Returns those of the largest collections that this node warns of.
-    pub(super) fn large_collections(&self) -> impl Iterator<Item = (&KeyspaceName, &SizedCollection)> {
-        self.largest_collections().filter(|(_, one)| one.bytes > self.view.own.collection_warning_bytes)
+    pub(super) fn large_collections(
+        &self,
+    ) -> impl Iterator<Item = (&KeyspaceName, &SizedCollection)> {
+        self.largest_collections()
+            .filter(|(_, one)| one.bytes > self.view.own.collection_warning_bytes)
     }
 
     /// Returns one warning for each large collection. Replicas with equal settings give the same text.
@@ -42,7 +48,11 @@ impl<T: Copy> ReportView<'_, T> {
     }
 
     /// Returns one warning for each hot key or collection. All coordinators give the same text.
-    pub(super) fn hot_warnings(&self, now: Instant, audience: Audience) -> impl Iterator<Item = String> {
+    pub(super) fn hot_warnings(
+        &self,
+        now: Instant,
+        audience: Audience,
+    ) -> impl Iterator<Item = String> {
         Coordinator::hot_spots(&self.coordinators, now).into_iter().filter_map(move |hot| {
             let info = self.view.metadata.keyspace_by_id(hot.keyspace)?;
             let any = Partition { class: info.spec.class, index: 0 };

@@ -27,25 +27,36 @@ impl OperatorView<'_> {
         };
         // The request names the key, which must not leave a confined area.
         let regions: Vec<_> = rings.iter().flat_map(|ring| ring.regions(partition.class)).collect();
-        let inside = self.known_nodes().into_keys().filter(|node| regions.contains(&rings.region_of(*node)));
+        let inside =
+            self.known_nodes().into_keys().filter(|node| regions.contains(&rings.region_of(*node)));
         holders.iter().copied().map(Respondent::of).chain(inside.flat_map(kept)).collect()
     }
 
     /// Combines the responses.
     pub(super) fn explanation(&self, partition: Partition, responses: &Responses) -> Explanation {
-        let owners = self.rings.map(|rings| (rings.owners(partition), rings.target().preference(partition)));
-        let (holders, preference) = owners.map_or_else(Default::default, |(all, list)| (all, list.clone()));
+        let owners =
+            self.rings.map(|rings| (rings.owners(partition), rings.target().preference(partition)));
+        let (holders, preference) =
+            owners.map_or_else(Default::default, |(all, list)| (all, list.clone()));
         let replica = |node: NodeId, role| {
-            let held = (role != ReplicaRole::Fallback).then(|| held(responses.get(&Respondent::of(node))));
+            let held =
+                (role != ReplicaRole::Fallback).then(|| held(responses.get(&Respondent::of(node))));
             ReplicaView { node, name: self.name_of(node), role, held }
         };
-        let role = |node: NodeId| if preference.is_primary(node) { ReplicaRole::Primary } else { ReplicaRole::Former };
+        let role = |node: NodeId| {
+            if preference.is_primary(node) { ReplicaRole::Primary } else { ReplicaRole::Former }
+        };
         let fallbacks = preference.fallbacks.iter().filter(|node| !holders.contains(node));
         let replicas = holders.iter().map(|&node| replica(node, role(node)));
         Explanation {
             partition,
-            replicas: replicas.chain(fallbacks.map(|&node| replica(node, ReplicaRole::Fallback))).collect(),
-            hints: responses.iter().filter_map(|(respondent, response)| hint(*respondent, response)).collect(),
+            replicas: replicas
+                .chain(fallbacks.map(|&node| replica(node, ReplicaRole::Fallback)))
+                .collect(),
+            hints: responses
+                .iter()
+                .filter_map(|(respondent, response)| hint(*respondent, response))
+                .collect(),
             stores: self.known_writers().into_iter().collect(),
         }
     }
@@ -63,9 +74,10 @@ impl OperatorView<'_> {
 
 fn held(response: Option<&PeerResponse>) -> Result<Held, String> {
     match response {
-        Some(PeerResponse::State { object, digest }) => {
-            Ok(Held { object: without_stored_results(object).unwrap_or_else(|| object.clone()), digest: *digest })
-        }
+        Some(PeerResponse::State { object, digest }) => Ok(Held {
+            object: without_stored_results(object).unwrap_or_else(|| object.clone()),
+            digest: *digest,
+        }),
         Some(PeerResponse::Refused(Refusal::NotSynced)) => Err("catching up".into()),
         Some(PeerResponse::Refused(Refusal::OtherEpoch)) => Err("busy; try again".into()),
         Some(PeerResponse::Refused(why)) => Err(why.to_string()),
@@ -85,7 +97,9 @@ fn without_stored_results(object: &Bytes) -> Option<Bytes> {
 }
 
 fn hint(respondent: Respondent, response: &PeerResponse) -> Option<HintView> {
-    let (Some(target), PeerResponse::State { object, .. }) = (respondent.kept_for, response) else { return None };
+    let (Some(target), PeerResponse::State { object, .. }) = (respondent.kept_for, response) else {
+        return None;
+    };
     let is_there = Object::decode(object).is_ok_and(|delta| delta != Object::default());
     is_there.then(|| HintView { holder: respondent.node, target, delta: object.clone() })
 }
@@ -99,7 +113,11 @@ mod tests {
 
     #[test]
     fn the_state_of_a_consistent_key_is_shown_with_its_promise_and_without_stored_results() {
-        let bare = Versioned { ballot: Epoch(1).start(), value: Some(Value::json("1")), ..Versioned::default() };
+        let bare = Versioned {
+            ballot: Epoch(1).start(),
+            value: Some(Value::json("1")),
+            ..Versioned::default()
+        };
         let mut stored = bare.clone();
         let outcome = Err(Unmet::Exists { version: Version(1) });
         stored.ledger.stored_results.push(StoredResult {

@@ -29,14 +29,25 @@ impl KeyReads {
     }
 
     pub(super) fn admits(&self, now: Instant, tenant: Tenant) -> bool {
-        let open = || self.0.iter().filter(|read| read.until > now).map(|read| read.account.tenant());
+        let open =
+            || self.0.iter().filter(|read| read.until > now).map(|read| read.account.tenant());
         open().filter(|other| *other == tenant).count() < KEYS_MAX
             && open().filter(|other| other.credential == tenant.credential).count() < 2 * KEYS_MAX
     }
 
-    pub(super) fn began(&mut self, now: Instant, deadline: Instant, account: &Account, requests: BTreeSet<u64>) {
+    pub(super) fn began(
+        &mut self,
+        now: Instant,
+        deadline: Instant,
+        account: &Account,
+        requests: BTreeSet<u64>,
+    ) {
         self.0.retain(|read| read.until > now);
-        self.0.push(OpenKeyRead { account: account.clone(), until: deadline.max(now + RESPONSE_WITHIN), requests });
+        self.0.push(OpenKeyRead {
+            account: account.clone(),
+            until: deadline.max(now + RESPONSE_WITHIN),
+            requests,
+        });
     }
 
     pub(super) fn on_response(&mut self, number: u64) {
@@ -57,7 +68,8 @@ mod tests {
     use crate::admission::Budget;
 
     #[test]
-    fn explained_keys_count_for_their_principal_until_all_nodes_have_responded_whatever_the_deadline() {
+    fn explained_keys_count_for_their_principal_until_all_nodes_have_responded_whatever_the_deadline()
+     {
         let mut reads = KeyReads::new();
         let ada = Budget::new(1).account("ada");
         reads.began(Instant(0), Instant(1), &ada, [1, 2].into());

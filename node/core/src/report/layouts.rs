@@ -52,18 +52,24 @@ impl OperatorView<'_> {
         let intent = target.layout().intent();
         let nodes: BTreeSet<NodeId> = intent.nodes.keys().chain(staged.keys()).copied().collect();
         let unusable = |node: NodeId| -> u32 {
-            classes.iter().map(|class| after.placement(*class).unusable().get(&node).copied().unwrap_or(0)).sum()
+            classes
+                .iter()
+                .map(|class| after.placement(*class).unusable().get(&node).copied().unwrap_or(0))
+                .sum()
         };
         let parting = decommission::parting(rings, self.gossip, self.state.presence);
         let node = |node: NodeId| {
-            let share = |shares: &SortedMap<NodeId, DataShare>| shares.get(&node).copied().unwrap_or_default();
+            let share = |shares: &SortedMap<NodeId, DataShare>| {
+                shares.get(&node).copied().unwrap_or_default()
+            };
             let now = share(&now);
             let then = share(&then);
             LayoutNode {
                 node,
                 name: self.name_of(node),
                 role: intent.nodes.get(&node).cloned(),
-                has_left: decommission::has_left_all_layouts(rings, node) && !parting.contains(&node),
+                has_left: decommission::has_left_all_layouts(rings, node)
+                    && !parting.contains(&node),
                 staged: staged.get(&node).cloned(),
                 partitions: (now.partitions, then.partitions),
                 bytes: sizes.map(|_| (now.bytes, then.bytes)),
@@ -75,7 +81,11 @@ impl OperatorView<'_> {
             active: rings.ids().collect(),
             nodes: nodes.into_iter().map(node).collect(),
             moves: classes.iter().map(|&class| moves(class, before, &after, sizes)).collect(),
-            waits: rings.older().iter().map(|from| self.wait(RebalancingStep { from, to: target })).collect(),
+            waits: rings
+                .older()
+                .iter()
+                .map(|from| self.wait(RebalancingStep { from, to: target }))
+                .collect(),
             pulls: self.rebalancing.counts(),
             parting,
             areas: self.metadata.state().areas().into_values().map(|record| record.area).collect(),
@@ -86,10 +96,18 @@ impl OperatorView<'_> {
     fn wait(&self, step: RebalancingStep<'_>) -> LayoutWait {
         let evidence = rebalancing::evidence(self.metadata.state(), step);
         let has_all = |node: &NodeId| {
-            self.metadata.state().classes().into_iter().all(|class| evidence.synced.contains(&(*node, class)))
+            self.metadata
+                .state()
+                .classes()
+                .into_iter()
+                .all(|class| evidence.synced.contains(&(*node, class)))
         };
         let lacking = |nodes: &[NodeId], has: &dyn Fn(&NodeId) -> bool| {
-            nodes.iter().copied().filter(|node| !has(node) && !evidence.gone.contains(node)).collect()
+            nodes
+                .iter()
+                .copied()
+                .filter(|node| !has(node) && !evidence.gone.contains(node))
+                .collect()
         };
         LayoutWait {
             layout: step.from.layout().id(),
@@ -113,7 +131,12 @@ fn size(sizes: Option<&Sizes>, partition: Partition) -> u64 {
     sizes.and_then(|sizes| sizes.get(&partition)).copied().unwrap_or(0)
 }
 
-fn moves(class: ReplicationClass, before: &Ring, after: &Ring, sizes: Option<&Sizes>) -> ClassMoves {
+fn moves(
+    class: ReplicationClass,
+    before: &Ring,
+    after: &Ring,
+    sizes: Option<&Sizes>,
+) -> ClassMoves {
     let mut moves = ClassMoves { class, partitions: 0, bytes: sizes.map(|_| 0) };
     for partition in partitions(class) {
         let old = before.preference(partition);

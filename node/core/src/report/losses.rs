@@ -14,7 +14,8 @@ impl OperatorView<'_> {
     pub(crate) fn unaccepted_losses(&self) -> BTreeMap<NodeId, Actor> {
         let losses = self.metadata.state().losses();
         let members = self.metadata.layouts().iter().flat_map(|layout| layout.members());
-        let stores = members.filter_map(|&node| Some((node, self.metadata.store_generation_of(node)?.incarnation)));
+        let stores = members
+            .filter_map(|&node| Some((node, self.metadata.store_generation_of(node)?.incarnation)));
         let is_unaccepted = |(node, store): &(NodeId, Actor)| {
             let is_partial = losses.partial.contains(store) && !losses.accepted.contains(store);
             is_partial || self.rebalancing.lost_votes().nodes.contains(node)
@@ -42,8 +43,11 @@ impl OperatorView<'_> {
             ));
         }
 
-        let recovering = self.listed(self.replaced.keys().filter(|node| !lost.nodes.contains(node)));
-        if !recovering.is_empty() && self.metadata.keyspaces().values().any(|info| info.spec.kind.has_votes()) {
+        let recovering =
+            self.listed(self.replaced.keys().filter(|node| !lost.nodes.contains(node)));
+        if !recovering.is_empty()
+            && self.metadata.keyspaces().values().any(|info| info.spec.kind.has_votes())
+        {
             warnings.push(format!(
                 "{recovering} lost data, and cannot vote on consistent keys before the votes are recovered from other \
                  replicas, which needs no command"
@@ -55,7 +59,8 @@ impl OperatorView<'_> {
     /// Returns the names of nodes in alphabetical order.
     fn listed<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> String {
         let name = |&node: &NodeId| Some(self.name_of(node)).filter(|name| !name.is_empty());
-        let mut names: Vec<String> = nodes.map(|node| name(node).unwrap_or_else(|| node.to_string())).collect();
+        let mut names: Vec<String> =
+            nodes.map(|node| name(node).unwrap_or_else(|| node.to_string())).collect();
         names.sort();
         names.join(", ")
     }

@@ -19,7 +19,8 @@ impl OperatorView<'_> {
         // data.
         let is_other_store = |member: &Member| {
             let named = layout.and_then(|layout| layout.stores().get(&member.node));
-            let is_other = |(mark, incarnation): (&StoreMark, Actor)| mark.incarnation != incarnation;
+            let is_other =
+                |(mark, incarnation): (&StoreMark, Actor)| mark.incarnation != incarnation;
             lists(member.node) && named.zip(member.incarnation()).is_some_and(is_other)
         };
 
@@ -92,7 +93,8 @@ impl OperatorView<'_> {
 
     /// Returns the members of the newest layout of which this process has heard no gossip.
     fn unheard_members(&self) -> impl Iterator<Item = NodeId> {
-        let members = self.metadata.target().into_iter().flat_map(|layout| layout.members()).copied();
+        let members =
+            self.metadata.target().into_iter().flat_map(|layout| layout.members()).copied();
         members.filter(|node| *node != self.own.node && self.gossip.member(*node).is_none())
     }
 
@@ -100,7 +102,8 @@ impl OperatorView<'_> {
     pub(crate) fn routes(&self, class: ReplicationClass) -> Option<Routes> {
         let ring = self.rings?.target();
         let nodes = ring.layout().members();
-        let index = |node: &NodeId| nodes.binary_search(node).ok().and_then(|at| u16::try_from(at).ok());
+        let index =
+            |node: &NodeId| nodes.binary_search(node).ok().and_then(|at| u16::try_from(at).ok());
         let list = |index_of: u16| {
             let preference = ring.preference(Partition { class, index: index_of });
             preference.primaries.iter().filter_map(index).collect()

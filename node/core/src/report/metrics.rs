@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::Status;
 use shoal_protocol::healing::{
-    Amount, ExchangeStatus, GcReport, KeyspaceRows, NodeTotals, RepairCause, RepairProgress, RepairReport,
+    Amount, ExchangeStatus, GcReport, KeyspaceRows, NodeTotals, RepairCause, RepairProgress,
+    RepairReport,
 };
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::region::RegionLink;
@@ -41,17 +42,28 @@ pub struct NodeMetrics {
 impl<T: Copy> ReportView<'_, T> {
     /// Returns this node's metrics.
     pub(crate) fn metrics(&self, now: Instant, tenants: Vec<CredentialUsage>) -> NodeMetrics {
-        let name = |keyspace: KeyspaceId| self.view.metadata.keyspace_by_id(keyspace).map(|info| info.name.clone());
-        let hottest =
-            Coordinator::hottest(&self.coordinators).into_iter().filter_map(|hot| Some((name(hot.keyspace)?, hot)));
+        let name = |keyspace: KeyspaceId| {
+            self.view.metadata.keyspace_by_id(keyspace).map(|info| info.name.clone())
+        };
+        let hottest = Coordinator::hottest(&self.coordinators)
+            .into_iter()
+            .filter_map(|hot| Some((name(hot.keyspace)?, hot)));
         NodeMetrics {
             status: self.status(now, Audience::Anyone),
             requests: self.coordinators.iter().map(|one| one.metrics()).sum(),
             hottest: hottest.collect(),
             tenants,
             regions: self.region_links(now, None),
-            largest: self.largest_collections().map(|(keyspace, one)| (keyspace.clone(), one.clone())).collect(),
-            keyspaces: self.stores.keyspaces.iter().filter_map(|(id, counts)| Some((name(*id)?, *counts))).collect(),
+            largest: self
+                .largest_collections()
+                .map(|(keyspace, one)| (keyspace.clone(), one.clone()))
+                .collect(),
+            keyspaces: self
+                .stores
+                .keyspaces
+                .iter()
+                .filter_map(|(id, counts)| Some((name(*id)?, *counts)))
+                .collect(),
         }
     }
 
@@ -66,12 +78,15 @@ impl<T: Copy> ReportView<'_, T> {
         });
         let metrics = anti_entropy.metrics();
         let joined = self.stores.repaired;
-        let lingering_count: usize = self.coordinators.iter().map(|one| one.lingering_count()).sum();
+        let lingering_count: usize =
+            self.coordinators.iter().map(|one| one.lingering_count()).sum();
 
         RepairReport {
             anti_entropy: exchanges.collect(),
             pending_handoffs: self.handoff.undelivered(now),
-            unsettled_count: (lingering_count + self.unconfirmed_notices_count + anti_entropy.backlogs_count()) as u64,
+            unsettled_count: (lingering_count
+                + self.unconfirmed_notices_count
+                + anti_entropy.backlogs_count()) as u64,
             repaired: vec![
                 (RepairCause::ReadRepair, amount(joined.read_repair)),
                 (RepairCause::Handoff, amount(joined.handoff)),
@@ -93,41 +108,66 @@ impl<T: Copy> ReportView<'_, T> {
         const KEYSPACES_REPORTED_MAX: usize = 256;
 
         let owns = |partition| {
-            self.view.rings.is_some_and(|rings| rings.target().preference(partition).is_primary(self.view.own.node))
+            self.view.rings.is_some_and(|rings| {
+                rings.target().preference(partition).is_primary(self.view.own.node)
+            })
         };
         let mut owned_counts = BTreeMap::new();
         let mut keyspaces = Vec::new();
         for info in self.view.metadata.keyspaces().values().take(KEYSPACES_REPORTED_MAX) {
             let class = info.spec.class;
-            let count_owned = || partitions(class).map(|partition| u16::from(owns(partition))).sum::<u16>();
+            let count_owned =
+                || partitions(class).map(|partition| u16::from(owns(partition))).sum::<u16>();
             let partitions_count = *owned_counts.entry(class).or_insert_with(count_owned);
-            let RowCounts { live, bytes, .. } = self.stores.keyspaces.get(&info.id).copied().unwrap_or_default();
+            let RowCounts { live, bytes, .. } =
+                self.stores.keyspaces.get(&info.id).copied().unwrap_or_default();
             keyspaces.push((info.id, KeyspaceRows { live_count: live, bytes, partitions_count }));
         }
 
         let requests: CoordinatorMetrics = self.coordinators.iter().map(|one| one.metrics()).sum();
         let count = |times: &Times| times.buckets().map(|(_, count)| count).sum::<u64>();
         let bytes = self.stores.keyspaces.values().map(|counts| counts.bytes).sum();
-        NodeTotals { reads_count: count(&requests.reads), writes_count: count(&requests.writes), bytes, keyspaces }
+        NodeTotals {
+            reads_count: count(&requests.reads),
+            writes_count: count(&requests.writes),
+            bytes,
+            keyspaces,
+        }
     }
 
-    pub(super) fn named_metrics(&self, now: Instant, progress: &RepairProgress) -> Vec<(String, u64)> {
+    pub(super) fn named_metrics(
+        &self,
+        now: Instant,
+        progress: &RepairProgress,
+    ) -> Vec<(String, u64)> {
         let allocations = self.allocations.map(|read| ("allocations".to_owned(), read()));
         let mut metrics = vec![
-            ("requests_in_flight".into(), self.coordinators.iter().map(|one| one.in_flight() as u64).sum()),
+            (
+                "requests_in_flight".into(),
+                self.coordinators.iter().map(|one| one.in_flight() as u64).sum(),
+            ),
             ("client_held_bytes".into(), self.budget.held() as u64),
             ("replica_requests_waiting".into(), self.stores.waiting_count as u64),
             ("keyspaces".into(), self.view.metadata.keyspaces().len() as u64),
             ("stores".into(), u64::from(self.stores.count)),
-            ("last_backup_timestamp_seconds".into(), self.view.metadata.state().last_backup().0 / 1_000),
+            (
+                "last_backup_timestamp_seconds".into(),
+                self.view.metadata.state().last_backup().0 / 1_000,
+            ),
             ("layouts".into(), self.view.metadata.layouts().len() as u64),
-            ("lost_votes_partitions".into(), self.view.rebalancing.lost_votes().partitions.len() as u64),
+            (
+                "lost_votes_partitions".into(),
+                self.view.rebalancing.lost_votes().partitions.len() as u64,
+            ),
             ("gossip_health".into(), u64::from(self.view.gossip.health())),
             (
                 "gossip_malformed".into(),
                 self.view.gossip.dropped().malformed + self.view.gossip.dropped().foreign_version,
             ),
-            ("gossip_over_limits".into(), self.view.gossip.dropped().members + self.view.gossip.dropped().relays),
+            (
+                "gossip_over_limits".into(),
+                self.view.gossip.dropped().members + self.view.gossip.dropped().relays,
+            ),
             ("storage_pressure_percent".into(), (self.stores.pressure.min(1.0) * 100.0) as u64),
             ("writes_near_limits".into(), self.stores.writes_near_limits),
             ("conditional_rounds".into(), self.proposer.rounds),
@@ -155,7 +195,12 @@ impl<T: Copy> ReportView<'_, T> {
         metrics.extend(self.gc_metrics().map(|(name, metric)| (name.to_owned(), metric)));
         metrics.extend(self.repair_metrics(now, progress));
         metrics.extend(self.quotas.metrics().map(|(name, metric)| (name.to_owned(), metric)));
-        metrics.extend(self.health.issuers.metrics(self.health.wall).map(|(name, metric)| (name.to_owned(), metric)));
+        metrics.extend(
+            self.health
+                .issuers
+                .metrics(self.health.wall)
+                .map(|(name, metric)| (name.to_owned(), metric)),
+        );
         metrics.extend(allocations);
         metrics.extend(self.handoff_metrics(now).map(|(name, metric)| (name.to_owned(), metric)));
         metrics
@@ -163,7 +208,8 @@ impl<T: Copy> ReportView<'_, T> {
 
     fn gc_metrics(&self) -> [(&'static str, u64); 4] {
         let GcReport { today, horizon, .. } = &self.tombstone_gc;
-        let late_days = if horizon.is_none() { 0 } else { today.previous().0.saturating_sub(horizon.0) };
+        let late_days =
+            if horizon.is_none() { 0 } else { today.previous().0.saturating_sub(horizon.0) };
         [
             ("horizon_late_days", late_days.into()),
             ("gc_purged_rows", self.stores.purged.keys),
@@ -176,7 +222,11 @@ impl<T: Copy> ReportView<'_, T> {
         let mut kept = RowCounts::default();
         let mut dropped = RowCounts::default();
         for (keyspace, counts) in &self.stores.keyspaces {
-            let sum = if self.view.metadata.state().is_dropped(*keyspace) { &mut dropped } else { &mut kept };
+            let sum = if self.view.metadata.state().is_dropped(*keyspace) {
+                &mut dropped
+            } else {
+                &mut kept
+            };
             sum.add(counts);
         }
         [
@@ -218,7 +268,10 @@ impl<T: Copy> ReportView<'_, T> {
             ("repair_left_bytes", progress.bytes_left),
             ("repair_left_seconds", progress.seconds_left.unwrap_or(0)),
             ("repair_rate_limit_bytes", self.repair.rate().bytes),
-            ("repair_stalled_partitions", stalled.map(|failing| failing.partitions.len() as u64).sum()),
+            (
+                "repair_stalled_partitions",
+                stalled.map(|failing| failing.partitions.len() as u64).sum(),
+            ),
             ("scrub_partitions", metrics.scrubbed_count),
             ("damaged_rows", metrics.damaged_count - metrics.healed_count),
         ];

@@ -22,11 +22,17 @@ impl<T: Copy> ReportView<'_, T> {
         // A replaced store votes only once all layouts name it. One that has all that is left may wait for an operator.
         let partial = &self.view.metadata.state().losses().partial;
         let replaced = self.view.replaced.get(&self.view.own.node);
-        if !self.view.state.is_synced || replaced.is_some_and(|store| !partial.contains(&store.incarnation)) {
-            return Err("this node has lost data and is catching up; `shoal status` shows the progress".into());
+        if !self.view.state.is_synced
+            || replaced.is_some_and(|store| !partial.contains(&store.incarnation))
+        {
+            return Err(
+                "this node has lost data and is catching up; `shoal status` shows the progress"
+                    .into(),
+            );
         }
 
-        let names: Vec<String> = self.health.awaited_links.iter().map(|node| self.view.name_of(*node)).collect();
+        let names: Vec<String> =
+            self.health.awaited_links.iter().map(|node| self.view.name_of(*node)).collect();
         if names.is_empty() {
             return Ok(());
         }
@@ -39,7 +45,11 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns a warning if this node runs although it has left the cluster.
     pub(super) fn left_warning(&self) -> Option<String> {
         let name = self.view.own.name;
-        let when = if self.view.state.presence == Presence::Parted { "" } else { " when `shoal members` says so" };
+        let when = if self.view.state.presence == Presence::Parted {
+            ""
+        } else {
+            " when `shoal members` says so"
+        };
         has_left_all_layouts(self.view.rings?, self.view.own.node).then(|| {
             format!(
                 "{name} has left the cluster and owns no partition, but still runs: stop it{when}, or run \

@@ -30,15 +30,23 @@ impl OperatorView<'_> {
     /// Counts the partitions that lack a replica in any active layout, because requests need a quorum in each.
     fn under_replicated_count(&self, members: &[MemberStatus]) -> u64 {
         let Some(rings) = self.rings else { return 0 };
-        let complete: BTreeSet<NodeId> =
-            members.iter().filter(|member| member.is_complete()).map(|member| member.endpoint.node).collect();
-        if rings.older().is_empty() && rings.target().layout().members().iter().all(|node| complete.contains(node)) {
+        let complete: BTreeSet<NodeId> = members
+            .iter()
+            .filter(|member| member.is_complete())
+            .map(|member| member.endpoint.node)
+            .collect();
+        if rings.older().is_empty()
+            && rings.target().layout().members().iter().all(|node| complete.contains(node))
+        {
             return 0;
         }
 
         let is_short = |ring: &Ring, partition: Partition| {
             // A cluster that grows to n nodes has the further replicas only when the older layout is retired.
-            rings.target().sets(partition).any(|set| ring.own_set(partition, set.region).numbers.n < set.numbers.n)
+            rings
+                .target()
+                .sets(partition)
+                .any(|set| ring.own_set(partition, set.region).numbers.n < set.numbers.n)
                 || !ring.preference(partition).primaries.iter().all(|node| complete.contains(node))
         };
         let all = self.metadata.state().classes().into_iter().flat_map(partitions);
@@ -50,7 +58,9 @@ fn storage_warning(member: &MemberStatus) -> Option<String> {
     let fault = match member.condition {
         MemberCondition::StoreFailed => "a failed store",
         MemberCondition::DiskStalled => "a disk that hangs",
-        MemberCondition::Working | MemberCondition::Incomplete | MemberCondition::DiskFull => return None,
+        MemberCondition::Working | MemberCondition::Incomplete | MemberCondition::DiskFull => {
+            return None;
+        }
     };
     let name = &member.endpoint.name;
     member.liveness.is_live().then(|| {

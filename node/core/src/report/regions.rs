@@ -16,12 +16,17 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns one link for each other region. `sync`: the id of a sync in which this node takes part.
     pub(crate) fn region_links(&self, now: Instant, sync: Option<u64>) -> Vec<RegionLink> {
         let link = |(region, nodes): (&str, BTreeSet<NodeId>)| {
-            let relays = self.coordinators.iter().filter_map(|one| one.oldest_write_to(|to| nodes.contains(&to)));
+            let relays = self
+                .coordinators
+                .iter()
+                .filter_map(|one| one.oldest_write_to(|to| nodes.contains(&to)));
             let oldest = relays.chain(self.repair.oldest_backlog(region)).min().unwrap_or(now);
             let compared = self.repair.compared_age(now, region);
             RegionLink {
                 to: region.to_owned(),
-                round_trip_us: self.round_trip(&nodes).map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)),
+                round_trip_us: self
+                    .round_trip(&nodes)
+                    .map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)),
                 lag_ms: compared.map(|_| now.since(oldest).as_millis() as u64),
                 compared_s: compared.map(|age| age.as_secs()),
                 unsynced_count: sync.map_or(0, |id| self.repair.unsynced_count(id, region) as u64),
@@ -34,10 +39,16 @@ impl<T: Copy> ReportView<'_, T> {
     pub(super) fn region_warnings(&self, audience: Audience) -> Vec<String> {
         let Some(rings) = self.view.rings else { return Vec::new() };
         let regions = self.other_regions();
-        let mut warnings = unreachable_warnings(rings.target().layout().members().len(), &regions, self.view.alive);
+        let mut warnings = unreachable_warnings(
+            rings.target().layout().members().len(),
+            &regions,
+            self.view.alive,
+        );
 
         let farthest = regions.values().filter_map(|nodes| self.round_trip(nodes)).max();
-        if let Some(bytes) = self.view.own.small_window_bytes.filter(|_| farthest >= Some(LONG_ROUND_TRIP)) {
+        if let Some(bytes) =
+            self.view.own.small_window_bytes.filter(|_| farthest >= Some(LONG_ROUND_TRIP))
+        {
             warnings.push(format!(
                 "a small socket buffer limits each link from another region to {} KiB for each round trip: run \
                  `sysctl -w net.core.rmem_max=4194304`, and restart this node (docs/runbooks/slow-link.md)",
@@ -82,7 +93,10 @@ impl<T: Copy> ReportView<'_, T> {
     }
 
     fn round_trip(&self, nodes: &BTreeSet<NodeId>) -> Option<Duration> {
-        nodes.intersection(self.view.alive).filter_map(|node| self.view.gossip.round_trip(*node)).min()
+        nodes
+            .intersection(self.view.alive)
+            .filter_map(|node| self.view.gossip.round_trip(*node))
+            .min()
     }
 }
 
@@ -95,7 +109,8 @@ fn unreachable_warnings(
 ) -> Vec<String> {
     let silent = || others.iter().filter(|(_, nodes)| nodes.is_disjoint(alive));
     let silent_nodes_count: usize = silent().map(|(_, nodes)| nodes.len()).sum();
-    let is_majority = 2 * silent_nodes_count < members_count && 2 * silent().count() <= others.len();
+    let is_majority =
+        2 * silent_nodes_count < members_count && 2 * silent().count() <= others.len();
     let warning = |region: &str| {
         let advice = if is_majority {
             format!("if it will not return, run `shoal region remove {region} --accept-data-loss`")
@@ -128,10 +143,15 @@ mod tests {
             ([5, 1, 1], false, [0, 2]),
             ([1, 1, 2], true, [0, 1]),
         ] {
-            let nodes = |first: u64, count: usize| (first..).take(count).map(NodeId).collect::<BTreeSet<_>>();
+            let nodes = |first: u64, count: usize| {
+                (first..).take(count).map(NodeId).collect::<BTreeSet<_>>()
+            };
             let others = BTreeMap::from([("us", nodes(10, us)), ("ap", nodes(20, ap))]);
-            let warnings = unreachable_warnings(own + us + ap, &others, &nodes(10, usize::from(reaches_us))).concat();
-            let counts = ["region remove", "the one that is cut off"].map(|words| warnings.matches(words).count());
+            let warnings =
+                unreachable_warnings(own + us + ap, &others, &nodes(10, usize::from(reaches_us)))
+                    .concat();
+            let counts = ["region remove", "the one that is cut off"]
+                .map(|words| warnings.matches(words).count());
             assert_eq!(counts, expected, "{warnings}");
         }
     }

@@ -15,16 +15,23 @@ use crate::cluster::ring::{Ring, partitions};
 impl OperatorView<'_> {
     /// Returns the command that removes a node. Unless the operator accepts the loss of data, enough nodes must be
     /// left.
-    pub(crate) fn removal(&self, node: NodeId, accept_data_loss: bool) -> Result<IntentCommand, RequestError> {
+    pub(crate) fn removal(
+        &self,
+        node: NodeId,
+        accept_data_loss: bool,
+    ) -> Result<IntentCommand, RequestError> {
         let refused = |reason: String| Err(RequestError::LayoutRefused { reason });
         if self.is_there(node) {
-            return refused(format!("node {node} is reachable; decommission it with `shoal cluster leave` instead"));
+            return refused(format!(
+                "node {node} is reachable; decommission it with `shoal cluster leave` instead"
+            ));
         }
         if accept_data_loss {
             return Ok(IntentCommand::GiveUp { nodes: vec![node] });
         }
 
-        let way_out = "start the nodes that are down, or accept the loss of data that only lost disks have";
+        let way_out =
+            "start the nodes that are down, or accept the loss of data that only lost disks have";
         let short = self.short_of_replicas(node);
         if !short.is_empty() {
             let count = short.len();
@@ -40,10 +47,15 @@ impl OperatorView<'_> {
     }
 
     /// Returns the command that removes a region. Its members must all run, or all be down if the loss is accepted.
-    pub(crate) fn region_removal(&self, region: String, accept_data_loss: bool) -> Result<IntentCommand, RequestError> {
+    pub(crate) fn region_removal(
+        &self,
+        region: String,
+        accept_data_loss: bool,
+    ) -> Result<IntentCommand, RequestError> {
         let members: Vec<NodeId> =
             self.metadata.layouts().iter().flat_map(|layout| layout.members_in(&region)).collect();
-        let Some(node) = members.into_iter().find(|node| self.is_there(*node) == accept_data_loss) else {
+        let Some(node) = members.into_iter().find(|node| self.is_there(*node) == accept_data_loss)
+        else {
             return Ok(if accept_data_loss {
                 IntentCommand::GiveUpRegion(region)
             } else {
@@ -54,7 +66,9 @@ impl OperatorView<'_> {
         let reason = if accept_data_loss {
             format!("{name} is reachable; stop it, or remove the region without accepting a loss")
         } else {
-            format!("{name} is down; start or remove it first, or accept the loss of what only `{region}` has")
+            format!(
+                "{name} is down; start or remove it first, or accept the loss of what only `{region}` has"
+            )
         };
         Err(RequestError::LayoutRefused { reason })
     }
@@ -69,7 +83,8 @@ impl OperatorView<'_> {
         let state = self.metadata.state();
         self.metadata.layouts().iter().all(|layout| {
             let left = || layout.members().iter().filter(|node| !state.is_given_up(**node));
-            left().filter(|node| self.is_complete(**node)).count() >= layout.majority().min(left().count())
+            left().filter(|node| self.is_complete(**node)).count()
+                >= layout.majority().min(left().count())
         })
     }
 
@@ -106,7 +121,8 @@ fn names(partitions: &[Partition]) -> String {
             [first, .., last] => format!("{}-{}", first.index, last.index),
             run => run.iter().map(|partition| partition.index.to_string()).collect(),
         });
-        let class = partitions.first().map(|partition| partition.class.to_string()).unwrap_or_default();
+        let class =
+            partitions.first().map(|partition| partition.class.to_string()).unwrap_or_default();
         format!("{class}: {}", named.collect::<Vec<_>>().join(", "))
     };
     let classes = partitions.chunk_by(|one, next| one.class == next.class);

@@ -39,7 +39,12 @@ impl<T: Copy> ReportView<'_, T> {
             serves_relaxed: self.health.serves_relaxed && self.serving().is_ok(),
             ready: self.serving().and_then(|()| self.check_ready()),
             members,
-            warnings: [self.shared_warnings(now, audience), self.warnings(), self.region_warnings(audience)].concat(),
+            warnings: [
+                self.shared_warnings(now, audience),
+                self.warnings(),
+                self.region_warnings(audience),
+            ]
+            .concat(),
             metrics: self.named_metrics(now, &progress),
             tombstone_gc: self.tombstone_gc.clone(),
             under_replicated_partitions: 0,
@@ -57,7 +62,8 @@ impl<T: Copy> ReportView<'_, T> {
 
     /// Returns the warnings that the status of every other node repeats.
     fn shared_warnings(&self, now: Instant, audience: Audience) -> Vec<String> {
-        let mut warnings = Vec::from_iter(set_aside_warning(self.view.own.name, &self.view.state.set_aside));
+        let mut warnings =
+            Vec::from_iter(set_aside_warning(self.view.own.name, &self.view.state.set_aside));
         warnings.extend(self.view.state.damage_warning.clone());
         warnings.extend(self.stall_warnings(now));
         warnings.extend(self.health.issuers.warnings(self.view.own.name, self.health.wall));
@@ -79,7 +85,11 @@ impl<T: Copy> ReportView<'_, T> {
             return Ok(());
         }
         let served = if self.health.serves_relaxed { "only weak and sloppy" } else { "no" };
-        let scope = if self.view.metadata.region().is_empty() { "" } else { " (of its region, if that has three)" };
+        let scope = if self.view.metadata.region().is_empty() {
+            ""
+        } else {
+            " (of its region, if that has three)"
+        };
         Err(format!(
             "this node serves {served} requests until a majority of the members{scope} confirms that its data directory is \
              up to date: start or reconnect the other nodes"
@@ -145,9 +155,10 @@ impl<T: Copy> ReportView<'_, T> {
                      free some space or add nodes"
                     .into(),
             ),
-            DiskSpace::None => {
-                warnings.push("the disk is full: the reserve in the ballast file was released; free some space".into())
-            }
+            DiskSpace::None => warnings.push(
+                "the disk is full: the reserve in the ballast file was released; free some space"
+                    .into(),
+            ),
         }
         if self.handoff.is_half_full() {
             warnings.push(
@@ -158,7 +169,8 @@ impl<T: Copy> ReportView<'_, T> {
         }
 
         if self.view.state.presence == Presence::Parting {
-            warnings.push("this node is draining and still hands off hints: do not stop it yet".into());
+            warnings
+                .push("this node is draining and still hands off hints: do not stop it yet".into());
         }
         warnings.extend(self.view.loss_warnings());
 
@@ -171,7 +183,9 @@ impl<T: Copy> ReportView<'_, T> {
         warnings.extend(self.view.slow_warnings());
         warnings.extend(self.ignored_zone());
         warnings.extend(self.ignored_region());
-        warnings.extend(self.health.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
+        warnings.extend(
+            self.health.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")),
+        );
         warnings
     }
 
@@ -202,7 +216,10 @@ impl<T: Copy> ReportView<'_, T> {
         let days = self.tombstone_gc.waiting_days;
         for AwaitedMember { name, is_reachable } in &self.tombstone_gc.awaited {
             let (days_min, remedy) = if *is_reachable {
-                (SLOW_ROUND_DAYS, "check `shoal repair status`, `shoal cluster status` and its disk".to_owned())
+                (
+                    SLOW_ROUND_DAYS,
+                    "check `shoal repair status`, `shoal cluster status` and its disk".to_owned(),
+                )
             } else {
                 (
                     1,
@@ -245,7 +262,9 @@ impl<T: Copy> ReportView<'_, T> {
             ))
         } else {
             let is_unused = placed.is_empty() && !intent.regions_of(0).iter().any(String::is_empty);
-            is_unused.then(|| "this node has no region, so it holds no data: run `shoal region name NAME`".into())
+            is_unused.then(|| {
+                "this node has no region, so it holds no data: run `shoal region name NAME`".into()
+            })
         }
     }
 
@@ -272,7 +291,10 @@ fn set_aside_warning(name: &str, paths: &[String]) -> Option<String> {
 }
 
 /// Returns what the formation of the cluster waits for.
-pub(crate) fn formation_progress(metadata: &ClusterMetadata, failed_seeds: &BTreeMap<String, String>) -> String {
+pub(crate) fn formation_progress(
+    metadata: &ClusterMetadata,
+    failed_seeds: &BTreeMap<String, String>,
+) -> String {
     let failed = failed_seeds.iter().map(|(seed, reason)| format!("; seed {seed}: {reason}"));
     std::iter::once(metadata.standing().to_string()).chain(failed).collect()
 }

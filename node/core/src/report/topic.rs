@@ -95,23 +95,39 @@ impl OperatorView<'_> {
     /// Returns the nodes to ask about a topic.
     pub(super) fn respondents(&self, topic: &Topic) -> Vec<Respondent> {
         match topic {
-            Topic::Status(status) => {
-                self.known_nodes().into_keys().filter(|node| *node != status.node).map(Respondent::of).collect()
-            }
+            Topic::Status(status) => self
+                .known_nodes()
+                .into_keys()
+                .filter(|node| *node != status.node)
+                .map(Respondent::of)
+                .collect(),
             Topic::Indexes(_, indexes) if indexes.is_empty() => Vec::new(),
-            Topic::Members | Topic::Repair | Topic::Sizes | Topic::Regions(_) | Topic::Indexes(..) => {
-                self.known_nodes().into_keys().map(Respondent::of).collect()
-            }
+            Topic::Members
+            | Topic::Repair
+            | Topic::Sizes
+            | Topic::Regions(_)
+            | Topic::Indexes(..) => self.known_nodes().into_keys().map(Respondent::of).collect(),
             Topic::Key(_, partition) => self.respondents_about(*partition),
         }
     }
 
     fn index_info(&self, index: &Index, responses: &Responses) -> IndexInfo {
         let progress = |node| {
-            let PeerResponse::Indexes(known) = responses.get(&Respondent::of(node))? else { return None };
-            Some(known.iter().find(|(id, _)| *id == index.id).map(|(_, progress)| *progress).unwrap_or_default())
+            let PeerResponse::Indexes(known) = responses.get(&Respondent::of(node))? else {
+                return None;
+            };
+            Some(
+                known
+                    .iter()
+                    .find(|(id, _)| *id == index.id)
+                    .map(|(_, progress)| *progress)
+                    .unwrap_or_default(),
+            )
         };
-        let nodes = self.known_nodes().into_iter().map(|(node, name)| IndexNode { name, progress: progress(node) });
+        let nodes = self
+            .known_nodes()
+            .into_iter()
+            .map(|(node, name)| IndexNode { name, progress: progress(node) });
         IndexInfo { index: index.clone(), nodes: nodes.collect() }
     }
 
@@ -119,9 +135,9 @@ impl OperatorView<'_> {
     pub(super) fn combine(&self, topic: &Topic, responses: &Responses) -> ClientResponse {
         let nodes = self.known_nodes().into_iter();
         match topic {
-            Topic::Status(status) => {
-                ClientResponse::Status(Box::new(self.with_redundancy(confirmed((**status).clone(), responses))))
-            }
+            Topic::Status(status) => ClientResponse::Status(Box::new(
+                self.with_redundancy(confirmed((**status).clone(), responses)),
+            )),
             Topic::Members => ClientResponse::MemberViews(
                 nodes
                     .map(|(node, name)| {
@@ -144,9 +160,9 @@ impl OperatorView<'_> {
                     })
                     .collect(),
             ),
-            Topic::Indexes(_, indexes) => {
-                ClientResponse::Indexes(indexes.iter().map(|index| self.index_info(index, responses)).collect())
-            }
+            Topic::Indexes(_, indexes) => ClientResponse::Indexes(
+                indexes.iter().map(|index| self.index_info(index, responses)).collect(),
+            ),
             Topic::Regions(_) => ClientResponse::Regions(
                 nodes
                     .map(|(node, name)| {
@@ -159,7 +175,9 @@ impl OperatorView<'_> {
                     .collect(),
             ),
             Topic::Sizes => ClientResponse::Layouts(self.layouts(Some(&largest(responses)))),
-            Topic::Key(_, partition) => ClientResponse::Explained(self.explanation(*partition, responses)),
+            Topic::Key(_, partition) => {
+                ClientResponse::Explained(self.explanation(*partition, responses))
+            }
         }
     }
 }
@@ -170,7 +188,9 @@ fn confirmed(mut status: Status, responses: &Responses) -> Status {
     for member in status.members.iter_mut().filter(|member| member.endpoint.node != status.node) {
         let node = member.endpoint.node;
         let own = match responses.get(&Respondent::of(node)) {
-            Some(PeerResponse::Members(members)) => members.iter().find(|own| own.endpoint.node == node),
+            Some(PeerResponse::Members(members)) => {
+                members.iter().find(|own| own.endpoint.node == node)
+            }
             Some(_) | None => None,
         };
         member.linked &= own.is_some();

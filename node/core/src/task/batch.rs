@@ -37,7 +37,12 @@ impl Batch {
     }
 
     /// Takes the result of the item at `index`. Responds to the client when it was the last one.
-    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, mut result: RequestResult) {
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        mut result: RequestResult,
+    ) {
         let bytes = result_bytes(&result);
         let max = RESPONSES_COUNT * cx.response_bytes_max;
         // The client must learn the result of a write, also from a full response.
@@ -56,7 +61,9 @@ impl Batch {
         self.missing -= 1;
 
         if self.missing == 0 {
-            for (index, _) in self.limited.iter().filter(|(_, validity)| validity.left(cx.cluster).is_zero()) {
+            for (index, _) in
+                self.limited.iter().filter(|(_, validity)| validity.left(cx.cluster).is_zero())
+            {
                 self.results[*index] = Err(NO_ROW);
             }
             cx.respond(Ok(ClientResponse::Batch(std::mem::take(&mut self.results))));

@@ -49,15 +49,21 @@ impl Confirming {
         if self.reading_count == 0 && self.begun_count == rows_of(response).len() {
             if let ClientResponse::Page(page) = response {
                 let mut indexes = 0..;
-                page.rows.retain(|_| indexes.next().is_some_and(|index| !self.absent.contains(&index)));
+                page.rows
+                    .retain(|_| indexes.next().is_some_and(|index| !self.absent.contains(&index)));
             }
-            return cx.respond(Ok(std::mem::replace(response, ClientResponse::Page(Page::default()))));
+            return cx
+                .respond(Ok(std::mem::replace(response, ClientResponse::Page(Page::default()))));
         }
 
         let free_count = CONFIRMED_ROWS_MAX.saturating_sub(cx.client.account.requests_count());
         let count = free_count.max(usize::from(self.reading_count == 0));
         for row in rows_of(response)[self.begun_count..].iter().take(count) {
-            let place = Place { keyspace: self.keyspace, collection: row.collection.clone(), key: row.key.clone() };
+            let place = Place {
+                keyspace: self.keyspace,
+                collection: row.collection.clone(),
+                key: row.key.clone(),
+            };
             let get = Get { place, r: None, min_ctx: None, level: None };
             cx.request(self.begun_count, confirming_read(get, self.is_pinned));
             self.begun_count += 1;
@@ -65,7 +71,12 @@ impl Confirming {
         }
     }
 
-    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) {
         match self.record(index, result) {
             _ if !cx.reservation.grow_to(self.bytes) => cx.respond(Err(OVERLOADED)),
             Ok(()) => self.read_rows(cx),
@@ -83,7 +94,9 @@ impl Confirming {
 
         // A page has no absent rows.
         let is_page = matches!(response, ClientResponse::Page(_));
-        if is_page && Object::is_absent_in(&got.object, Conflict::Siblings, WallTime(0)) != Ok(false) {
+        if is_page
+            && Object::is_absent_in(&got.object, Conflict::Siblings, WallTime(0)) != Ok(false)
+        {
             self.absent.insert(index);
         }
         let row = &mut rows_of(response)[index];
@@ -96,7 +109,9 @@ impl Confirming {
 }
 
 fn rows_of(response: &mut ClientResponse) -> &mut [Row] {
-    if let ClientResponse::Page(Page { rows, .. }) | ClientResponse::Changes(Changes { rows, .. }) = response {
+    if let ClientResponse::Page(Page { rows, .. }) | ClientResponse::Changes(Changes { rows, .. }) =
+        response
+    {
         rows
     } else {
         &mut []
@@ -116,7 +131,10 @@ mod tests {
 
     #[test]
     fn a_backup_gets_no_older_state_than_a_pinned_replica_has_accepted() {
-        let state = |ballot| Versioned { ballot: Ballot(Ballot::PER_EPOCH + ballot), ..Versioned::default() };
+        let state = |ballot| Versioned {
+            ballot: Ballot(Ballot::PER_EPOCH + ballot),
+            ..Versioned::default()
+        };
         let is_confirmed = |is_pinned, ballot| {
             let rows = vec![Row {
                 collection: "c".into(),
@@ -125,13 +143,17 @@ mod tests {
                 context: None,
             }];
             let page = Page { rows, complete: true, horizon: Day::NONE, ..Page::default() };
-            let mut confirming = Confirming::new(KeyspaceId(1), is_pinned, ClientResponse::Page(page));
+            let mut confirming =
+                Confirming::new(KeyspaceId(1), is_pinned, ClientResponse::Page(page));
             confirming.reading_count = 1;
             let object = state(ballot).shown().encode();
             let context = EncodedContext(Bytes::new());
             let got = Got { object, context, replies: 2, weak: false, horizon: Day::NONE };
             confirming.record(0, Ok(ClientResponse::Got(got))).is_ok()
         };
-        assert_eq!([is_confirmed(true, 1), is_confirmed(true, 2), is_confirmed(false, 1)], [false, true, true]);
+        assert_eq!(
+            [is_confirmed(true, 1), is_confirmed(true, 2), is_confirmed(false, 1)],
+            [false, true, true]
+        );
     }
 }

@@ -36,7 +36,9 @@ pub(crate) struct GroupCall {
 /// Returns the read of a key of `access`.
 fn row_read(cluster: ClusterView<'_>, key: String) -> Result<Proposal, RequestError> {
     let found = cluster.keyspaces.values().find(|info| info.name.as_str() == ACCESS_KEYSPACE);
-    let Some(info) = found.filter(|info| info.spec.kind.has_votes() && info.spec.layout == KeyspaceLayout::Key) else {
+    let Some(info) =
+        found.filter(|info| info.spec.kind.has_votes() && info.spec.layout == KeyspaceLayout::Key)
+    else {
         let reason = "groups need the consistent keyspace `access` with layout key, which `shoal policy apply` creates";
         return Err(RequestError::NotServing { reason: reason.into() });
     };
@@ -54,6 +56,7 @@ fn value_in(result: RequestResult) -> Result<Option<Value>, RequestError> {
 }
 
 /// The error for a row that was not read in time.
-pub(super) const NO_ROW: RequestError = RequestError::Unavailable { replied: 0, needed: 1, region: None };
+pub(super) const NO_ROW: RequestError =
+    RequestError::Unavailable { replied: 0, needed: 1, region: None };
 /// Deadline of a read that others wait behind. Guess: several changes of the proposer.
 const ROW_WITHIN: Duration = Duration::from_secs(3);

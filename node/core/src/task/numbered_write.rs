@@ -6,7 +6,9 @@
 //! Invariant: every node binds a number to the same dot, so a repeated write counts once unless its key is crowded.
 
 use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{ClientResponse, DataRequest, Fallback, Get, KeyspaceSpec, Operate, Write};
+use shoal_protocol::client::{
+    ClientResponse, DataRequest, Fallback, Get, KeyspaceSpec, Operate, Write,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Footprint, Numbered, Object, Operation};
 
@@ -33,19 +35,32 @@ enum NumberedStage {
 }
 
 impl NumberedTask {
-    pub(super) fn new(cluster: ClusterView<'_>, mut operate: Operate, number: u32) -> Result<Self, RequestError> {
+    pub(super) fn new(
+        cluster: ClusterView<'_>,
+        mut operate: Operate,
+        number: u32,
+    ) -> Result<Self, RequestError> {
         let info = validate::keyspace(cluster, operate.place.keyspace)?;
         validate::merges(info)?;
         let invalid = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         if info.spec.ttl_max_s().is_some() {
-            return invalid("a keyspace with `ttl_max` does not support numbered writes; write without a session");
+            return invalid(
+                "a keyspace with `ttl_max` does not support numbered writes; write without a session",
+            );
         } else if number == 0 {
             return invalid("the writes of a session are numbered from 1");
         }
         info.spec.prepare_at_node(&mut operate.operation, cluster.now.wall)?;
 
         let footprint = Footprint::of(&operate.operation);
-        Ok(Self { operate, number, spec: info.spec, footprint, read_error: None, stage: NumberedStage::Reading })
+        Ok(Self {
+            operate,
+            number,
+            spec: info.spec,
+            footprint,
+            read_error: None,
+            stage: NumberedStage::Reading,
+        })
     }
 
     pub(super) fn read(&self, cx: &mut TaskContext<'_>) {
@@ -69,38 +84,49 @@ impl NumberedTask {
             }
             // The key became crowded after the read. The client may have made other attempts.
             (NumberedStage::InSession, Err(error))
-                if Fallback::after(&error, &self.operate.operation, true) == Some(Fallback::WithoutSession) =>
+                if Fallback::after(&error, &self.operate.operation, true)
+                    == Some(Fallback::WithoutSession) =>
             {
                 self.write(cx, None);
             }
             (NumberedStage::WithoutSession, Ok(ClientResponse::Written(written))) => {
                 cx.respond(Ok(ClientResponse::Written(written.without_session())));
             }
-            (NumberedStage::InSession | NumberedStage::WithoutSession, result) => cx.respond(result),
+            (NumberedStage::InSession | NumberedStage::WithoutSession, result) => {
+                cx.respond(result)
+            }
         }
     }
 
-    fn on_read(&mut self, cx: &mut TaskContext<'_>, result: RequestResult) -> Result<(), RequestError> {
+    fn on_read(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        result: RequestResult,
+    ) -> Result<(), RequestError> {
         match result {
             Ok(ClientResponse::Got(got)) => {
                 cx.spend(got.object.len());
                 let found = Object::decode_shared(&got.object).map_err(|_| UNREADABLE)?;
                 // The delta of a repetition removes all that the object lacks, so it needs the whole object.
-                if self.numbered(cx, None).is_repetition(&found) && self.footprint.take().is_some() {
+                if self.numbered(cx, None).is_repetition(&found) && self.footprint.take().is_some()
+                {
                     self.read(cx);
                 } else {
                     let bound = self.bind(cx, &found, Some(got.context))?;
                     self.write(cx, bound);
                 }
             }
-            Err(error) if error.is_retryable() && self.is_relaxed() && self.read_error.is_none() => {
+            Err(error)
+                if error.is_retryable() && self.is_relaxed() && self.read_error.is_none() =>
+            {
                 self.read_error = Some(error);
                 self.read(cx);
             }
             Err(error @ RequestError::Unavailable { .. }) if self.read_error.is_some() => {
                 // No replica can be read. A context shows the session's last number, but neither its totals nor what to remove.
                 let known = Object::of_context(self.seen(cx)?.unwrap_or_default());
-                let needs_totals = self.number > 1 && !self.operate.operation.additions().is_empty();
+                let needs_totals =
+                    self.number > 1 && !self.operate.operation.additions().is_empty();
                 let removes = if self.operate.context.is_some() {
                     self.is_removal()
                 } else {
@@ -137,10 +163,13 @@ impl NumberedTask {
 
         // A repetition is acknowledged even if its document was deleted since.
         if !numbered.is_repetition(found) {
-            let is_ahead = |seen: &Context| !seen.is_empty() && (read.is_none() || !found.context().covers_all(seen));
+            let is_ahead = |seen: &Context| {
+                !seen.is_empty() && (read.is_none() || !found.context().covers_all(seen))
+            };
             match (found.check_target(operation, self.spec.conflict(), wall), &self.read_error) {
                 // Only a quorum proves that a document is absent. A client that has read a later state knows better.
-                (Err(RequestError::NoDocument), Some(_)) if seen.as_ref().is_some_and(is_ahead) => {}
+                (Err(RequestError::NoDocument), Some(_)) if seen.as_ref().is_some_and(is_ahead) => {
+                }
                 (Err(RequestError::NoDocument), Some(error)) => return Err(error.clone()),
                 (verdict, _) => verdict?,
             }
@@ -151,7 +180,10 @@ impl NumberedTask {
         Ok(Object::decode_delta(&delta).is_ok().then(|| Write {
             place: place.clone(),
             delta,
-            contexts: read.into_iter().chain(context.clone().filter(|_| self.read_error.is_some())).collect(),
+            contexts: read
+                .into_iter()
+                .chain(context.clone().filter(|_| self.read_error.is_some()))
+                .collect(),
             w: *w,
             quorum: *quorum,
             // A session that the read has shown stays exact, even if the validating replica does not know it yet.
@@ -167,21 +199,34 @@ impl NumberedTask {
     fn write(&mut self, cx: &mut TaskContext<'_>, bound: Option<Write>) {
         let (stage, request) = match bound {
             Some(write) => (NumberedStage::InSession, DataRequest::Write(write)),
-            None => (NumberedStage::WithoutSession, DataRequest::Operate(self.operate.clone().into_fallback())),
+            None => (
+                NumberedStage::WithoutSession,
+                DataRequest::Operate(self.operate.clone().into_fallback()),
+            ),
         };
         self.stage = stage;
         // The client's connection counts the operation, but not what the read has added to it.
-        let added_bytes = request.written_bytes().saturating_sub(self.operate.operation.bytes_count());
+        let added_bytes =
+            request.written_bytes().saturating_sub(self.operate.operation.bytes_count());
         cx.reservation.set(OP_BYTES + added_bytes + request.context_bytes());
         cx.request(0, request);
     }
 
     fn numbered<'a>(&'a self, cx: &TaskContext<'_>, seen: Option<&'a Context>) -> Numbered<'a> {
-        Numbered { session: cx.client.session, number: self.number, operation: &self.operate.operation, seen }
+        Numbered {
+            session: cx.client.session,
+            number: self.number,
+            operation: &self.operate.operation,
+            seen,
+        }
     }
 
     fn seen(&self, cx: &TaskContext<'_>) -> Result<Option<Context>, RequestError> {
-        self.operate.context.as_ref().map(|seen| validate::open(cx.cluster, &self.operate.place, seen)).transpose()
+        self.operate
+            .context
+            .as_ref()
+            .map(|seen| validate::open(cx.cluster, &self.operate.place, seen))
+            .transpose()
     }
 
     /// Returns whether the operation has its effect only on content that the read shows.

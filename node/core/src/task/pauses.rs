@@ -35,7 +35,9 @@ impl TransactionPauses {
             let entry = self.0.entry(*keyspace);
             match command {
                 PauseCommand::Pause => _ = entry.or_insert(now..now + PAUSE_MAX),
-                PauseCommand::Resume => _ = entry.and_modify(|pause| pause.end = pause.end.min(now)),
+                PauseCommand::Resume => {
+                    _ = entry.and_modify(|pause| pause.end = pause.end.min(now))
+                }
             }
         }
     }
@@ -64,7 +66,9 @@ mod tests {
     #[test]
     fn repeated_commands_neither_extend_a_pause_nor_skip_its_cooldown() {
         assert_eq!(paused_seconds(|_| PauseCommand::Pause), [0, 1, 2, 12, 13, 14]);
-        let in_turn = |second: u64| if second.is_multiple_of(2) { PauseCommand::Pause } else { PauseCommand::Resume };
+        let in_turn = |second: u64| {
+            if second.is_multiple_of(2) { PauseCommand::Pause } else { PauseCommand::Resume }
+        };
         assert_eq!(paused_seconds(in_turn), [0, 4, 8, 12]);
     }
 }

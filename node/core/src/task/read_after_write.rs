@@ -22,7 +22,12 @@ pub(crate) struct ReadAfterWrite {
 }
 
 impl ReadAfterWrite {
-    pub(crate) const fn new(place: Place, scope: Scope, written: Written, is_relaxed: bool) -> Self {
+    pub(crate) const fn new(
+        place: Place,
+        scope: Scope,
+        written: Written,
+        is_relaxed: bool,
+    ) -> Self {
         Self { place, scope, written, is_relaxed, retries_left: RETRIES_MAX }
     }
 
@@ -36,7 +41,9 @@ impl ReadAfterWrite {
     pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, result: RequestResult) {
         let result = match result {
             Ok(_) => Ok(ClientResponse::Written(self.written.clone())),
-            Err(_) if self.is_relaxed => Ok(ClientResponse::Written(Written { weak: true, ..self.written.clone() })),
+            Err(_) if self.is_relaxed => {
+                Ok(ClientResponse::Written(Written { weak: true, ..self.written.clone() }))
+            }
             Err(_) if self.retries_left > 0 && cx.cluster.now.instant < cx.client.deadline => {
                 self.retries_left -= 1;
                 return self.read(cx);

@@ -43,7 +43,8 @@ impl ReadThenWrite {
         }
 
         // Other writes can leave the read to the replica that binds them, but only the coordinator checks rights.
-        let lacks_quorum = self.get.r.is_none() && matches!(result, Err(RequestError::Unavailable { .. }));
+        let lacks_quorum =
+            self.get.r.is_none() && matches!(result, Err(RequestError::Unavailable { .. }));
         if lacks_quorum && write.is_relaxed && is_restricted {
             self.get.r = Some(1);
             self.write = Some(write);
@@ -54,6 +55,10 @@ impl ReadThenWrite {
             return cx.respond(Err(error));
         }
         cx.reservation.set(OP_BYTES);
-        cx.steps.push_back(TaskStep::Run { op: Op::Write(write), view: self.view, deadline: cx.client.deadline });
+        cx.steps.push_back(TaskStep::Run {
+            op: Op::Write(write),
+            view: self.view,
+            deadline: cx.client.deadline,
+        });
     }
 }

@@ -12,7 +12,9 @@ use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::time::Instant;
-use shoal_protocol::transaction::{IntentName, RecordState, StepResult, TransactionStep, intent_patience, intent_wait};
+use shoal_protocol::transaction::{
+    IntentName, RecordState, StepResult, TransactionStep, intent_patience, intent_wait,
+};
 
 use super::{RequestResult, TaskContext};
 use crate::quorum::OP_BYTES;
@@ -36,12 +38,17 @@ pub(crate) struct IntentSettling {
 
 /// Returns whether the intent at `place` must be applied or dropped; `None` while its attempt is pending. The record must have been
 /// read after the intent.
-pub(crate) fn verdict(intent: &IntentName, place: &Place, record: Option<&RecordState>) -> Option<bool> {
+pub(crate) fn verdict(
+    intent: &IntentName,
+    place: &Place,
+    record: Option<&RecordState>,
+) -> Option<bool> {
     match record {
         Some(RecordState::Pending { attempt, .. }) if *attempt == intent.attempt => None,
         // A late copy of a `Prepare` leaves an intent of the same attempt, but with another version.
         Some(RecordState::Committed { attempt, keys }) if *attempt == intent.attempt => {
-            let is_listed = keys.iter().any(|key| key.intent == intent.version && key.place == *place);
+            let is_listed =
+                keys.iter().any(|key| key.intent == intent.version && key.place == *place);
             Some(is_listed || Rule::RecordsNameIntents.is_broken())
         }
         Some(_) | None => Some(false),
@@ -55,7 +62,8 @@ impl IntentSettling {
 
     /// Continues after the request was blocked.
     pub(super) fn settle(&mut self, cx: &mut TaskContext<'_>) {
-        let intents_max = if self.blocked.waits { WAITING_READ_INTENTS_MAX } else { READ_INTENTS_MAX };
+        let intents_max =
+            if self.blocked.waits { WAITING_READ_INTENTS_MAX } else { READ_INTENTS_MAX };
         if self.is_write() {
             if self.is_out_of_time(cx) {
                 return self.give_up(cx);
@@ -90,12 +98,22 @@ impl IntentSettling {
         self.settle(cx);
     }
 
-    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) {
         if index != STEP_INDEX {
-            return cx.respond(result.map_err(|error| self.blocked.unknown.take().unwrap_or(error)));
+            return cx
+                .respond(result.map_err(|error| self.blocked.unknown.take().unwrap_or(error)));
         }
         let Some(intent) = self.asked.take() else { return };
-        self.unavailable = result.as_ref().err().filter(|why| matches!(why, RequestError::Unavailable { .. })).cloned();
+        self.unavailable = result
+            .as_ref()
+            .err()
+            .filter(|why| matches!(why, RequestError::Unavailable { .. }))
+            .cloned();
         let Ok(ClientResponse::Stepped(stepped)) = result else { return self.pause(cx) };
 
         if let StepResult::Record(record) = *stepped {
@@ -114,13 +132,20 @@ impl IntentSettling {
         cx.run(op.map(|op| Op::Proposing(Box::new(op))), cx.client.deadline);
     }
 
-    fn on_record(&mut self, cx: &mut TaskContext<'_>, intent: IntentName, record: Option<&RecordState>) {
+    fn on_record(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        intent: IntentName,
+        record: Option<&RecordState>,
+    ) {
         let is_plain_read = !self.is_write() && !self.blocked.waits;
-        let is_overdue =
-            matches!(record, Some(RecordState::Pending { timeouts, .. }) if self.is_overdue(cx, timeouts.blocking_ms));
-        let may_abort = intent.version == self.blocked.by.version && (self.is_older() || is_overdue);
+        let is_overdue = matches!(record, Some(RecordState::Pending { timeouts, .. }) if self.is_overdue(cx, timeouts.blocking_ms));
+        let may_abort =
+            intent.version == self.blocked.by.version && (self.is_older() || is_overdue);
         match verdict(&intent, &self.blocked.proposal.place, record) {
-            Some(false) if is_plain_read && Rule::ReadsLookAgain.is_broken() => self.respond_with_value(cx),
+            Some(false) if is_plain_read && Rule::ReadsLookAgain.is_broken() => {
+                self.respond_with_value(cx)
+            }
             Some(commits) => self.resolve(cx, intent, commits),
             None if is_plain_read => self.respond_with_value(cx),
             None if !may_abort => self.pause(cx),
@@ -140,7 +165,10 @@ impl IntentSettling {
     fn send(&mut self, cx: &mut TaskContext<'_>, intent: IntentName, step: TransactionStep) {
         let is_resolve = matches!(step, TransactionStep::Resolve { .. });
         let place = if is_resolve { &self.blocked.proposal.place } else { &intent.anchor };
-        cx.request(STEP_INDEX, DataRequest::Step(Proposal::of_step(place.clone(), intent.idempotency_key, step)));
+        cx.request(
+            STEP_INDEX,
+            DataRequest::Step(Proposal::of_step(place.clone(), intent.idempotency_key, step)),
+        );
         self.asked = Some(intent);
     }
 
@@ -158,7 +186,9 @@ impl IntentSettling {
 
     /// Responds to a read with the value under the intent.
     fn respond_with_value(&mut self, cx: &mut TaskContext<'_>) {
-        cx.respond(self.blocked.got.take().map(ClientResponse::Got).ok_or(RequestError::Unsupported));
+        cx.respond(
+            self.blocked.got.take().map(ClientResponse::Got).ok_or(RequestError::Unsupported),
+        );
     }
 
     fn give_up(&mut self, cx: &mut TaskContext<'_>) {
@@ -178,7 +208,9 @@ impl IntentSettling {
     /// transaction, the pending attempt has replaced that of the request.
     fn is_older(&self) -> bool {
         let BlockedRequest { proposal, by, .. } = &self.blocked;
-        let (Some(TransactionStep::Prepare { arrived, .. }), Some(write)) = (proposal.step(), &proposal.write) else {
+        let (Some(TransactionStep::Prepare { arrived, .. }), Some(write)) =
+            (proposal.step(), &proposal.write)
+        else {
             return false;
         };
         let own = write.idempotency_key;

@@ -18,11 +18,17 @@ pub(super) fn tend(cx: &mut TaskContext<'_>, id: SharedPollId) {
 pub(super) fn on_result(cx: &mut TaskContext<'_>, id: SharedPollId, result: RequestResult) {
     // The poll counts the rows that it keeps.
     cx.reservation.set(0);
-    let outcome = cx.shared_polls.end_round(cx.cluster.now.instant, id, result).and_then(|(waiting, bytes)| {
-        let outcome = go_on(cx, id);
-        cx.steps.extend(waiting.into_iter().map(|watch| TaskStep::Wake { watch, bytes, failure: None }));
-        outcome
-    });
+    let outcome = cx.shared_polls.end_round(cx.cluster.now.instant, id, result).and_then(
+        |(waiting, bytes)| {
+            let outcome = go_on(cx, id);
+            cx.steps.extend(waiting.into_iter().map(|watch| TaskStep::Wake {
+                watch,
+                bytes,
+                failure: None,
+            }));
+            outcome
+        },
+    );
     if let Err(failure) = outcome {
         end(cx, id, failure);
     }

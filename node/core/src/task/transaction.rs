@@ -20,7 +20,8 @@ use shoal_protocol::conditional::Change;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Instant;
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, KeyAction, TRANSACTION_BYTES_MAX, Transaction, TransactionOutcome, intent_patience,
+    ActionKind, ActionResult, KeyAction, TRANSACTION_BYTES_MAX, Transaction, TransactionOutcome,
+    intent_patience,
 };
 
 use self::commit::TwoPhaseCommit;
@@ -55,14 +56,20 @@ impl TransactionTask {
     }
 
     pub(super) fn start(&mut self, cx: &mut TaskContext<'_>) {
-        if cx.reservation.grow_to(OP_BYTES) { self.advance(cx) } else { cx.respond(Err(OVERLOADED)) }
+        if cx.reservation.grow_to(OP_BYTES) {
+            self.advance(cx)
+        } else {
+            cx.respond(Err(OVERLOADED))
+        }
     }
 
     /// Notes that the client has gone. If the task must go on, returns the bytes to reserve for it.
     pub(crate) fn detach(&mut self, now: Instant) -> Option<usize> {
         match self {
             Self::Commit(commit) => commit.detach().then(|| OP_BYTES + commit.held_bytes()),
-            Self::Snapshot(snapshot) => snapshot.detach(now).then(|| OP_BYTES + snapshot.held_bytes()),
+            Self::Snapshot(snapshot) => {
+                snapshot.detach(now).then(|| OP_BYTES + snapshot.held_bytes())
+            }
         }
     }
 
@@ -75,14 +82,21 @@ impl TransactionTask {
         respond(cx, end);
     }
 
-    pub(super) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) {
         if index == UNAWAITED {
             return;
         }
         cx.spend(result_bytes(&result) / 16);
         let (end, bytes) = match self {
             Self::Commit(commit) => (commit.on_result(cx, index, result), commit.held_bytes()),
-            Self::Snapshot(snapshot) => (snapshot.on_result(cx, index, result), snapshot.held_bytes()),
+            Self::Snapshot(snapshot) => {
+                (snapshot.on_result(cx, index, result), snapshot.held_bytes())
+            }
         };
         cx.reservation.set(OP_BYTES + bytes);
         respond(cx, end);
@@ -109,7 +123,12 @@ fn check_keys<'a>(
     for KeyAction { place, kind, .. } in actions {
         validate::names(&place.collection, &place.key)?;
         let info = validate::keyspace(cluster, place.keyspace)?;
-        let action = Action { right, keyspace: &info.name, collection: Some(&place.collection), key: Some(&place.key) };
+        let action = Action {
+            right,
+            keyspace: &info.name,
+            collection: Some(&place.collection),
+            key: Some(&place.key),
+        };
         // The `Prepare` of a restricted write is checked like the single write.
         let right = match kind {
             ActionKind::Write(Change::Delete { .. }) => Right::Delete,
@@ -148,8 +167,10 @@ fn check_regions(one: &KeyspaceInfo, other: &KeyspaceInfo) -> Result<(), Request
     } else {
         return Ok(());
     };
-    let reason =
-        format!("a transaction that writes cannot use both keyspace `{}` and `{}`: {difference}", one.name, other.name);
+    let reason = format!(
+        "a transaction that writes cannot use both keyspace `{}` and `{}`: {difference}",
+        one.name, other.name
+    );
     Err(RequestError::BadRequest { reason })
 }
 
@@ -177,7 +198,9 @@ fn give_up_at(cluster: ClusterView<'_>, client: &Call<()>) -> Instant {
 /// Returns how long a pending attempt on this key is left alone.
 fn patience(cluster: ClusterView<'_>, place: &Place) -> Duration {
     let info = cluster.keyspaces.get(&place.keyspace);
-    intent_patience(info.map(|info| cluster.farthest(place.partition(info.spec.class))).unwrap_or_default())
+    intent_patience(
+        info.map(|info| cluster.farthest(place.partition(info.spec.class))).unwrap_or_default(),
+    )
 }
 
 /// Returns a number that tells this task from those of all nodes and processes. The factor scatters the ids of nodes.

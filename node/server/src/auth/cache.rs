@@ -81,7 +81,11 @@ impl MetadataCache {
     }
 
     /// Returns a keyspace, if it is known and the principal may see it.
-    pub(crate) fn keyspace(&self, principal: &Principal, name: &KeyspaceName) -> Option<KeyspaceInfo> {
+    pub(crate) fn keyspace(
+        &self,
+        principal: &Principal,
+        name: &KeyspaceName,
+    ) -> Option<KeyspaceInfo> {
         self.read().keyspaces.get(name).filter(|_| principal.rights.reach(name)).cloned()
     }
 
@@ -100,7 +104,11 @@ impl MetadataCache {
 
 impl TokenKey {
     fn of(shown: &PresentedToken) -> Self {
-        Self { hash: shown.token.as_deref().map(token_hash), is_private: shown.is_private, address: shown.address }
+        Self {
+            hash: shown.token.as_deref().map(token_hash),
+            is_private: shown.is_private,
+            address: shown.address,
+        }
     }
 }
 
@@ -122,7 +130,8 @@ mod tests {
 
     fn keep(cache: &MetadataCache, token: &str) {
         let credentials = presented(token, 1, true);
-        let principal = Principal { name: token.to_owned(), expires_at: Some(END), ..Principal::operator() };
+        let principal =
+            Principal { name: token.to_owned(), expires_at: Some(END), ..Principal::operator() };
         credentials.shown.verdict.set(Ok(Arc::new(principal))).unwrap();
         cache.keep_principal(&credentials);
     }
@@ -140,7 +149,9 @@ mod tests {
         for name in ["ada", "bob"] {
             assert_eq!(recalled(presented(name, 1, true), WallTime(0)).as_deref(), Some(name));
         }
-        for other in [presented("eve", 1, true), presented("ada", 2, true), presented("ada", 1, false)] {
+        for other in
+            [presented("eve", 1, true), presented("ada", 2, true), presented("ada", 1, false)]
+        {
             assert_eq!(recalled(other, WallTime(0)), None);
         }
         assert_eq!(recalled(presented("ada", 1, true), END), None);

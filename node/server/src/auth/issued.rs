@@ -30,7 +30,11 @@ impl<'a> IssuerLookup<'a> {
     }
 
     /// Verifies a token and returns its user; `None` if the token names no issuer of the policy.
-    pub(super) fn recognize(&mut self, token: &Jwt<'_>, now: WallTime) -> Option<Result<Principal, RequestError>> {
+    pub(super) fn recognize(
+        &mut self,
+        token: &Jwt<'_>,
+        now: WallTime,
+    ) -> Option<Result<Principal, RequestError>> {
         let url = token.claims.iss.as_deref()?;
         self.has_used_policy = true;
         let (name, issuer) = self.policy.issuer_of(url)?;
@@ -47,7 +51,9 @@ impl<'a> IssuerLookup<'a> {
         let Issuer { url, audience, .. } = issuer;
         let refused = |reason| RequestError::Unauthenticated { reason };
         if !token.claims.is_for(audience) {
-            return Err(refused(format!("its `aud` does not name `{audience}`, the audience of the issuer `{name}`")));
+            return Err(refused(format!(
+                "its `aud` does not name `{audience}`, the audience of the issuer `{name}`"
+            )));
         }
 
         let mut failure = None;
@@ -78,7 +84,8 @@ fn keys_of<'a>(token: &Jwt<'_>, keys: &'a [IssuerKey]) -> Vec<&'a PublicKey> {
     let kid = &token.header.kid;
     let others = keys.iter().filter(|one| one.kid.is_none() != kid.is_none());
     let named = keys.iter().filter(|one| one.kid == *kid).chain(others).map(|one| &one.key);
-    let fitting: Vec<_> = named.clone().filter(|key| token.fits(key)).take(TRIED_KEYS_MAX).collect();
+    let fitting: Vec<_> =
+        named.clone().filter(|key| token.fits(key)).take(TRIED_KEYS_MAX).collect();
     if fitting.is_empty() { named.take(1).collect() } else { fitting }
 }
 

@@ -30,15 +30,19 @@ pub(crate) async fn fetch(KeyFetch { number, url, pinned }: KeyFetch) -> Fetched
         if let Some(text) = pinned {
             return parse(text.as_bytes());
         }
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cause)?;
-        let keys = runtime.block_on(async { tokio::time::timeout(FETCH_WITHIN, discover(&url)).await });
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cause)?;
+        let keys =
+            runtime.block_on(async { tokio::time::timeout(FETCH_WITHIN, discover(&url)).await });
         // A name lookup that hangs must not delay the result.
         runtime.shutdown_background();
         keys.map_err(|_| format!("no complete response within {} s", FETCH_WITHIN.as_secs()))?
     };
     let keys = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(cause(error)));
     // A reason can quote the provider, and goes into the log and the status.
-    let printable = |reason: String| reason.chars().filter(|c| !is_formatting(*c)).take(REASON_CHARS_MAX).collect();
+    let printable = |reason: String| {
+        reason.chars().filter(|c| !is_formatting(*c)).take(REASON_CHARS_MAX).collect()
+    };
     FetchedKeys { number, keys: keys.map_err(printable) }
 }
 
@@ -47,15 +51,22 @@ async fn discover(issuer: &str) -> Result<Vec<IssuerKey>, String> {
     let metadata: ProviderMetadata = serde_json::from_slice(&get(issuer, &url).await?)
         .map_err(|_| format!("{url} is not JSON with `issuer` and `jwks_uri`"))?;
     if metadata.issuer != issuer {
-        return Err(format!("the policy's `url` must be exactly the provider's issuer, `{}`", metadata.issuer));
+        return Err(format!(
+            "the policy's `url` must be exactly the provider's issuer, `{}`",
+            metadata.issuer
+        ));
     }
     parse(&get(issuer, &metadata.jwks_uri).await?)
 }
 
 async fn get(issuer: &str, url: &str) -> Result<Vec<u8>, String> {
-    let url = Url::parse(url).ok().filter(|url| may_fetch(issuer, url)).ok_or_else(|| format!("{url} is not HTTPS"))?;
+    let url = Url::parse(url)
+        .ok()
+        .filter(|url| may_fetch(issuer, url))
+        .ok_or_else(|| format!("{url} is not HTTPS"))?;
     let failed = |error: reqwest::Error| format!("{url}: {}", cause(error));
-    let mut response = client(&url).map_err(failed)?.get(url.clone()).send().await.map_err(failed)?;
+    let mut response =
+        client(&url).map_err(failed)?.get(url.clone()).send().await.map_err(failed)?;
     if response.status() != StatusCode::OK {
         return Err(format!("{url} responds with {}", response.status()));
     }
@@ -79,7 +90,8 @@ fn may_fetch(issuer: &str, url: &Url) -> bool {
 pub fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     matches!(url.scheme(), "http" | "https")
-        && (host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()))
+        && (host == "localhost"
+            || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()))
 }
 
 /// Creates an HTTP client for `url` that follows no redirects.
@@ -112,7 +124,9 @@ pub fn parse(text: &[u8]) -> Result<Vec<IssuerKey>, String> {
 }
 
 fn public_key(jwk: &Json) -> Result<PublicKey, &'static str> {
-    let may_verify = jwk["key_ops"].as_array().is_none_or(|operations| operations.iter().any(|one| one == "verify"));
+    let may_verify = jwk["key_ops"]
+        .as_array()
+        .is_none_or(|operations| operations.iter().any(|one| one == "verify"));
     if !may_verify || jwk["use"].as_str().is_some_and(|purpose| purpose != "sig") {
         return Err("is not for signatures");
     }
@@ -123,12 +137,15 @@ fn public_key(jwk: &Json) -> Result<PublicKey, &'static str> {
             .and_then(|text| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok())
             .ok_or("is malformed")
     };
-    let number = |name| bytes(name).map(|bytes| bytes.into_iter().skip_while(|byte| *byte == 0).collect::<Bytes>());
+    let number = |name| {
+        bytes(name).map(|bytes| bytes.into_iter().skip_while(|byte| *byte == 0).collect::<Bytes>())
+    };
 
     match ["kty", "crv", "alg"].map(|name| jwk[name].as_str()) {
         [Some("RSA"), _, None | Some("RS256")] => {
             let modulus = number("n")?;
-            let bits = 8 * modulus.len() - modulus.first().map_or(0, |byte| byte.leading_zeros() as usize);
+            let bits =
+                8 * modulus.len() - modulus.first().map_or(0, |byte| byte.leading_zeros() as usize);
             if !(2_048..=8_192).contains(&bits) {
                 return Err("does not have 2,048 to 8,192 bits");
             }
@@ -137,7 +154,9 @@ fn public_key(jwk: &Json) -> Result<PublicKey, &'static str> {
         [Some("EC"), Some("P-256"), None | Some("ES256")] => {
             Ok(PublicKey::P256([vec![UNCOMPRESSED], bytes("x")?, bytes("y")?].concat().into()))
         }
-        [Some("OKP"), Some("Ed25519"), None | Some("EdDSA" | "Ed25519")] => Ok(PublicKey::Ed25519(bytes("x")?.into())),
+        [Some("OKP"), Some("Ed25519"), None | Some("EdDSA" | "Ed25519")] => {
+            Ok(PublicKey::Ed25519(bytes("x")?.into()))
+        }
         _ => Err("is not for RS256, ES256 or EdDSA"),
     }
 }
@@ -171,22 +190,28 @@ mod tests {
 
     #[test]
     fn plain_http_reaches_only_loopback_and_only_for_an_issuer_there() {
-        let allowed =
-            |url: &str| ["http://localhost", "https://id.example"].map(|by| may_fetch(by, &url.parse().unwrap()));
+        let allowed = |url: &str| {
+            ["http://localhost", "https://id.example"]
+                .map(|by| may_fetch(by, &url.parse().unwrap()))
+        };
         assert_eq!(allowed("https://keys.example/"), [true, true]);
         for local in ["http://127.0.0.1:1/", "http://[::1]/", "http://localhost/"] {
             assert_eq!(allowed(local), [true, false], "{local}");
         }
-        for other in
-            ["http://10.0.0.1/", "http://localhost.example/", "http://127.0.0.1@a.example/", "ftp://localhost/"]
-        {
+        for other in [
+            "http://10.0.0.1/",
+            "http://localhost.example/",
+            "http://127.0.0.1@a.example/",
+            "ftp://localhost/",
+        ] {
             assert_eq!(allowed(other), [false, false], "{other}");
         }
     }
 
     #[test]
     fn only_strong_keys_for_signatures_are_usable_and_others_do_not_spoil_their_set() {
-        let modulus = |first: u8| URL_SAFE_NO_PAD.encode([&[0, first][..], &[1; 255]].concat()) + "=";
+        let modulus =
+            |first: u8| URL_SAFE_NO_PAD.encode([&[0, first][..], &[1; 255]].concat()) + "=";
         let good = json!({ "kty": "RSA", "n": modulus(0x80), "e": "AQAB" });
         for (name, value) in [
             ("n", json!(modulus(0x7f))),
@@ -203,6 +228,9 @@ mod tests {
             assert!(matches!(keys[0].key, PublicKey::Unusable { .. }), "{bad}");
             assert!(matches!(&keys[2].key, PublicKey::Rsa { modulus, .. } if modulus.len() == 256));
         }
-        assert!(parse(json!({ "keys": vec![good; KEYS_COUNT_MAX + 1] }).to_string().as_bytes()).is_err());
+        assert!(
+            parse(json!({ "keys": vec![good; KEYS_COUNT_MAX + 1] }).to_string().as_bytes())
+                .is_err()
+        );
     }
 }

@@ -6,7 +6,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey,
+    ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents,
+    UnparsedPublicKey,
 };
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
@@ -75,11 +76,13 @@ impl<'a> Jwt<'a> {
     /// Reads a token, and makes all checks that need neither its key nor its issuer.
     pub(super) fn read(token: &'a str, now: WallTime) -> Result<Self, &'static str> {
         let (message, signature) = token.rsplit_once('.').ok_or(NO_JWT)?;
-        let (header, payload) = message.split_once('.').filter(|(_, rest)| !rest.contains('.')).ok_or(NO_JWT)?;
+        let (header, payload) =
+            message.split_once('.').filter(|(_, rest)| !rest.contains('.')).ok_or(NO_JWT)?;
         let header = URL_SAFE_NO_PAD.decode(header).unwrap_or_default();
         let payload = URL_SAFE_NO_PAD.decode(payload).unwrap_or_default();
 
-        let header: TokenHeader = serde_json::from_slice(&header).map_err(|_| "its header is not JSON with `alg`")?;
+        let header: TokenHeader =
+            serde_json::from_slice(&header).map_err(|_| "its header is not JSON with `alg`")?;
         header.check()?;
         let claims: RegisteredClaims = serde_json::from_slice(&payload)
             .map_err(|_| "its claims lack `sub` or `exp`, or one of them has the wrong type")?;
@@ -99,16 +102,20 @@ impl<'a> Jwt<'a> {
 
     /// Verifies the signature, and returns the claims as `T`.
     pub(super) fn verify<T: DeserializeOwned>(&self, key: &PublicKey) -> Result<T, String> {
-        let signature = URL_SAFE_NO_PAD.decode(self.signature).map_err(|_| "its signature is not base64url")?;
+        let signature =
+            URL_SAFE_NO_PAD.decode(self.signature).map_err(|_| "its signature is not base64url")?;
         let message = self.message.as_bytes();
-        let verified = match key {
-            PublicKey::Unusable { reason } => return Err(format!("its key {reason}")),
-            PublicKey::Rsa { modulus: n, exponent: e } => {
-                RsaPublicKeyComponents { n, e }.verify(&RSA_PKCS1_2048_8192_SHA256, message, &signature)
-            }
-            PublicKey::P256(key) => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key).verify(message, &signature),
-            PublicKey::Ed25519(key) => UnparsedPublicKey::new(&ED25519, key).verify(message, &signature),
-        };
+        let verified =
+            match key {
+                PublicKey::Unusable { reason } => return Err(format!("its key {reason}")),
+                PublicKey::Rsa { modulus: n, exponent: e } => RsaPublicKeyComponents { n, e }
+                    .verify(&RSA_PKCS1_2048_8192_SHA256, message, &signature),
+                PublicKey::P256(key) => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key)
+                    .verify(message, &signature),
+                PublicKey::Ed25519(key) => {
+                    UnparsedPublicKey::new(&ED25519, key).verify(message, &signature)
+                }
+            };
         if !self.fits(key) {
             return Err("its `alg` is not that of its key".into());
         }
@@ -126,12 +133,18 @@ impl TokenHeader {
             return Err("its header has `crit`, and no extension is known here");
         }
         if self.brings_key {
-            return Err("its header has `jwk`, `jku` or `x5u`, and a token may not bring its own key");
+            return Err(
+                "its header has `jwk`, `jku` or `x5u`, and a token may not bring its own key",
+            );
         }
         // Tokens for other purposes have a type such as `logout+jwt` (RFC 8725 §3.11).
         let typ = self.typ.as_deref().unwrap_or_default().to_ascii_lowercase();
         let purpose = typ.trim_start_matches("application/").strip_suffix("+jwt");
-        if purpose.is_some_and(|purpose| !matches!(purpose, "at" | "id_token")) { Err(OTHER_PURPOSE) } else { Ok(()) }
+        if purpose.is_some_and(|purpose| !matches!(purpose, "at" | "id_token")) {
+            Err(OTHER_PURPOSE)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -183,7 +196,8 @@ fn milliseconds(seconds: f64) -> WallTime {
     WallTime((seconds * 1_000.0) as u64)
 }
 
-const NO_JWT: &str = "it is not a JSON Web Token; opaque and encrypted tokens of providers cannot be used";
+const NO_JWT: &str =
+    "it is not a JSON Web Token; opaque and encrypted tokens of providers cannot be used";
 const OTHER_PURPOSE: &str = "it is neither an access token nor an ID token";
 /// Longest lifetime of a token, in ms. A single token cannot be revoked, only its signing key and thereby all
 /// of the key's tokens.

@@ -63,7 +63,10 @@ pub(crate) fn is_origin(entry: &str) -> bool {
     let Some((scheme, authority)) = entry.split_once("://") else { return entry == "*" };
     let port = authority.strip_prefix(host(authority)).and_then(|port| port.strip_prefix(':'));
     let is_port = port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
-    matches!(scheme, "http" | "https") && !host(authority).is_empty() && is_port && !authority.contains(['/', '?', '#'])
+    matches!(scheme, "http" | "https")
+        && !host(authority).is_empty()
+        && is_port
+        && !authority.contains(['/', '?', '#'])
 }
 
 fn matches(allowed: &str, origin: &str) -> bool {
@@ -98,15 +101,26 @@ mod tests {
     #[test]
     fn pages_of_the_node_itself_are_allowed_and_others_are_not() {
         let rule = origins(&[]);
-        for own in ["127.0.0.1:7400", "[::1]:7400", "localhost:7400", "db.example:7400", "DB.example:7400"] {
+        for own in
+            ["127.0.0.1:7400", "[::1]:7400", "localhost:7400", "db.example:7400", "DB.example:7400"]
+        {
             assert!(rule.allow(&format!("http://{own}"), own), "{own}");
             assert!(rule.allow(&format!("https://{own}"), own), "{own}");
         }
-        assert!(rule.allow("https://db.example", "db.example:443") && rule.allow("https://[::1]", "[::1]:443"));
         assert!(
-            !rule.allow("https://db.example", "db.example:80") && !rule.allow("https://db.example", "db.example:7400")
+            rule.allow("https://db.example", "db.example:443")
+                && rule.allow("https://[::1]", "[::1]:443")
         );
-        for origin in ["http://127.0.0.1:80", "https://evil.example", "null", "http://127.0.0.1:7400.evil.example"] {
+        assert!(
+            !rule.allow("https://db.example", "db.example:80")
+                && !rule.allow("https://db.example", "db.example:7400")
+        );
+        for origin in [
+            "http://127.0.0.1:80",
+            "https://evil.example",
+            "null",
+            "http://127.0.0.1:7400.evil.example",
+        ] {
             assert!(!rule.allow(origin, "127.0.0.1:7400"), "{origin}");
         }
     }
@@ -119,7 +133,14 @@ mod tests {
     #[test]
     fn a_request_without_an_origin_must_use_a_host_with_allowed_pages() {
         let rule = origins(&["https://app.example", "http://dev.example:*"]);
-        for known in ["127.0.0.1:7400", "[::1]:7400", "localhost", "db.example:80", "app.example:7400", "dev.example"] {
+        for known in [
+            "127.0.0.1:7400",
+            "[::1]:7400",
+            "localhost",
+            "db.example:80",
+            "app.example:7400",
+            "dev.example",
+        ] {
             assert!(rule.allow_unnamed(known), "{known}");
         }
         assert!(!rule.allow_unnamed("evil.example:7400") && !rule.allow_unnamed(""));
@@ -130,7 +151,11 @@ mod tests {
     fn listed_origins_are_allowed_whole_or_with_any_port() {
         let rule = origins(&["https://app.example", "http://localhost:*"]);
         let allows = |origin| rule.allow(origin, "127.0.0.1:7400");
-        assert!(allows("https://app.example") && allows("http://localhost:5173") && allows("http://localhost"));
+        assert!(
+            allows("https://app.example")
+                && allows("http://localhost:5173")
+                && allows("http://localhost")
+        );
         assert!(!allows("http://app.example") && !allows("https://app.example:444"));
         assert!(!allows("http://localhost.evil.example"));
         assert!(origins(&["*"]).allow("https://any.example", "127.0.0.1:7400"));
@@ -150,8 +175,16 @@ mod tests {
             assert!(is_origin(good), "{good}");
         }
         // Browsers send the origin "null" for sandboxed frames.
-        for bad in ["", "null", "app.example", "https://", "https://app.example/", "ftp://a", "http://a:b", "http://:1"]
-        {
+        for bad in [
+            "",
+            "null",
+            "app.example",
+            "https://",
+            "https://app.example/",
+            "ftp://a",
+            "http://a:b",
+            "http://:1",
+        ] {
             assert!(!is_origin(bad), "{bad}");
         }
     }

@@ -48,9 +48,10 @@ impl ClusterSecret {
     /// `SecretError` when the text is anything else.
     pub fn parse(text: &str) -> Result<Self, SecretError> {
         let text = text.trim();
-        let bytes = from_hex(text).or_else(|| from_base64(text)).ok_or(SecretError::NotHexOrBase64)?;
         let bytes =
-            <[u8; SECRET_BYTES]>::try_from(&bytes[..]).map_err(|_| SecretError::WrongLength { bytes: bytes.len() })?;
+            from_hex(text).or_else(|| from_base64(text)).ok_or(SecretError::NotHexOrBase64)?;
+        let bytes = <[u8; SECRET_BYTES]>::try_from(&bytes[..])
+            .map_err(|_| SecretError::WrongLength { bytes: bytes.len() })?;
         Ok(Self(bytes))
     }
 
@@ -141,7 +142,8 @@ fn hash(scope: &[u8], name: &str) -> u64 {
 }
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.bytes().map(|byte| char::from(byte).to_digit(16)).collect::<Option<Vec<u32>>>()?;
+    let digits =
+        text.bytes().map(|byte| char::from(byte).to_digit(16)).collect::<Option<Vec<u32>>>()?;
     if digits.len() % 2 != 0 {
         return None;
     }
@@ -149,7 +151,9 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
 }
 
 fn from_base64(text: &str) -> Option<Vec<u8>> {
-    [STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD].iter().find_map(|engine| engine.decode(text).ok())
+    [STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD]
+        .iter()
+        .find_map(|engine| engine.decode(text).ok())
 }
 
 /// Length of a cluster secret in bytes.
@@ -185,7 +189,8 @@ mod tests {
     #[test]
     fn a_list_keeps_its_order() {
         let other = HEX.replace("00", "ff");
-        let secrets = ClusterSecrets::parse(&format!("# newest first\n{other}\n\n{HEX}\n")).unwrap();
+        let secrets =
+            ClusterSecrets::parse(&format!("# newest first\n{other}\n\n{HEX}\n")).unwrap();
         assert_eq!(secrets.first(), &ClusterSecret::parse(&other).unwrap());
         assert_eq!(secrets.iter().count(), 2);
     }
@@ -198,6 +203,9 @@ mod tests {
         assert_ne!(cluster, ClusterSecrets::public().first().cluster_id("shoal"));
         assert_ne!(node_id(cluster, "a"), node_id(secret.cluster_id("other"), "a"));
         // Golden: a change here would lock every node out of its own data.
-        assert_eq!(format!("{cluster} {}", node_id(cluster, "a")), "026a404662cb59ba 0efb95f81ac6fe85");
+        assert_eq!(
+            format!("{cluster} {}", node_id(cluster, "a")),
+            "026a404662cb59ba 0efb95f81ac6fe85"
+        );
     }
 }

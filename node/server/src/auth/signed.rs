@@ -28,9 +28,17 @@ pub(super) fn recognize<'a>(
     audience: Option<&str>,
     now: WallTime,
 ) -> Result<Principal, String> {
-    let id = token.header.kid.as_ref().and_then(|kid| u64::from_str_radix(kid, 16).ok()).map(CredentialId);
+    let id = token
+        .header
+        .kid
+        .as_ref()
+        .and_then(|kid| u64::from_str_radix(kid, 16).ok())
+        .map(CredentialId);
     let unknown = || match (&token.claims.iss, id) {
-        (Some(_), _) => "its `iss` is not exactly the `url` of an issuer, and its signing key is unknown here".into(),
+        (Some(_), _) => {
+            "its `iss` is not exactly the `url` of an issuer, and its signing key is unknown here"
+                .into()
+        }
         (None, Some(id)) => format!("the signing key {id} is unknown here, or was revoked"),
         (None, None) => "`kid` is not the id of a signing key".into(),
     };
@@ -72,7 +80,8 @@ mod tests {
     const NOW: WallTime = WallTime(1_800_000_000_000);
 
     fn signed(pair: &Ed25519KeyPair, header: &Json, claims: &Json) -> String {
-        let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let message =
+            [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
         format!("{message}.{}", URL_SAFE_NO_PAD.encode(pair.sign(message.as_bytes())))
     }
 
@@ -81,14 +90,21 @@ mod tests {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
         let key: [u8; 32] = pair.public_key().as_ref().try_into().unwrap();
         let grants = vec!["write:app/user".parse().unwrap()];
-        let known = Credential { name: "backend".into(), proof: Proof::SigningKey(key), grants, expires_at: None };
+        let known = Credential {
+            name: "backend".into(),
+            proof: Proof::SigningKey(key),
+            grants,
+            expires_at: None,
+        };
         let kid = known.id().to_string();
         let credential = |id| Some(&known).filter(|known| known.id() == id);
         let check = |token: &str| recognize(&Jwt::read(token, NOW)?, credential, None, NOW);
-        let request_in_shop = |token: &str| recognize(&Jwt::read(token, NOW)?, credential, Some("shop"), NOW);
+        let request_in_shop =
+            |token: &str| recognize(&Jwt::read(token, NOW)?, credential, Some("shop"), NOW);
         let header = json!({ "alg": "EdDSA", "kid": kid, "typ": "JWT" });
         let exp = NOW.0 / 1_000 + 60;
-        let claims = json!({ "sub": "ada", "exp": exp, "grants": ["write:app/user:ada"], "iat": 1 });
+        let claims =
+            json!({ "sub": "ada", "exp": exp, "grants": ["write:app/user:ada"], "iat": 1 });
 
         let ada = check(&signed(&pair, &header, &claims)).unwrap();
         assert_eq!((&ada.name[..], ada.credential), ("user ada of backend", Some(known.id())));
@@ -101,12 +117,16 @@ mod tests {
         };
         let half = with("exp", json!(exp as f64 + 0.5));
         assert_eq!(check(&half).unwrap().expires_at, Some(WallTime(exp * 1_000 + 500)));
-        assert!(check(&with("nbf", json!(exp as f64 - 60.5))).is_ok() && check(&with("aud", json!("x"))).is_ok());
+        assert!(
+            check(&with("nbf", json!(exp as f64 - 60.5))).is_ok()
+                && check(&with("aud", json!("x"))).is_ok()
+        );
         assert!(
             request_in_shop(&with("aud", json!("shop"))).is_ok()
                 && request_in_shop(&with("aud", json!(["x", "shop"]))).is_ok()
         );
-        for aud in [json!("x"), json!(["x", "y"]), json!([]), json!(""), json!("shop "), Json::Null] {
+        for aud in [json!("x"), json!(["x", "y"]), json!([]), json!(""), json!("shop "), Json::Null]
+        {
             let refused = request_in_shop(&with("aud", aud)).unwrap_err();
             assert!(refused.contains("token_audience"), "{refused}");
         }

@@ -78,7 +78,9 @@ pub enum ConfigError {
         max: usize,
     },
     /// The address can be reached from other machines, but there is no cluster secret.
-    #[error("refusing to listen on {listen}, beyond loopback, without a cluster secret; set --secret-file")]
+    #[error(
+        "refusing to listen on {listen}, beyond loopback, without a cluster secret; set --secret-file"
+    )]
     NoSecret { listen: SocketAddr },
     /// The address can be reached from other machines, but access control is off.
     #[error("refusing to listen on {listen}, beyond loopback, with auth = off")]

@@ -22,22 +22,33 @@ impl Settings {
     /// file.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
         let text = read(path)?;
-        toml::from_str(&text).map_err(|error| ConfigError::Toml { path: path.to_owned(), reason: error.to_string() })
+        toml::from_str(&text)
+            .map_err(|error| ConfigError::Toml { path: path.to_owned(), reason: error.to_string() })
     }
 
     /// Reads settings from environment variables. Empty variables count as not set.
     ///
     /// # Errors
     /// `ConfigError::Variable` or `ConfigError::Secret` if a value is invalid.
-    pub fn from_env(variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, ConfigError> {
+    pub fn from_env(
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, ConfigError> {
         let all = Value::serialize(Self::default()).map_err(invalid)?;
         let mut layers = Vec::new();
         let mut secret = None;
         for (name, text) in variables.into_iter().filter(|(_, text)| !text.is_empty()) {
             if name == "SHOAL_SECRET" {
-                secret = Some(ClusterSecrets::parse(&text).map_err(|error| ConfigError::Secret { from: name, error })?);
-            } else if let Some(key) = name.strip_prefix("SHOAL_").and_then(|name| key_of(name, &all)) {
-                layers.push(Self::from_text(&key, &text).map_err(|reason| ConfigError::Variable { name, reason })?);
+                secret = Some(
+                    ClusterSecrets::parse(&text)
+                        .map_err(|error| ConfigError::Secret { from: name, error })?,
+                );
+            } else if let Some(key) =
+                name.strip_prefix("SHOAL_").and_then(|name| key_of(name, &all))
+            {
+                layers.push(
+                    Self::from_text(&key, &text)
+                        .map_err(|reason| ConfigError::Variable { name, reason })?,
+                );
             }
         }
         Ok(Self { secret, ..Self::merge(layers)? })
@@ -45,9 +56,11 @@ impl Settings {
 
     /// Returns the layer that sets only `key`. Commas separate the items of a list.
     fn from_text(key: &str, text: &str) -> Result<Self, String> {
-        let is_list = extract(&Figment::from(Serialized::default(key, Vec::<String>::new()))).is_ok();
+        let is_list =
+            extract(&Figment::from(Serialized::default(key, Vec::<String>::new()))).is_ok();
         let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-        let value = if is_list { Value::from(items.collect::<Vec<_>>()) } else { Value::from(text) };
+        let value =
+            if is_list { Value::from(items.collect::<Vec<_>>()) } else { Value::from(text) };
         extract(&Figment::from(Serialized::default(key, value)))
     }
 

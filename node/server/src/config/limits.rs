@@ -48,31 +48,44 @@ impl ServerLimits {
     #[must_use]
     pub fn for_machine(memory_bytes: Option<u64>, disk_bytes: Option<u64>) -> Self {
         let mut limits = memory_bytes.map_or_else(Self::default, Self::for_memory);
-        let fitting = disk_bytes.and_then(|bytes| usize::try_from(bytes / 16).ok()).unwrap_or(usize::MAX);
+        let fitting =
+            disk_bytes.and_then(|bytes| usize::try_from(bytes / 16).ok()).unwrap_or(usize::MAX);
         let storage = &mut limits.node.storage;
-        storage.wal_bytes = storage.wal_bytes.max(storage.bytes).min(fitting.max(4 * limits.disk.wal_segment_bytes));
+        storage.wal_bytes = storage
+            .wal_bytes
+            .max(storage.bytes)
+            .min(fitting.max(4 * limits.disk.wal_segment_bytes));
 
         // A compaction copies a collection, which must therefore stay below half of the disk.
-        let quarter = disk_bytes.and_then(|bytes| usize::try_from(bytes / 4).ok()).unwrap_or(usize::MAX);
-        limits.node.collection_warning_bytes = quarter.clamp(1, limits.node.collection_warning_bytes);
+        let quarter =
+            disk_bytes.and_then(|bytes| usize::try_from(bytes / 4).ok()).unwrap_or(usize::MAX);
+        limits.node.collection_warning_bytes =
+            quarter.clamp(1, limits.node.collection_warning_bytes);
         limits
     }
 
     /// Returns the defaults for each of `nodes_count` nodes that share the memory of this machine.
     #[must_use]
     pub fn for_shared_machine(nodes_count: usize) -> Self {
-        Self::for_machine(memory::available_bytes().map(|bytes| bytes / nodes_count.max(1) as u64), None)
+        Self::for_machine(
+            memory::available_bytes().map(|bytes| bytes / nodes_count.max(1) as u64),
+            None,
+        )
     }
 
     fn for_memory(bytes: u64) -> Self {
-        let part = |most: usize, of: u64| most.min(usize::try_from(bytes / of).unwrap_or(usize::MAX)).max(1 << 20);
+        let part = |most: usize, of: u64| {
+            most.min(usize::try_from(bytes / of).unwrap_or(usize::MAX)).max(1 << 20)
+        };
         let mut limits = Self::default();
-        limits.node.storage.bytes = part(limits.node.storage.bytes, 4).max(part(GROWN_BYTES_MAX, 16));
+        limits.node.storage.bytes =
+            part(limits.node.storage.bytes, 4).max(part(GROWN_BYTES_MAX, 16));
         limits.node.client_bytes_max = part(limits.node.client_bytes_max, 8);
         limits.load.replica_request_bytes_max = part(limits.load.replica_request_bytes_max, 8);
         let connections = usize::try_from(bytes / MEMORY_PER_CONNECTION).unwrap_or(usize::MAX);
         limits.load.connections_max = connections.clamp(64, limits.load.connections_max);
-        limits.disk.page_cache_bytes = part(limits.disk.page_cache_bytes, 16).max(part(GROWN_BYTES_MAX, 32));
+        limits.disk.page_cache_bytes =
+            part(limits.disk.page_cache_bytes, 16).max(part(GROWN_BYTES_MAX, 32));
         limits
     }
 }
@@ -265,7 +278,11 @@ mod tests {
     #[test]
     fn a_layer_hides_what_lies_below_and_the_rest_is_the_default() {
         let upper = LimitSettings { requests_max: Some(1), ..LimitSettings::default() };
-        let lower = LimitSettings { requests_max: Some(2), siblings_max: Some(3), ..LimitSettings::default() };
+        let lower = LimitSettings {
+            requests_max: Some(2),
+            siblings_max: Some(3),
+            ..LimitSettings::default()
+        };
         let layers = [lower, upper].map(|limits| Settings { limits, ..Settings::default() });
         let limits = Settings::merge(layers).unwrap().limits.resolve(ServerLimits::default());
         let mut expected = ServerLimits::default();
@@ -279,7 +296,8 @@ mod tests {
     fn objects_pages_and_wal_grow_with_the_machine_up_to_a_bound() {
         let mib = |memory_mib: u64, disk_gib: u64| {
             let limits = ServerLimits::for_machine(Some(memory_mib << 20), Some(disk_gib << 30));
-            [limits.node.storage.bytes, limits.disk.page_cache_bytes, limits.node.storage.wal_bytes].map(|b| b >> 20)
+            [limits.node.storage.bytes, limits.disk.page_cache_bytes, limits.node.storage.wal_bytes]
+                .map(|b| b >> 20)
         };
         assert_eq!(
             [mib(512, 100), mib(1 << 10, 100), mib(8 << 10, 100)],
@@ -293,7 +311,8 @@ mod tests {
     #[test]
     fn a_small_machine_gives_each_part_less() {
         let small = ServerLimits::for_memory(256 << 20);
-        let parts = [small.node.storage.bytes, small.node.client_bytes_max, small.disk.page_cache_bytes];
+        let parts =
+            [small.node.storage.bytes, small.node.client_bytes_max, small.disk.page_cache_bytes];
         assert_eq!(parts, [64 << 20, 32 << 20, 16 << 20]);
         assert!(small.load.connections_max < 500);
         assert!(ServerLimits::for_memory(0).check().is_ok());
@@ -302,9 +321,11 @@ mod tests {
     #[test]
     fn the_defaults_are_within_bounds_and_nothing_may_be_zero_or_beyond_the_codec() {
         assert!(ServerLimits::default().check().is_ok());
-        for (name, value, is_good) in
-            [("requests_max", 0, false), ("map_depth_max", DEPTH_MAX, true), ("map_depth_max", DEPTH_MAX + 1, false)]
-        {
+        for (name, value, is_good) in [
+            ("requests_max", 0, false),
+            ("map_depth_max", DEPTH_MAX, true),
+            ("map_depth_max", DEPTH_MAX + 1, false),
+        ] {
             let variable = (format!("SHOAL_{}", name.to_uppercase()), value.to_string());
             let settings = Settings::from_env([variable]).unwrap().limits;
             let checked = settings.resolve(ServerLimits::default()).check();
@@ -314,7 +335,8 @@ mod tests {
 
     #[test]
     fn a_small_disk_warns_of_smaller_collections() {
-        let warning_gib = |disk| ServerLimits::for_machine(None, disk).node.collection_warning_bytes >> 30;
+        let warning_gib =
+            |disk| ServerLimits::for_machine(None, disk).node.collection_warning_bytes >> 30;
         assert_eq!([Some(40 << 30), Some(4 << 40), None].map(warning_gib), [10, 32, 32]);
     }
 }

@@ -43,7 +43,9 @@ impl TraceSettings {
         }
         let collector = |url: String| {
             let uri: Option<Uri> = url.parse().ok();
-            let is_good = |uri: &Uri| uri.scheme_str() == Some("http") && uri.host().is_some() && uri.query().is_none();
+            let is_good = |uri: &Uri| {
+                uri.scheme_str() == Some("http") && uri.host().is_some() && uri.query().is_none()
+            };
             uri.filter(is_good).ok_or(ConfigError::BadCollector { url })
         };
         Ok(TraceConfig { collector: self.otlp_endpoint.map(collector).transpose()?, one_in })
@@ -51,7 +53,10 @@ impl TraceSettings {
 
     /// Returns the settings that result in `config`.
     pub(crate) fn of(config: &TraceConfig) -> Self {
-        Self { otlp_endpoint: config.collector.as_ref().map(Uri::to_string), trace_one_in: Some(config.one_in) }
+        Self {
+            otlp_endpoint: config.collector.as_ref().map(Uri::to_string),
+            trace_one_in: Some(config.one_in),
+        }
     }
 }
 
@@ -61,9 +66,21 @@ mod tests {
 
     #[test]
     fn a_collector_is_an_http_url() {
-        let resolve = |url: &str| TraceSettings { otlp_endpoint: Some(url.to_owned()), trace_one_in: None }.resolve();
-        assert_eq!(resolve("http://collector:4318").unwrap().collector.unwrap().port_u16(), Some(4318));
-        for url in ["", "collector:4318", "https://collector", "http://", "/v1/traces", "http://collector?a=b"] {
+        let resolve = |url: &str| {
+            TraceSettings { otlp_endpoint: Some(url.to_owned()), trace_one_in: None }.resolve()
+        };
+        assert_eq!(
+            resolve("http://collector:4318").unwrap().collector.unwrap().port_u16(),
+            Some(4318)
+        );
+        for url in [
+            "",
+            "collector:4318",
+            "https://collector",
+            "http://",
+            "/v1/traces",
+            "http://collector?a=b",
+        ] {
             assert!(matches!(resolve(url), Err(ConfigError::BadCollector { .. })), "{url}");
         }
         let none = TraceSettings { trace_one_in: Some(0), ..TraceSettings::default() };

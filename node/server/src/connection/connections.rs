@@ -15,7 +15,9 @@ use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
-use shoal_protocol::peer::{LinkStream, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{
+    LinkStream, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
+};
 use shoal_protocol::trace::TraceParent;
 use shoal_protocol::watch::WatchRequest;
 use tokio::sync::oneshot;
@@ -55,7 +57,16 @@ struct OutgoingLink {
 impl Connections {
     pub(crate) fn new(worker: WorkerId) -> Self {
         let (clients, ended, links, peers, http_requests, unsent_watches) = Default::default();
-        Self { worker, clients, ended, links, peers, http_requests, http_requests_count: 0, unsent_watches }
+        Self {
+            worker,
+            clients,
+            ended,
+            links,
+            peers,
+            http_requests,
+            http_requests_count: 0,
+            unsent_watches,
+        }
     }
 
     pub(crate) fn add_client(&mut self, connection: ConnectionId, outbox: Rc<Outbox>) {
@@ -72,8 +83,10 @@ impl Connections {
 
     /// Closes all connections to earlier processes of a node. They are dead even if no error has shown it yet.
     pub(crate) fn supersede(&self, from: NodeId, boot_nonce: u64) {
-        let earlier =
-            self.links.values().filter(|requester| requester.from == from && requester.boot_nonce != boot_nonce);
+        let earlier = self
+            .links
+            .values()
+            .filter(|requester| requester.from == from && requester.boot_nonce != boot_nonce);
         for requester in earlier {
             requester.outbox.kill();
         }
@@ -85,7 +98,13 @@ impl Connections {
     }
 
     /// Adds a link on which a node sends requests.
-    pub(crate) fn add_link(&mut self, link: LinkId, from: NodeId, boot_nonce: u64, outbox: Rc<Outbox>) {
+    pub(crate) fn add_link(
+        &mut self,
+        link: LinkId,
+        from: NodeId,
+        boot_nonce: u64,
+        outbox: Rc<Outbox>,
+    ) {
         self.links.insert(link, IncomingLink { from, boot_nonce, outbox });
     }
 
@@ -103,9 +122,13 @@ impl Connections {
     }
 
     /// Adds an HTTP request that waits for a response. Returns the ids under which the node will respond to it.
-    pub(crate) fn expect(&mut self, waiting: oneshot::Sender<HttpResult>) -> (ConnectionId, RequestId) {
+    pub(crate) fn expect(
+        &mut self,
+        waiting: oneshot::Sender<HttpResult>,
+    ) -> (ConnectionId, RequestId) {
         self.http_requests_count += 1;
-        let connection = ConnectionId(HTTP_CONNECTION_BIT | self.worker.connection_id(self.http_requests_count));
+        let connection =
+            ConnectionId(HTTP_CONNECTION_BIT | self.worker.connection_id(self.http_requests_count));
         self.http_requests.insert(connection, waiting);
         (connection, RequestId(0))
     }
@@ -118,7 +141,10 @@ impl Connections {
     /// Removes and returns the connections and HTTP requests of clients that have disconnected.
     pub(crate) fn take_abandoned(&mut self) -> BTreeSet<ConnectionId> {
         let closed = self.http_requests.extract_if(.., |_, waiting| waiting.is_closed());
-        closed.map(|(connection, _)| connection).chain(std::mem::take(&mut self.ended).into_keys()).collect()
+        closed
+            .map(|(connection, _)| connection)
+            .chain(std::mem::take(&mut self.ended).into_keys())
+            .collect()
     }
 
     /// Sends a client the response to its request.
@@ -144,21 +170,31 @@ impl Connections {
     }
 
     /// Sends another node the response to its request.
-    pub(crate) fn respond_to_peer(&self, link: LinkId, request: RequestId, response: &PeerResponse) {
+    pub(crate) fn respond_to_peer(
+        &self,
+        link: LinkId,
+        request: RequestId,
+        response: &PeerResponse,
+    ) {
         let Some(requester) = self.links.get(&link) else { return };
         let outbox = &requester.outbox;
         let stream = response.stream();
         // `Applied` finds its request settled, and must not pass `Validated`.
-        let tenant = outbox.settle(request).filter(|_| !matches!(response, PeerResponse::Validated));
-        let may_refuse = stream == LinkStream::Watches || stream == LinkStream::Bulk && response.shown_bytes() > 0;
+        let tenant =
+            outbox.settle(request).filter(|_| !matches!(response, PeerResponse::Validated));
+        let may_refuse = stream == LinkStream::Watches
+            || stream == LinkStream::Bulk && response.shown_bytes() > 0;
         let refusal = if may_refuse && !outbox.has_capacity(stream, tenant) {
             Refusal::overloaded(Resource::Links)
-        } else if let Err(frame) = outbox.stream(stream).queue_for(tenant, FrameKind::Response, request, response) {
+        } else if let Err(frame) =
+            outbox.stream(stream).queue_for(tenant, FrameKind::Response, request, response)
+        {
             Refusal::Request(frame_limit(frame.bytes, PEER_FRAME_BYTES_MAX))
         } else {
             return;
         };
-        let _ = outbox.queue_for(tenant, FrameKind::Response, request, &PeerResponse::Refused(refusal));
+        let _ =
+            outbox.queue_for(tenant, FrameKind::Response, request, &PeerResponse::Refused(refusal));
     }
 
     /// Frees the place of another node's request that gets no response.
@@ -182,16 +218,21 @@ impl Connections {
         let Some(peer) = self.peers.get(&to) else { return Ok(()) };
         let stream = call.stream();
         let tenant = call.tenant;
-        let watch =
-            if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request { Some(request) } else { None };
+        let watch = if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request {
+            Some(request)
+        } else {
+            None
+        };
         if let Some(WatchRequest::Cancel { watch_number, .. }) = watch {
             // There is at most one cancellation for each request that was sent, so these need no limit.
             if self.unsent_watches.contains(watch_number) {
                 return Ok(());
             }
-        } else if (tenant.is_some() || watch.is_some()) && !peer.outbox.has_capacity(stream, tenant) {
+        } else if (tenant.is_some() || watch.is_some()) && !peer.outbox.has_capacity(stream, tenant)
+        {
             if let Some(
-                WatchRequest::Changes { watch_number, .. } | WatchRequest::PartitionChanges { watch_number, .. },
+                WatchRequest::Changes { watch_number, .. }
+                | WatchRequest::PartitionChanges { watch_number, .. },
             ) = watch
             {
                 self.unsent_watches.insert(*watch_number);
@@ -204,7 +245,9 @@ impl Connections {
             // A short line always fits into a frame.
             let _ = outbox.queue_for(tenant, FrameKind::Trace, request, &parent.to_string());
         }
-        if let Err(FrameTooLarge { bytes }) = outbox.queue_for(tenant, FrameKind::Request, request, call) {
+        if let Err(FrameTooLarge { bytes }) =
+            outbox.queue_for(tenant, FrameKind::Request, request, call)
+        {
             warn!(node = %to, bytes, "a request does not fit into a frame; it was not sent and will time out");
         }
         Ok(())
@@ -217,9 +260,16 @@ impl Connections {
 
     /// Closes all connections to these nodes at once.
     pub(crate) fn cut(&self, nodes: &BTreeSet<NodeId>) {
-        let links =
-            self.links.values().filter(|requester| nodes.contains(&requester.from)).map(|requester| &requester.outbox);
-        let peers = self.peers.iter().filter(|(node, _)| nodes.contains(node)).map(|(_, peer)| &peer.outbox);
+        let links = self
+            .links
+            .values()
+            .filter(|requester| nodes.contains(&requester.from))
+            .map(|requester| &requester.outbox);
+        let peers = self
+            .peers
+            .iter()
+            .filter(|(node, _)| nodes.contains(node))
+            .map(|(_, peer)| &peer.outbox);
         for outbox in links.chain(peers) {
             outbox.kill();
         }
@@ -243,7 +293,8 @@ impl Connections {
 
     /// Returns how many client requests wait for a response.
     pub(crate) fn client_requests_count(&self) -> usize {
-        self.clients.values().map(|outbox| outbox.in_flight_count()).sum::<usize>() + self.http_requests.len()
+        self.clients.values().map(|outbox| outbox.in_flight_count()).sum::<usize>()
+            + self.http_requests.len()
     }
 
     /// Whether there are no connections.
@@ -292,7 +343,9 @@ mod tests {
     /// Returns the waiting frames.
     fn drain(outbox: &Outbox) -> Vec<Frame> {
         let mut written = Vec::new();
-        assert!(tokio::task::unconstrained(outbox.drain_into(&mut written)).now_or_never().is_none());
+        assert!(
+            tokio::task::unconstrained(outbox.drain_into(&mut written)).now_or_never().is_none()
+        );
         let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
         frames.buffer().extend_from_slice(&written);
         std::iter::from_fn(|| frames.next_frame().unwrap()).collect()
@@ -324,7 +377,10 @@ mod tests {
         let refusals = sent(LinkStream::Short);
         assert!((50..80).contains(&reports.len()) && reports.len() + refusals.len() == 2_001);
         assert!(reports[..10].iter().any(|frame| frame.request == RequestId(2_000)));
-        assert!(matches!(codec::decode(&refusals[0].body), Ok(PeerResponse::Refused(Refusal::Overloaded { .. }))));
+        assert!(matches!(
+            codec::decode(&refusals[0].body),
+            Ok(PeerResponse::Refused(Refusal::Overloaded { .. }))
+        ));
 
         response(2_001, HOG);
         assert_eq!(sent(LinkStream::Watches).len(), 1);
@@ -334,32 +390,66 @@ mod tests {
     async fn tenants_share_a_full_stream_by_weight_and_each_keeps_its_order() {
         let (mut connections, outbox) = connected();
         let mut write = |tenant, number, bytes| {
-            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-            let apply = ReplicaRequest::Apply { place, delta: vec![0; bytes].into(), cause: ApplyCause::Write };
-            let call = PeerCall { tenant, ..PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(apply)) };
+            let place =
+                Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
+            let apply = ReplicaRequest::Apply {
+                place,
+                delta: vec![0; bytes].into(),
+                cause: ApplyCause::Write,
+            };
+            let call = PeerCall {
+                tenant,
+                ..PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(apply))
+            };
             connections.call(NODE, RequestId(number), &call, None).is_ok()
         };
         let heavy = OTHER.map(|tenant| Tenant { weight: 3 * Tenant::WEIGHT, ..tenant });
-        assert!((0..200).all(|number| write(if number < 100 { HOG } else { heavy }, number, 16_000)));
-        assert!(!(200..300).all(|number| write(HOG, number, 16_000)), "a slow link does not fill up");
+        assert!((0..200).all(|number| write(
+            if number < 100 { HOG } else { heavy },
+            number,
+            16_000
+        )));
+        assert!(
+            !(200..300).all(|number| write(HOG, number, 16_000)),
+            "a slow link does not fill up"
+        );
         assert!(write(HOG, 300, 9));
 
-        let numbers: Vec<u64> = drain(outbox.stream(LinkStream::Bulk)).iter().map(|frame| frame.request.0).collect();
-        let (of_hog, of_heavy): (Vec<u64>, Vec<u64>) = numbers[..100].iter().partition(|number| **number < 100);
-        assert!(of_hog.is_sorted() && of_heavy.is_sorted() && (70..76).contains(&of_heavy.len()), "{numbers:?}");
+        let numbers: Vec<u64> =
+            drain(outbox.stream(LinkStream::Bulk)).iter().map(|frame| frame.request.0).collect();
+        let (of_hog, of_heavy): (Vec<u64>, Vec<u64>) =
+            numbers[..100].iter().partition(|number| **number < 100);
+        assert!(
+            of_hog.is_sorted() && of_heavy.is_sorted() && (70..76).contains(&of_heavy.len()),
+            "{numbers:?}"
+        );
         assert_eq!(drain(&outbox).len(), 1);
     }
 
     #[tokio::test]
     async fn requests_for_changes_and_cancellations_cannot_fill_a_link() {
         let (mut connections, outbox) = connected();
-        let place = Place { keyspace: KeyspaceId(1), collection: vec![0; 512].into(), key: vec![0; 512].into() };
+        let place = Place {
+            keyspace: KeyspaceId(1),
+            collection: vec![0; 512].into(),
+            key: vec![0; 512].into(),
+        };
         // Asks and cancels in one loop iteration.
         let mut watch = |tenant, watch_number| {
-            let changes = WatchRequest::Changes { place: place.clone(), after: None, wait_ms: 1, watch_number };
-            let cancel = WatchRequest::Cancel { place: place.clone(), watch_number, partition: None };
+            let changes = WatchRequest::Changes {
+                place: place.clone(),
+                after: None,
+                wait_ms: 1,
+                watch_number,
+            };
+            let cancel =
+                WatchRequest::Cancel { place: place.clone(), watch_number, partition: None };
             let mut send = |request| {
-                let call = PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(ReplicaRequest::Watch(request)));
+                let call = PeerCall::new(
+                    Duration::ZERO,
+                    None,
+                    PeerRequest::Replica(ReplicaRequest::Watch(request)),
+                );
                 connections.call(NODE, RequestId(watch_number), &PeerCall { tenant, ..call }, None)
             };
             let request = send(changes);
@@ -383,8 +473,11 @@ mod tests {
         let mut connections = Connections::new(WorkerId::FIRST);
         let budget = shoal_core::admission::Budget::new(1 << 20);
         for connection in (0..100).map(ConnectionId) {
-            let outbox =
-                Outbox::new(LinkLimits::default(), Load::new(LoadLimits::default()).into(), RemoteKind::Client);
+            let outbox = Outbox::new(
+                LinkLimits::default(),
+                Load::new(LoadLimits::default()).into(),
+                RemoteKind::Client,
+            );
             outbox.bill(&budget.account("ada"));
             outbox.admit(None, RequestId(1), 10);
             connections.add_client(connection, Rc::new(outbox));

@@ -18,7 +18,11 @@ use crate::limits::slots::FairSlots;
 ///
 /// # Errors
 /// The request is invalid, above a limit, or of a newer version.
-pub(crate) async fn decode_call(body: Bytes, tenant: Tenant, slots: &FairSlots) -> Result<ClientCall, RequestError> {
+pub(crate) async fn decode_call(
+    body: Bytes,
+    tenant: Tenant,
+    slots: &FairSlots,
+) -> Result<ClientCall, RequestError> {
     let bytes = body.len();
     let checked = move |call: ClientCall| check_size(&call.request, bytes).map(|()| call);
     if let Some(call) = codec::decode_if_simple(&body) {
@@ -31,7 +35,9 @@ pub(crate) async fn decode_call(body: Bytes, tenant: Tenant, slots: &FairSlots) 
         Err(error) => Err(RequestError::BadRequest { reason: error.to_string() }),
     };
     let slot = slots.take(ClientKey::Tenant(tenant)).await;
-    slot.run(decode).await.map_err(|error| RequestError::NotServing { reason: error.to_string() })?
+    slot.run(decode)
+        .await
+        .map_err(|error| RequestError::NotServing { reason: error.to_string() })?
 }
 
 /// Checks the size of a request before it is queued for the event loop.
@@ -45,23 +51,32 @@ fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError>
         ClientRequest::Data(_) => Ok(()),
         // These requests must be small: they are not queued by client, and the audit log quotes them.
         ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
-            if bytes <= COMMAND_BYTES_MAX as usize { Ok(()) } else { Err(frame_limit(bytes as u64, COMMAND_BYTES_MAX)) }
+            if bytes <= COMMAND_BYTES_MAX as usize {
+                Ok(())
+            } else {
+                Err(frame_limit(bytes as u64, COMMAND_BYTES_MAX))
+            }
         }
     }
 }
 
 /// Returns about how much more memory the lists of a request take when they are decoded.
 pub(crate) fn list_bytes(request: &ClientRequest) -> usize {
-    let of_contexts = |contexts: &[EncodedContext]| CONTEXT_BYTES * contexts.len().saturating_sub(1);
+    let of_contexts =
+        |contexts: &[EncodedContext]| CONTEXT_BYTES * contexts.len().saturating_sub(1);
     let of_item = |item: &BatchItem| {
-        size_of::<BatchItem>() + if let BatchItem::Write(write) = item { of_contexts(&write.contexts) } else { 0 }
+        size_of::<BatchItem>()
+            + if let BatchItem::Write(write) = item { of_contexts(&write.contexts) } else { 0 }
     };
     match request {
         ClientRequest::Batch(items) => items.iter().map(of_item).sum(),
         ClientRequest::Transaction(transaction) => size_of_val(transaction.actions.as_slice()),
         ClientRequest::Data(DataRequest::Write(write)) => of_contexts(&write.contexts),
         ClientRequest::Data(DataRequest::OperateOnCopy(operate)) => of_contexts(&operate.contexts),
-        ClientRequest::Data(_) | ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => 0,
+        ClientRequest::Data(_)
+        | ClientRequest::Keyspace(_)
+        | ClientRequest::Cluster(_)
+        | ClientRequest::Access(_) => 0,
     }
 }
 
@@ -83,10 +98,22 @@ mod tests {
     async fn a_large_batch_is_queued_and_a_small_one_is_not() {
         let slots = FairSlots::new(1);
         let decode = |count| {
-            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-            let request =
-                ClientRequest::Batch(vec![BatchItem::Get(Get { place, r: None, min_ctx: None, level: None }); count]);
-            decode_call(codec::encode(&ClientCall { deadline_ms: 1, request }).freeze(), "ada".into(), &slots)
+            let place =
+                Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
+            let request = ClientRequest::Batch(vec![
+                BatchItem::Get(Get {
+                    place,
+                    r: None,
+                    min_ctx: None,
+                    level: None
+                });
+                count
+            ]);
+            decode_call(
+                codec::encode(&ClientCall { deadline_ms: 1, request }).freeze(),
+                "ada".into(),
+                &slots,
+            )
         };
 
         let taken = slots.take(ClientKey::Tenant("bob".into())).await;
@@ -102,8 +129,17 @@ mod tests {
         let slots = FairSlots::new(1);
         let _taken = slots.take(ClientKey::Tenant("bob".into())).await;
         let waits = |key_bytes| {
-            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![0; key_bytes].into() };
-            let request = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }));
+            let place = Place {
+                keyspace: KeyspaceId(1),
+                collection: Bytes::new(),
+                key: vec![0; key_bytes].into(),
+            };
+            let request = ClientRequest::Data(DataRequest::Get(Get {
+                place,
+                r: None,
+                min_ctx: None,
+                level: None,
+            }));
             let body = codec::encode(&ClientCall { deadline_ms: 1, request }).freeze();
             decode_call(body, "ada".into(), &slots).now_or_never().is_none()
         };

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use shoal_core::admission::{Account, Reservation};
 use shoal_core::node::{ConnectionId, Input, LinkId, NodeMetrics, Principal, WorkerId};
 use shoal_protocol::access::Right;
-use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, SessionGrant, Status, Welcome};
+use shoal_protocol::client::{
+    ClientCall, ClientHello, ClientResponse, SessionGrant, Status, Welcome,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerHello;
@@ -63,7 +65,10 @@ pub(crate) enum Event {
     /// The next request from this peer belongs to a trace.
     Trace { link: LinkId, request: RequestId, parent: TraceParent },
     /// An HTTP client requests a session.
-    Grant { credentials: PresentedCredentials, reply_to: oneshot::Sender<Result<SessionGrant, RequestError>> },
+    Grant {
+        credentials: PresentedCredentials,
+        reply_to: oneshot::Sender<Result<SessionGrant, RequestError>>,
+    },
     /// Check that an HTTP caller has `right` on every keyspace; `None` only checks that the caller is
     /// authenticated. The response is the account of its principal.
     Authorize {
@@ -89,7 +94,11 @@ pub(crate) enum Event {
     /// A node has opened a gossip connection at another loop than the first one.
     GossipOpened(Box<IncomingGossip>),
     /// The hellos on a gossip connection are exchanged. If the response is `Ok`, gossip follows.
-    GossipUp { hello: PeerHello, link: Rc<GossipLink>, verdict: oneshot::Sender<Result<(), RequestError>> },
+    GossipUp {
+        hello: PeerHello,
+        link: Rc<GossipLink>,
+        verdict: oneshot::Sender<Result<(), RequestError>>,
+    },
     /// The connection of a `GossipUp` has ended.
     GossipGone { node: NodeId, id: u64 },
     /// The node cannot be reached for gossip at present.
@@ -100,7 +109,11 @@ pub(crate) enum Event {
     Found { hello: PeerHello, seed: String, verdict: oneshot::Sender<Result<(), RequestError>> },
     /// A dialed peer has responded and is the expected node. If the response is `Ok`, requests can be sent to
     /// it.
-    PeerUp { hello: PeerHello, outbox: Rc<Outbox>, verdict: oneshot::Sender<Result<(), RequestError>> },
+    PeerUp {
+        hello: PeerHello,
+        outbox: Rc<Outbox>,
+        verdict: oneshot::Sender<Result<(), RequestError>>,
+    },
     /// The connection of a `PeerUp` has ended.
     PeerDown { node: NodeId },
 }
@@ -190,7 +203,10 @@ impl EventSender {
     ///
     /// # Errors
     /// `Stopping` if the event loop has ended.
-    pub(crate) async fn request<T>(&self, event: impl FnOnce(oneshot::Sender<T>) -> Event) -> Result<T, LinkEnd> {
+    pub(crate) async fn request<T>(
+        &self,
+        event: impl FnOnce(oneshot::Sender<T>) -> Event,
+    ) -> Result<T, LinkEnd> {
         let (reply_to, receiver) = oneshot::channel();
         self.send(event(reply_to)).await?;
         receiver.await.map_err(|_| LinkEnd::Stopping)

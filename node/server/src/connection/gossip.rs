@@ -128,10 +128,16 @@ impl GossipLink {
         match parcel {
             // A lost datagram needs no handling, but the node is told below how long datagrams can be.
             Parcel::Packet(bytes) => drop(self.connection.send_datagram(bytes)),
-            Parcel::Message(bytes) => drop(self.outbox.queue(FrameKind::Gossip, RequestId(0), &bytes)),
+            Parcel::Message(bytes) => {
+                drop(self.outbox.queue(FrameKind::Gossip, RequestId(0), &bytes))
+            }
         }
         let bytes_max = self.datagram_bytes_max();
-        if self.told_bytes.replace(bytes_max) == bytes_max { Sent::Gone } else { Sent::Sized(bytes_max) }
+        if self.told_bytes.replace(bytes_max) == bytes_max {
+            Sent::Gone
+        } else {
+            Sent::Sized(bytes_max)
+        }
     }
 
     /// Returns the largest datagram size. It grows and shrinks with the largest packet that the path allows.
@@ -173,11 +179,15 @@ pub(crate) async fn gossip(
             outbox: Rc::clone(&outbox),
             told_bytes: Cell::default(),
         };
-        let verdict = sender.request(|verdict| Event::GossipUp { hello, link: Rc::new(link), verdict }).await?;
+        let verdict = sender
+            .request(|verdict| Event::GossipUp { hello, link: Rc::new(link), verdict })
+            .await?;
         verdict.map_err(LinkEnd::Refused)?;
         met.set(Some(node));
-        let (never, _) =
-            tokio::try_join!(receive_packets(connection, node, sender), receive_messages(frames, node, sender))?;
+        let (never, _) = tokio::try_join!(
+            receive_packets(connection, node, sender),
+            receive_messages(frames, node, sender)
+        )?;
         Ok(never)
     };
 
@@ -206,7 +216,11 @@ async fn exchange_hellos(
 ) -> Result<PeerHello, LinkEnd> {
     let hello: PeerHello = match opened {
         Opened::Here(_) => {
-            send_frame(outbox, FrameKind::Hello, &sender.request(|reply_to| Event::OwnHello { reply_to }).await?)?;
+            send_frame(
+                outbox,
+                FrameKind::Hello,
+                &sender.request(|reply_to| Event::OwnHello { reply_to }).await?,
+            )?;
             frames.first(FrameKind::Welcome).await?
         }
         Opened::There => frames.first(FrameKind::Hello).await?,
@@ -219,9 +233,14 @@ async fn exchange_hellos(
     }
 }
 
-async fn receive_packets(connection: &Connection, from: NodeId, sender: &EventSender) -> Result<Infallible, LinkEnd> {
+async fn receive_packets(
+    connection: &Connection,
+    from: NodeId,
+    sender: &EventSender,
+) -> Result<Infallible, LinkEnd> {
     loop {
-        let bytes = connection.read_datagram().await.map_err(|error| LinkEnd::Failed(error.into()))?;
+        let bytes =
+            connection.read_datagram().await.map_err(|error| LinkEnd::Failed(error.into()))?;
         sender.send(Event::Input(Input::Gossip { from, parcel: Parcel::Packet(bytes) })).await?;
     }
 }

@@ -16,12 +16,18 @@ use quinn::{Connection, RecvStream, SendStream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_core::node::{Caller, ConnectionId, Input, LinkId};
-use shoal_protocol::client::{ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest};
+use shoal_protocol::client::{
+    ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest,
+};
 use shoal_protocol::codec;
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameError, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
+use shoal_protocol::frame::{
+    CLIENT_FRAME_BYTES_MAX, Frame, FrameError, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX,
+};
 use shoal_protocol::id::{NodeId, RequestId, Tenant};
-use shoal_protocol::peer::{PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{
+    PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
+};
 use shoal_protocol::watch::WatchRequest;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
@@ -61,11 +67,18 @@ where
         frames.allow(CLIENT_FRAME_BYTES_MAX);
 
         let features = hello.features;
-        let credentials = PresentedCredentials::new(hello.access_token.clone(), is_private, permit.address());
+        let credentials =
+            PresentedCredentials::new(hello.access_token.clone(), is_private, permit.address());
         credentials.charge_verification();
         let arrival = Rc::clone(&outbox);
         let verdict = sender
-            .request(|verdict| Event::ClientHello { connection, hello, credentials, outbox: arrival, verdict })
+            .request(|verdict| Event::ClientHello {
+                connection,
+                hello,
+                credentials,
+                outbox: arrival,
+                verdict,
+            })
             .await?;
         let (welcome, principal) = verdict.map_err(LinkEnd::Refused)?;
         if let Some(account) = outbox.account()
@@ -109,8 +122,9 @@ pub(crate) async fn serve_peer(
 
         let arrival = Rc::clone(&outbox);
         let source = connection.remote_address().ip();
-        let verdict =
-            sender.request(|verdict| Event::PeerHello { link, source, hello, outbox: arrival, verdict }).await?;
+        let verdict = sender
+            .request(|verdict| Event::PeerHello { link, source, hello, outbox: arrival, verdict })
+            .await?;
         send_frame(&outbox, FrameKind::Welcome, &verdict.map_err(LinkEnd::Refused)?)?;
 
         let take = async |frame: Frame| {
@@ -159,20 +173,31 @@ pub(crate) async fn call_peer(
 
         match purpose {
             DialPurpose::Find { seed } => {
-                sender.request(|verdict| Event::Found { hello, seed, verdict }).await?.map_err(LinkEnd::Refused)?;
+                sender
+                    .request(|verdict| Event::Found { hello, seed, verdict })
+                    .await?
+                    .map_err(LinkEnd::Refused)?;
                 Err(LinkEnd::Closed)
             }
             DialPurpose::Link { node, misses_count } if hello.member.node == node => {
                 let (own_index, count) = own.event_loop;
                 let (index, other_count) = hello.event_loop;
-                if count == other_count && index != own_index && misses_count < MISSES_PER_LOOP_MAX * u32::from(count) {
+                if count == other_count
+                    && index != own_index
+                    && misses_count < MISSES_PER_LOOP_MAX * u32::from(count)
+                {
                     return Err(LinkEnd::OtherLoop);
                 }
                 announced.set(Some(node));
                 let arrival = Rc::clone(&outbox);
-                let verdict = sender.request(|verdict| Event::PeerUp { hello, outbox: arrival, verdict }).await?;
+                let verdict = sender
+                    .request(|verdict| Event::PeerUp { hello, outbox: arrival, verdict })
+                    .await?;
                 verdict.map_err(LinkEnd::Refused)?;
-                run_streams(connection, frames, &outbox, async |frame| take_response(frame, node, sender).await).await
+                run_streams(connection, frames, &outbox, async |frame| {
+                    take_response(frame, node, sender).await
+                })
+                .await
             }
             // The address belongs to another node now.
             DialPurpose::Link { .. } => Err(LinkEnd::Closed),
@@ -236,7 +261,8 @@ async fn take_client_call(
 
     let has_capacity = |call: &ClientCall| {
         if is_in_doubt {
-            call.request == ClientRequest::Cluster(ClusterRequest::Status) && outbox.admit_beyond_share(request)
+            call.request == ClientRequest::Cluster(ClusterRequest::Status)
+                && outbox.admit_beyond_share(request)
         } else {
             outbox.enlarge(request, list_bytes(&call.request))
         }
@@ -244,7 +270,12 @@ async fn take_client_call(
     let error = match decode_call(frame.body, caller.principal.tenant, &sender.decoder).await {
         Ok(call) if has_capacity(&call) => {
             let place = sender.reserve().await?;
-            place.send(Event::Input(Input::ClientCall { connection, request, caller: caller.clone(), call }));
+            place.send(Event::Input(Input::ClientCall {
+                connection,
+                request,
+                caller: caller.clone(),
+                call,
+            }));
             return Ok(());
         }
         Ok(_) => overloaded(Resource::Memory),
@@ -270,8 +301,11 @@ async fn take_peer_call(
     };
 
     // Watches wait for long and have a limit of their own, so they leave the places of the link to reads and writes.
-    let watch =
-        if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request { Some(request) } else { None };
+    let watch = if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request {
+        Some(request)
+    } else {
+        None
+    };
     if watch.is_some_and(WatchRequest::waits_for_changes) {
         outbox.add_watcher(request, call.tenant);
     } else if !matches!(watch, Some(WatchRequest::Cancel { .. }))
@@ -310,9 +344,13 @@ enum Capacity {
 fn admit(frame: &Frame, tenant: Option<Tenant>, outbox: &Outbox) -> Result<Capacity, LinkEnd> {
     match outbox.admit(tenant, frame.request, frame.body.len()) {
         Admission::Admitted => Ok(Capacity::Yes),
-        Admission::NodeOverloaded if frame.body.len() <= STATUS_BYTES_MAX => Ok(Capacity::OnlyForStatus),
+        Admission::NodeOverloaded if frame.body.len() <= STATUS_BYTES_MAX => {
+            Ok(Capacity::OnlyForStatus)
+        }
         Admission::NodeOverloaded | Admission::Overloaded => Ok(Capacity::No),
-        Admission::Duplicate => Err(bad(format!("request id {} is in flight already", frame.request.0))),
+        Admission::Duplicate => {
+            Err(bad(format!("request id {} is in flight already", frame.request.0)))
+        }
     }
 }
 
@@ -380,13 +418,21 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 
     async fn read(&mut self) -> Result<(), LinkEnd> {
         self.frames.buffer().reserve(READ_BYTES);
-        if self.reader.read_buf(self.frames.buffer()).await? == 0 { Err(LinkEnd::Closed) } else { Ok(()) }
+        if self.reader.read_buf(self.frames.buffer()).await? == 0 {
+            Err(LinkEnd::Closed)
+        } else {
+            Ok(())
+        }
     }
 
     /// Reads the frame that begins the conversation.
-    pub(crate) async fn first<T: DeserializeOwned>(&mut self, kind: FrameKind) -> Result<T, LinkEnd> {
-        let frame =
-            timeout(HELLO_WITHIN, self.next()).await.map_err(|_| bad("timed out waiting for the hello frame"))??;
+    pub(crate) async fn first<T: DeserializeOwned>(
+        &mut self,
+        kind: FrameKind,
+    ) -> Result<T, LinkEnd> {
+        let frame = timeout(HELLO_WITHIN, self.next())
+            .await
+            .map_err(|_| bad("timed out waiting for the hello frame"))??;
         expect(&frame, kind)?;
         decode(&frame)
     }
@@ -399,7 +445,8 @@ pub(crate) fn expect(frame: &Frame, kind: FrameKind) -> Result<(), LinkEnd> {
         Ok(())
     } else if frame.kind == FrameKind::Goodbye {
         // A client can send one of any size, and this thread must not spend time on it.
-        Err(codec::decode_if_simple(&frame.body).map_or_else(|| bad("invalid goodbye frame"), LinkEnd::Dismissed))
+        Err(codec::decode_if_simple(&frame.body)
+            .map_or_else(|| bad("invalid goodbye frame"), LinkEnd::Dismissed))
     } else {
         Err(bad(format!("unexpected {:?} frame; expected {kind:?}", frame.kind)))
     }
@@ -409,11 +456,19 @@ pub(crate) fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, LinkEnd> {
     codec::decode(&frame.body).map_err(bad)
 }
 
-pub(crate) fn send_frame<T: Serialize>(outbox: &Outbox, kind: FrameKind, body: &T) -> Result<(), LinkEnd> {
+pub(crate) fn send_frame<T: Serialize>(
+    outbox: &Outbox,
+    kind: FrameKind,
+    body: &T,
+) -> Result<(), LinkEnd> {
     outbox.queue(kind, RequestId(0), body).map_err(too_large)
 }
 
-fn send_response<T: Serialize>(outbox: &Outbox, request: RequestId, body: &T) -> Result<(), LinkEnd> {
+fn send_response<T: Serialize>(
+    outbox: &Outbox,
+    request: RequestId,
+    body: &T,
+) -> Result<(), LinkEnd> {
     outbox.queue(FrameKind::Response, request, body).map_err(too_large)
 }
 
@@ -467,7 +522,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_that_is_not_read_does_not_keep_the_memory_of_its_last_large_frame() {
-        let outbox = Outbox::new(LinkLimits::default(), Load::new(LoadLimits::default()).into(), RemoteKind::Client);
+        let outbox = Outbox::new(
+            LinkLimits::default(),
+            Load::new(LoadLimits::default()).into(),
+            RemoteKind::Client,
+        );
         outbox.bill(&Budget::new(16 << 20).account("ada"));
         let mut sent = bytes::BytesMut::new();
         write_frame(&mut sent, FrameKind::Request, RequestId(1), |body| body.resize(1 << 20, 0));
@@ -483,7 +542,11 @@ mod tests {
         let end = |padding_count: usize| {
             // Later versions may add fields, which this one skips.
             let error = BTreeMap::from([("Overloaded", ("Cpu", 1, vec![0; padding_count]))]);
-            let frame = Frame { kind: FrameKind::Goodbye, request: RequestId(0), body: codec::encode(&error).freeze() };
+            let frame = Frame {
+                kind: FrameKind::Goodbye,
+                request: RequestId(0),
+                body: codec::encode(&error).freeze(),
+            };
             matches!(expect(&frame, FrameKind::Request), Err(LinkEnd::Dismissed(_)))
         };
         assert_eq!([end(1), end(100_000)], [true, false]);

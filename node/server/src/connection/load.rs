@@ -101,7 +101,9 @@ pub(crate) async fn take_large<T>(
 
         let began = Instant::now();
         let mut read = pin!(read);
-        let due = || began + WHOLE_WITHIN.mul_f64(0.1 + received_bytes.load(Relaxed) as f64 / bytes as f64);
+        let due = || {
+            began + WHOLE_WITHIN.mul_f64(0.1 + received_bytes.load(Relaxed) as f64 / bytes as f64)
+        };
         while Instant::now() < due() {
             if let Ok(whole) = timeout_at(due(), &mut read).await {
                 return Some((whole, reservation));
@@ -114,7 +116,10 @@ pub(crate) async fn take_large<T>(
 
 pub(crate) fn too_slow() -> RequestError {
     RequestError::BadRequest {
-        reason: format!("the request arrives too slowly: it would take over {} s", WHOLE_WITHIN.as_secs()),
+        reason: format!(
+            "the request arrives too slowly: it would take over {} s",
+            WHOLE_WITHIN.as_secs()
+        ),
     }
 }
 
@@ -137,11 +142,15 @@ mod tests {
 
     #[test]
     fn requests_of_other_nodes_share_their_capacity_and_a_single_one_is_always_taken() {
-        let load = Load::new(LoadLimits { replica_request_bytes_max: 320, ..LoadLimits::default() });
+        let load =
+            Load::new(LoadLimits { replica_request_bytes_max: 320, ..LoadLimits::default() });
         let hog = Some(Tenant::of(1));
         let other = Some(Tenant::of(2));
         assert!(load.admit(hog, 321) && !load.admit(hog, 1));
-        assert!(load.admit(other, 10) && !load.admit(other, 1), "a tenant that holds little has the reserve");
+        assert!(
+            load.admit(other, 10) && !load.admit(other, 1),
+            "a tenant that holds little has the reserve"
+        );
         load.settled(hog, 321);
         assert!(load.admit(hog, 300));
     }
@@ -153,7 +162,9 @@ mod tests {
         let other = budget.account("other");
         let slow = |account: Account| {
             tokio::spawn(async move {
-                take_large(&account, u32::MAX, &NOTHING, std::future::pending::<()>()).await.map(|_| ())
+                take_large(&account, u32::MAX, &NOTHING, std::future::pending::<()>())
+                    .await
+                    .map(|_| ())
             })
         };
         let both = [slow(hog.clone()), slow(hog.clone())];

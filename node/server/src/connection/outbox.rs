@@ -178,7 +178,8 @@ impl Outbox {
 
     /// Counts the memory of this connection in a tenant's share from now on.
     pub(crate) fn bill(&self, account: &Account) {
-        let share = BilledMemory { requests: account.reservation(), waiting: account.reservation() };
+        let share =
+            BilledMemory { requests: account.reservation(), waiting: account.reservation() };
         self.inner.borrow_mut().share = Some(share);
     }
 
@@ -189,7 +190,9 @@ impl Outbox {
 
     /// Returns the outbox for one stream of this link.
     pub(crate) fn stream(&self, stream: LinkStream) -> &Self {
-        let create = || Box::new([(); 2].map(|()| Self::new(self.limits, Arc::clone(&self.load), self.side)));
+        let create = || {
+            Box::new([(); 2].map(|()| Self::new(self.limits, Arc::clone(&self.load), self.side)))
+        };
         match stream {
             LinkStream::Short => self,
             LinkStream::Bulk => &self.streams.get_or_init(create)[0],
@@ -208,12 +211,21 @@ impl Outbox {
     pub(crate) fn has_capacity(&self, stream: LinkStream, tenant: Option<Tenant>) -> bool {
         // No window limits the messages of watches, so they can reach this limit on any link.
         let parts = if stream == LinkStream::Watches { PEER_OUTBOXES } else { 1 };
-        self.stream(stream).inner.borrow().backlog.admits(self.limits.outbox_bytes_max / parts, tenant)
+        self.stream(stream)
+            .inner
+            .borrow()
+            .backlog
+            .admits(self.limits.outbox_bytes_max / parts, tenant)
     }
 
     /// Adds a request of `bytes` to the open ones, if the limits allow it.
     /// `tenant` is the client for which another node sends it.
-    pub(crate) fn admit(&self, tenant: Option<Tenant>, request: RequestId, bytes: usize) -> Admission {
+    pub(crate) fn admit(
+        &self,
+        tenant: Option<Tenant>,
+        request: RequestId,
+        bytes: usize,
+    ) -> Admission {
         let mut inner = self.inner.borrow_mut();
         if inner.in_flight.get(&request).is_some() || inner.beyond_share == Some(request) {
             return Admission::Duplicate;
@@ -224,7 +236,9 @@ impl Outbox {
         let count = inner.in_flight.len();
         let count_max = self.limits.in_flight_count_max;
         let has_place = match self.side {
-            RemoteKind::Client => count < count_max && (bytes_after <= self.limits.in_flight_bytes_max || count == 0),
+            RemoteKind::Client => {
+                count < count_max && (bytes_after <= self.limits.in_flight_bytes_max || count == 0)
+            }
             // A node sends the requests of many tenants. A request stays open here even if its client has left.
             RemoteKind::Peer => {
                 let places = count_max.saturating_mul(PEER_PLACES);
@@ -264,7 +278,10 @@ impl Outbox {
     pub(crate) async fn until_responses_fit(&self) {
         let is_blocked = |inner: &Inner| {
             inner.waiting_bytes > 0
-                && inner.share.as_ref().is_some_and(|share| !share.waiting.account().has_capacity(1))
+                && inner
+                    .share
+                    .as_ref()
+                    .is_some_and(|share| !share.waiting.account().has_capacity(1))
         };
         while is_blocked(&self.inner.borrow()) {
             self.written.notified().await;
@@ -277,7 +294,8 @@ impl Outbox {
             return true;
         }
         let inner = &mut *self.inner.borrow_mut();
-        let (Some(share), Some((bytes, _))) = (&mut inner.share, inner.in_flight.get_mut(&request)) else {
+        let (Some(share), Some((bytes, _))) = (&mut inner.share, inner.in_flight.get_mut(&request))
+        else {
             return true;
         };
         let has_capacity = share.requests.grow_to(inner.in_flight_bytes + more);
@@ -350,7 +368,8 @@ impl Outbox {
         };
         let start = inner.buffer.len();
         let waiting_bytes = inner.waiting_bytes;
-        let is_far_above = inner.share.as_ref().is_some_and(|share| share.waiting.account().is_far_above_limit());
+        let is_far_above =
+            inner.share.as_ref().is_some_and(|share| share.waiting.account().is_far_above_limit());
         if waiting_bytes > bytes_max || is_far_above {
             drop(inner);
             self.end_at_once(LinkEnd::SlowReader { waiting_bytes, bytes_max });
@@ -366,14 +385,16 @@ impl Outbox {
 
         let waiting_bytes = waiting_bytes + inner.buffer.len() - start;
         inner.waits(waiting_bytes);
-        let must_wait = start >= LINK_BUFFER_BYTES || !inner.full.is_empty() || !inner.backlog.is_empty();
+        let must_wait =
+            start >= LINK_BUFFER_BYTES || !inner.full.is_empty() || !inner.backlog.is_empty();
         if self.side == RemoteKind::Peer && must_wait {
             let frame = BytesMut::from(&inner.buffer[start..]);
             inner.buffer.truncate(start);
             inner.backlog.push(tenant, frame, bytes as usize);
         }
         // Only the data counts in the client's share. So capacity that was reserved in vain must not wait with it.
-        if self.side == RemoteKind::Client && inner.buffer.capacity() > 2 * inner.buffer.len() + CLIENT_SPARE_BYTES_MAX
+        if self.side == RemoteKind::Client
+            && inner.buffer.capacity() > 2 * inner.buffer.len() + CLIENT_SPARE_BYTES_MAX
         {
             inner.buffer = BytesMut::from(&inner.buffer[..]);
         }
@@ -440,7 +461,10 @@ impl Outbox {
                     chunk = BytesMut::new();
                 }
             } else if ending {
-                return writer.shutdown().await.map_or_else(LinkEnd::Failed, |()| LinkEnd::GoodbyeSaid);
+                return writer
+                    .shutdown()
+                    .await
+                    .map_or_else(LinkEnd::Failed, |()| LinkEnd::GoodbyeSaid);
             } else {
                 self.queued.notified().await;
             }
@@ -460,12 +484,17 @@ impl Outbox {
     }
 
     /// Writes all of `chunk`. Fails if the other end accepts nothing for too long.
-    async fn write<W: AsyncWrite + Unpin>(&self, writer: &mut W, mut chunk: &[u8]) -> Result<(), LinkEnd> {
+    async fn write<W: AsyncWrite + Unpin>(
+        &self,
+        writer: &mut W,
+        mut chunk: &[u8],
+    ) -> Result<(), LinkEnd> {
         let ms = self.limits.stalled_ms_max;
         let patience = Duration::from_millis(ms as u64);
         while !chunk.is_empty() {
-            let written =
-                unless_stalled(patience, writer.write(chunk)).await.ok_or(LinkEnd::StalledReader { ms })??;
+            let written = unless_stalled(patience, writer.write(chunk))
+                .await
+                .ok_or(LinkEnd::StalledReader { ms })??;
             if written == 0 {
                 return Err(LinkEnd::Failed(io::ErrorKind::WriteZero.into()));
             }
@@ -509,8 +538,12 @@ mod tests {
     use super::*;
     use crate::config::limits::LoadLimits;
 
-    const LIMITS: LinkLimits =
-        LinkLimits { in_flight_count_max: 2, in_flight_bytes_max: 100, outbox_bytes_max: 1_000, stalled_ms_max: 10 };
+    const LIMITS: LinkLimits = LinkLimits {
+        in_flight_count_max: 2,
+        in_flight_bytes_max: 100,
+        outbox_bytes_max: 1_000,
+        stalled_ms_max: 10,
+    };
 
     fn outbox() -> Outbox {
         Outbox::new(LIMITS, Arc::new(Load::new(LoadLimits::default())), RemoteKind::Client)
@@ -543,10 +576,12 @@ mod tests {
     #[test]
     fn one_principal_cannot_take_all_places_of_a_link_between_nodes() {
         let limits = LinkLimits { in_flight_count_max: 64, ..LIMITS };
-        let node = Outbox::new(limits, Arc::new(Load::new(LoadLimits::default())), RemoteKind::Peer);
+        let node =
+            Outbox::new(limits, Arc::new(Load::new(LoadLimits::default())), RemoteKind::Peer);
         let hog = Some(Tenant::of(1));
         let other = Some(Tenant::of(2));
-        let admitted = (0..1_000).filter(|request| node.admit(hog, RequestId(*request), 1) == Admission::Admitted);
+        let admitted = (0..1_000)
+            .filter(|request| node.admit(hog, RequestId(*request), 1) == Admission::Admitted);
         assert_eq!(admitted.count(), 64 * PEER_PLACES);
         assert_eq!(node.admit(other, RequestId(1_000), 1), Admission::Admitted);
     }
@@ -576,7 +611,8 @@ mod tests {
         assert_eq!(writes.0.len(), 1);
         let mut frames = shoal_protocol::frame::FrameReader::new(1_000);
         frames.buffer().extend_from_slice(&writes.0[0]);
-        let kinds: Vec<_> = std::iter::from_fn(|| frames.next_frame().unwrap()).map(|frame| frame.kind).collect();
+        let kinds: Vec<_> =
+            std::iter::from_fn(|| frames.next_frame().unwrap()).map(|frame| frame.kind).collect();
         assert_eq!(kinds, [FrameKind::Response, FrameKind::Response, FrameKind::Goodbye]);
     }
 
@@ -586,7 +622,10 @@ mod tests {
         for request in 0..200 {
             outbox.queue(FrameKind::Response, RequestId(request), &"0123456789").unwrap();
         }
-        let LinkEnd::SlowReader { waiting_bytes, bytes_max: 1_000 } = outbox.until_dead().await else { panic!() };
+        let LinkEnd::SlowReader { waiting_bytes, bytes_max: 1_000 } = outbox.until_dead().await
+        else {
+            panic!()
+        };
         assert!((1_001..1_100).contains(&waiting_bytes), "{waiting_bytes}");
     }
 
@@ -634,7 +673,11 @@ mod tests {
         assert_eq!(other.admit(None, RequestId(2), 1), Admission::NodeOverloaded);
         third.end_with(&RequestError::DiskFull);
         assert!(matches!(third.drain_into(&mut Writes(Vec::new())).await, LinkEnd::GoodbyeSaid));
-        assert_eq!(other.admit(None, RequestId(2), 1), Admission::Admitted, "the response was read");
+        assert_eq!(
+            other.admit(None, RequestId(2), 1),
+            Admission::Admitted,
+            "the response was read"
+        );
     }
 
     #[tokio::test(flavor = "current_thread")]
@@ -646,7 +689,9 @@ mod tests {
         assert!(outbox.until_responses_fit().now_or_never().is_some());
 
         let _all = budget.account("ada").reserve(100 - budget.held()).unwrap();
-        assert!(outbox.admit_beyond_share(RequestId(2)) && !outbox.admit_beyond_share(RequestId(3)));
+        assert!(
+            outbox.admit_beyond_share(RequestId(2)) && !outbox.admit_beyond_share(RequestId(3))
+        );
         outbox.settle(RequestId(2));
         assert!(outbox.admit_beyond_share(RequestId(3)));
 

@@ -67,7 +67,9 @@ use target::{AddressedObject, FoundRecord, MadeWrite, SentWrite};
 
 /// Returns all routes of the API. Each handler must take an `HttpCaller`, which fails if `take_body` has failed.
 pub(super) fn routes() -> Router<Arc<Site>> {
-    table().into_iter().fold(Router::new(), |routes, (_, path, response)| routes.route(path, response))
+    table()
+        .into_iter()
+        .fold(Router::new(), |routes, (_, path, response)| routes.route(path, response))
 }
 
 /// Refuses a method that a path does not support. The router sets the header `Allow`, except for collections,
@@ -86,12 +88,18 @@ fn is_collection(uri: &Uri) -> bool {
 
 /// Returns whether a request for a collection has a method that only keys support.
 pub(super) fn writes_collection(request: &Parts) -> bool {
-    !matches!(request.method, Method::GET | Method::HEAD) && is_collection(&request.uri) && request.uri.path() != DATA
+    !matches!(request.method, Method::GET | Method::HEAD)
+        && is_collection(&request.uri)
+        && request.uri.path() != DATA
 }
 
 /// Checks the headers of a request to the API, and reads its body. A large one is read only if its caller is authenticated
 /// and has enough memory left in its share. Other paths take no body.
-pub(super) async fn take_body(caller: &HttpCaller, request: &Parts, body: Upload) -> Result<Bytes, Problem> {
+pub(super) async fn take_body(
+    caller: &HttpCaller,
+    request: &Parts,
+    body: Upload,
+) -> Result<Bytes, Problem> {
     if !request.uri.path().starts_with("/v1/") {
         return Ok(Bytes::new());
     }
@@ -100,12 +108,15 @@ pub(super) async fn take_body(caller: &HttpCaller, request: &Parts, body: Upload
         return Ok(Bytes::new());
     }
 
-    let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= UNAUTHENTICATED_BODY_BYTES_MAX);
+    let is_small =
+        body.size_hint().upper().is_some_and(|bytes| bytes <= UNAUTHENTICATED_BODY_BYTES_MAX);
     let account = if is_small { None } else { Some(caller.authorize(None).await?) };
-    let bytes_max = if request.uri.path() == TRANSACTION { TRANSACTION_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
+    let bytes_max =
+        if request.uri.path() == TRANSACTION { TRANSACTION_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
     let max = bytes_max as u64;
     let announced = body.size_hint().lower();
-    let too_large = RequestError::Limit { limit: "frame".into(), actual: announced.max(max + 1), max };
+    let too_large =
+        RequestError::Limit { limit: "frame".into(), actual: announced.max(max + 1), max };
     if announced > max {
         // A client that waits for permission to send the body (`Expect: 100-continue`) then does not send it.
         return Err(too_large.into());
@@ -115,7 +126,8 @@ pub(super) async fn take_body(caller: &HttpCaller, request: &Parts, body: Upload
     let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
     let body = match account.filter(|_| is_large(bytes)) {
         Some(account) => {
-            let (body, reservation) = upload::collect_large(Body::new(body), bytes_max, &account).await?;
+            let (body, reservation) =
+                upload::collect_large(Body::new(body), bytes_max, &account).await?;
             caller.held.add(Some(reservation));
             body
         }
@@ -176,7 +188,11 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("get", "/v1/collections", get(cluster::collections)),
         ("get", "/v1/explain/{*address}", get(cluster::explain)),
         ("get", "/v1/tenants", get(super::tenants::list)),
-        ("get", "/v1/openapi.json", get(async |_: HttpCaller| ([(CONTENT_TYPE, JSON)], DESCRIPTION))),
+        (
+            "get",
+            "/v1/openapi.json",
+            get(async |_: HttpCaller| ([(CONTENT_TYPE, JSON)], DESCRIPTION)),
+        ),
     ]
 }
 
@@ -200,7 +216,8 @@ async fn read(caller: HttpCaller, request: Request) -> Result<Response, Problem>
         return Ok(response);
     }
     // The context is returned for an absent key, too, because the next write needs it.
-    let mut headers = if is_consistent { conditional::etag(version) } else { context::headers(&context) };
+    let mut headers =
+        if is_consistent { conditional::etag(version) } else { context::headers(&context) };
     Ok(match record {
         Ok(record) => {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
@@ -213,7 +230,12 @@ async fn read(caller: HttpCaller, request: Request) -> Result<Response, Problem>
 }
 
 /// Replaces the value of a register, or a document, by the body.
-async fn write(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
+async fn write(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<MadeWrite, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let operation = Operation::Replace { value: value::read(&caller, &headers, body).await? };
@@ -228,22 +250,38 @@ async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Made
     let deleting: DeleteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
     target
-        .write(&caller, &deleting.into(), sent_write(&target, &headers, RequestedChange::Operation(Operation::Delete))?)
+        .write(
+            &caller,
+            &deleting.into(),
+            sent_write(&target, &headers, RequestedChange::Operation(Operation::Delete))?,
+        )
         .await
 }
 
 /// Performs the operation that the body describes in JSON (`operation`), for any data type.
-async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
+async fn operate(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<MadeWrite, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let bytes_count = body.len();
     let parse = move || {
-        let mut members = operation::members(&body).map_err(|error| format!("invalid operation: {error}"))?;
+        let mut members =
+            operation::members(&body).map_err(|error| format!("invalid operation: {error}"))?;
         let context = operation::take::<String>(&mut members, "context")?;
         let terms = Terms::take(&mut members)?;
-        Ok::<_, String>((context, terms, members.remove("lifetime"), RequestedChange::read(members)?))
+        Ok::<_, String>((
+            context,
+            terms,
+            members.remove("lifetime"),
+            RequestedChange::read(members)?,
+        ))
     };
-    let (context, terms, lifetime, change) = caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;
+    let (context, terms, lifetime, change) =
+        caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;
 
     let mut sent = sent_write(&target, &headers, change)?;
     sent.terms = sent.terms.and(terms)?;
@@ -260,7 +298,11 @@ async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) 
 }
 
 /// Returns a write with what its headers say.
-fn sent_write(target: &AddressedObject, headers: &HeaderMap, change: RequestedChange) -> Result<SentWrite, Problem> {
+fn sent_write(
+    target: &AddressedObject,
+    headers: &HeaderMap,
+    change: RequestedChange,
+) -> Result<SentWrite, Problem> {
     if !target.info.spec.kind.has_versions() {
         unsupported::check_unconditional(headers, false)?;
     }
@@ -279,9 +321,13 @@ fn sent_write(target: &AddressedObject, headers: &HeaderMap, change: RequestedCh
 /// does it have no slash between its parts.
 fn path(uri: &Uri) -> Cow<'_, str> {
     let path = uri.path();
-    let path = [DATA, QUERY, "/v1/explain/"].iter().find_map(|root| path.strip_prefix(root)).unwrap_or_default();
+    let path = [DATA, QUERY, "/v1/explain/"]
+        .iter()
+        .find_map(|root| path.strip_prefix(root))
+        .unwrap_or_default();
     let whole = path.strip_suffix('/').unwrap_or(path);
-    let decoded = (!whole.contains('/')).then(|| String::from_utf8(decode_part(path)).ok()).flatten();
+    let decoded =
+        (!whole.contains('/')).then(|| String::from_utf8(decode_part(path)).ok()).flatten();
 
     // The path as it was sent decides whether a collection is meant.
     let decoded = decoded.filter(|decoded| decoded.ends_with('/') == path.ends_with('/'));
@@ -315,7 +361,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     use shoal_core::cluster::ring::REPLICAS_MAX;
-    use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KEYSPACE_BYTES_MAX, KeyspaceName};
+    use shoal_protocol::address::{
+        COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KEYSPACE_BYTES_MAX, KeyspaceName,
+    };
     use shoal_protocol::client::{BATCH_COUNT_MAX, SCAN_LIMIT_MAX};
     use shoal_protocol::object::{Limits, PATCH_PARTS_MAX};
     use shoal_protocol::query::CONDITIONS_MAX;
@@ -346,32 +394,47 @@ mod tests {
     fn every_route_is_described_and_nothing_else_is() {
         let document: serde_json::Value = serde_json::from_str(DESCRIPTION).unwrap();
         let paths = document["paths"].as_object().unwrap();
-        let methods = |item: &serde_json::Value| item.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+        let methods = |item: &serde_json::Value| {
+            item.as_object().unwrap().keys().cloned().collect::<Vec<_>>()
+        };
         let described: BTreeSet<(String, &str)> = paths
             .iter()
-            .flat_map(|(path, item)| methods(item).into_iter().map(|method| (method, path.as_str())))
+            .flat_map(|(path, item)| {
+                methods(item).into_iter().map(|method| (method, path.as_str()))
+            })
             .filter(|(method, _)| method != "parameters")
             .collect();
         let table = table();
         for (method, route, _) in &table {
-            assert!(described.iter().any(|(m, path)| m == method && serves(route, path)), "{method} {route}");
+            assert!(
+                described.iter().any(|(m, path)| m == method && serves(route, path)),
+                "{method} {route}"
+            );
         }
         for (method, path) in &described {
-            assert!(table.iter().any(|(m, route, _)| m == method && serves(route, path)), "{method} {path}");
+            assert!(
+                table.iter().any(|(m, route, _)| m == method && serves(route, path)),
+                "{method} {path}"
+            );
         }
     }
 
     #[test]
     fn the_limits_that_are_described_are_those_of_the_code() {
         let document: serde_json::Value = serde_json::from_str(DESCRIPTION).unwrap();
-        let limit = |pointer: &str| document["components"].pointer(pointer).unwrap_or_else(|| panic!("no {pointer}"));
+        let limit = |pointer: &str| {
+            document["components"].pointer(pointer).unwrap_or_else(|| panic!("no {pointer}"))
+        };
         for (pointer, max) in [
             ("/parameters/collection/schema/maxLength", COLLECTION_BYTES_MAX as u64),
             ("/parameters/key/schema/maxLength", KEY_BYTES_MAX as u64),
             ("/parameters/limit/schema/maximum", SCAN_LIMIT_MAX.into()),
             ("/parameters/timeout_ms/schema/maximum", u32::MAX.into()),
             ("/parameters/expires_in/schema/maximum", u32::MAX.into()),
-            ("/requestBodies/Batch/content/application~1json/schema/maxItems", BATCH_COUNT_MAX as u64),
+            (
+                "/requestBodies/Batch/content/application~1json/schema/maxItems",
+                BATCH_COUNT_MAX as u64,
+            ),
             ("/schemas/Transaction/properties/actions/maxItems", ACTIONS_COUNT_MAX as u64),
             ("/schemas/Query/properties/limit/maximum", SCAN_LIMIT_MAX.into()),
             ("/schemas/Where/maxProperties", CONDITIONS_MAX as u64),

@@ -15,8 +15,8 @@ use shoal_core::node::Principal;
 use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
-    AccessRequest, ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest,
-    SessionGrant,
+    AccessRequest, ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo,
+    KeyspaceRequest, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::index::IndexRequest;
@@ -43,9 +43,17 @@ pub(super) struct HttpCaller {
 }
 
 impl HttpCaller {
-    pub(super) fn new(site: &Arc<Site>, link: &HttpConnection, headers: &HeaderMap, name: RequestName) -> Self {
-        let credentials =
-            PresentedCredentials::on(Some(Arc::clone(&link.permit)), bearer_token(headers), link.is_private);
+    pub(super) fn new(
+        site: &Arc<Site>,
+        link: &HttpConnection,
+        headers: &HeaderMap,
+        name: RequestName,
+    ) -> Self {
+        let credentials = PresentedCredentials::on(
+            Some(Arc::clone(&link.permit)),
+            bearer_token(headers),
+            link.is_private,
+        );
         site.web.cache.recall(&credentials, site.web.time.now());
         credentials.charge_verification();
         Self { site: Arc::clone(site), credentials, name, held: RequestMemory::default() }
@@ -59,7 +67,12 @@ impl HttpCaller {
     /// Returns the same caller with a session.
     pub(super) fn in_session(&self, session: SessionGrant) -> Self {
         let credentials = self.credentials.in_session(Some(session));
-        Self { site: Arc::clone(&self.site), credentials, name: self.name.clone(), held: self.held.clone() }
+        Self {
+            site: Arc::clone(&self.site),
+            credentials,
+            name: self.name.clone(),
+            held: self.held.clone(),
+        }
     }
 
     /// Returns the caller's identity, once a request has shown it.
@@ -70,7 +83,10 @@ impl HttpCaller {
     /// Returns a caller for what the node does on this one's behalf, and at its cost; `None` if it is not authenticated yet.
     /// The client must not choose these requests.
     pub(super) fn with_all_rights(&self) -> Option<Self> {
-        let credentials = PresentedCredentials::of(Principal { rights: Rights::ALL, ..self.principal()?.clone() });
+        let credentials = PresentedCredentials::of(Principal {
+            rights: Rights::ALL,
+            ..self.principal()?.clone()
+        });
         Some(Self {
             site: Arc::clone(&self.site),
             credentials,
@@ -87,7 +103,9 @@ impl HttpCaller {
     /// Returns whether an earlier request has shown that the caller has `right` on every keyspace. Unlike `authorize`,
     /// this writes no refusal to the audit log.
     pub(super) fn has(&self, right: Right) -> bool {
-        self.credentials.principal().is_some_and(|principal| principal.rights.check_everywhere(right).is_ok())
+        self.credentials
+            .principal()
+            .is_some_and(|principal| principal.rights.check_everywhere(right).is_ok())
     }
 
     /// Returns the node's time.
@@ -100,7 +118,10 @@ impl HttpCaller {
         let (reply_to, receiver) = oneshot::channel();
         self.site
             .commands
-            .send(self.client(), RouteCommand::Grant { credentials: self.credentials.clone(), reply_to })
+            .send(
+                self.client(),
+                RouteCommand::Grant { credentials: self.credentials.clone(), reply_to },
+            )
             .await;
         Ok(receiver.await.map_err(|_| Problem::stopping())??)
     }
@@ -132,9 +153,14 @@ impl HttpCaller {
         } else {
             Problem::stopping
         };
-        let call = Box::new(ClientCall { deadline_ms: deadline_ms.unwrap_or(DEADLINE_MS), request });
-        let command =
-            RouteCommand::Request { credentials: self.credentials.clone(), call, name: self.name.clone(), reply_to };
+        let call =
+            Box::new(ClientCall { deadline_ms: deadline_ms.unwrap_or(DEADLINE_MS), request });
+        let command = RouteCommand::Request {
+            credentials: self.credentials.clone(),
+            call,
+            name: self.name.clone(),
+            reply_to,
+        };
         self.site.commands.send(self.client(), command).await;
         let (result, held) = receiver.await.map_err(|_| no_response())?;
         self.held.add(held);
@@ -156,7 +182,10 @@ impl HttpCaller {
         let (reply_to, receiver) = oneshot::channel();
         self.site
             .commands
-            .send(self.client(), RouteCommand::Authorize { credentials: self.credentials.clone(), right, reply_to })
+            .send(
+                self.client(),
+                RouteCommand::Authorize { credentials: self.credentials.clone(), right, reply_to },
+            )
             .await;
         let account = receiver.await.map_err(|_| Problem::stopping())??;
         if right == Some(Right::Read) {
@@ -171,7 +200,10 @@ impl FromRequestParts<Arc<Site>> for HttpCaller {
 
     /// Takes the caller from the middleware, or the reason for which that has refused the request.
     async fn from_request_parts(parts: &mut Parts, _: &Arc<Site>) -> Result<Self, Problem> {
-        parts.extensions.remove::<Result<Self, Problem>>().unwrap_or_else(|| Err(Problem::senseless()))
+        parts
+            .extensions
+            .remove::<Result<Self, Problem>>()
+            .unwrap_or_else(|| Err(Problem::senseless()))
     }
 }
 

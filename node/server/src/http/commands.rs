@@ -34,7 +34,10 @@ pub(super) enum RouteCommand {
         reply_to: oneshot::Sender<HttpResult>,
     },
     /// Grant a session to the caller.
-    Grant { credentials: PresentedCredentials, reply_to: oneshot::Sender<Result<SessionGrant, RequestError>> },
+    Grant {
+        credentials: PresentedCredentials,
+        reply_to: oneshot::Sender<Result<SessionGrant, RequestError>>,
+    },
     /// Check that the caller has `right` on every keyspace; `None` only checks that the caller is
     /// authenticated.
     Authorize {
@@ -87,13 +90,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_with_many_commands_lets_others_wait_for_one_round_only_even_if_its_requests_are_not_polled() {
+    async fn a_client_with_many_commands_lets_others_wait_for_one_round_only_even_if_its_requests_are_not_polled()
+     {
         let (commands, mut receiver) = CommandSender::new();
         let client = |name: &str| ClientKey::Tenant(name.into());
         let status = || RouteCommand::Status(oneshot::channel().0);
         let many = (0..10 * COUNT_MAX).map(|_| commands.send(client("hog"), status()));
         let mut many = Box::pin(unconstrained(join_all(many)));
-        let mut other = Box::pin(commands.send(client("other"), RouteCommand::Metrics(oneshot::channel().0)));
+        let mut other =
+            Box::pin(commands.send(client("other"), RouteCommand::Metrics(oneshot::channel().0)));
         assert!((&mut many).now_or_never().is_none() && (&mut other).now_or_never().is_none());
         // Let all tasks begin.
         for _ in 0..10 * COUNT_MAX {

@@ -27,10 +27,13 @@ pub(super) async fn serve<F: Future<Output = Response>>(
     respond: impl Fn(Request<Incoming>) -> F,
 ) -> Result<(), Box<dyn Error>> {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(HEADERS_BYTES_MAX);
+    http.timer(TokioTimer::new())
+        .header_read_timeout(HEADERS_WITHIN)
+        .max_buf_size(HEADERS_BYTES_MAX);
     let begun = Instant::now();
     let routes = service_fn(|request| {
-        respond(request).map(move |response| Ok::<_, Infallible>(announce(response, begun.elapsed())))
+        respond(request)
+            .map(move |response| Ok::<_, Infallible>(announce(response, begun.elapsed())))
     });
     let connection = http.serve_connection(TokioIo::new(stream), routes).with_upgrades();
     Ok(timeout(OPEN_WITHIN + FINISH_WITHIN, connection).await.unwrap_or(Ok(()))?)
@@ -40,7 +43,8 @@ pub(super) async fn serve<F: Future<Output = Response>>(
 fn announce(mut response: Response, age: Duration) -> Response {
     // In a response that changes the protocol, `Connection` names the new protocol. A stopping node has set it, too.
     if !response.headers().contains_key(CONNECTION) {
-        let (name, value) = if age < OPEN_WITHIN { (KEEP_ALIVE, IDLE_WITHIN) } else { (CONNECTION, "close") };
+        let (name, value) =
+            if age < OPEN_WITHIN { (KEEP_ALIVE, IDLE_WITHIN) } else { (CONNECTION, "close") };
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     response

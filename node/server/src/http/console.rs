@@ -26,7 +26,14 @@ pub(super) fn routes() -> Router<Arc<Site>> {
 /// and nothing is loaded from other servers.
 fn file(name: &str, text: &'static str) -> impl IntoResponse + use<> {
     let policy = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
-    ([(CONTENT_TYPE, content_type(name)), (CACHE_CONTROL, "no-cache"), (CONTENT_SECURITY_POLICY, policy)], text)
+    (
+        [
+            (CONTENT_TYPE, content_type(name)),
+            (CACHE_CONTROL, "no-cache"),
+            (CONTENT_SECURITY_POLICY, policy),
+        ],
+        text,
+    )
 }
 
 macro_rules! texts {

@@ -42,17 +42,29 @@ struct DiscoveredNode {
 
 impl DiscoveryDocument {
     /// Creates the document from the node's status.
-    pub(super) fn new(status: &Status, certificate_hashes: Vec<String>, request: DiscoveryRequest<'_>) -> Self {
+    pub(super) fn new(
+        status: &Status,
+        certificate_hashes: Vec<String>,
+        request: DiscoveryRequest<'_>,
+    ) -> Self {
         let (own, others): (Vec<_>, Vec<_>) =
             status.members.iter().partition(|member| member.endpoint.node == status.node);
 
         let nodes = own.into_iter().chain(others).map(|member| {
             let is_own = member.endpoint.node == status.node;
             let requested_at = request.authority.filter(|_| is_own);
-            let others =
-                member.endpoint.addresses.iter().map(String::as_str).filter(|address| requested_at != Some(*address));
+            let others = member
+                .endpoint
+                .addresses
+                .iter()
+                .map(String::as_str)
+                .filter(|address| requested_at != Some(*address));
             let addresses: Vec<&str> = requested_at.into_iter().chain(others).collect();
-            let direct = if request.is_proxied && requested_at.is_some() { &addresses[1..] } else { &addresses };
+            let direct = if request.is_proxied && requested_at.is_some() {
+                &addresses[1..]
+            } else {
+                &addresses
+            };
             let urls = |addresses: &[&str], scheme: &str, path: &str| {
                 addresses.iter().map(|address| format!("{scheme}://{address}{path}")).collect()
             };
@@ -61,7 +73,11 @@ impl DiscoveryDocument {
                 region: member.endpoint.region.clone(),
                 alive: is_own || member.is_reachable(),
                 webtransport: urls(direct, "https", WEBTRANSPORT_PATH),
-                websocket: urls(&addresses, if request.is_https { "wss" } else { "ws" }, WEBSOCKET_PATH),
+                websocket: urls(
+                    &addresses,
+                    if request.is_https { "wss" } else { "ws" },
+                    WEBSOCKET_PATH,
+                ),
             }
         });
 

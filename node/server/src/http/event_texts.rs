@@ -95,6 +95,9 @@ mod tests {
         let other = changed("b");
         texts.find_or_write(WallTime(0), &event, |_| Ok::<_, ()>("text".into())).unwrap();
         assert_eq!(texts.find(WallTime(1), &event).as_deref(), Some("text"));
-        assert_eq!([texts.find(WallTime(1), &other), texts.find(WallTime(1_000), &event)], [None, None]);
+        assert_eq!(
+            [texts.find(WallTime(1), &other), texts.find(WallTime(1_000), &event)],
+            [None, None]
+        );
     }
 }

@@ -11,7 +11,8 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use axum::http::header::{
-    ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, IF_NONE_MATCH, VARY, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, IF_NONE_MATCH, VARY,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -61,7 +62,8 @@ impl Files {
         while let Some((directory, prefix)) = directories.pop() {
             for entry in std::fs::read_dir(directory)? {
                 let path = entry?.path();
-                let name = format!("{prefix}{}", path.file_name().unwrap_or_default().to_string_lossy());
+                let name =
+                    format!("{prefix}{}", path.file_name().unwrap_or_default().to_string_lossy());
                 entries_count += 1;
                 if path.is_dir() {
                     directories.push((path, format!("{name}/")));
@@ -71,7 +73,8 @@ impl Files {
                     files.insert(name, file);
                 }
                 if entries_count > FILES_COUNT_MAX || bytes_count > FILES_BYTES_MAX {
-                    let most = format!("more than {FILES_COUNT_MAX} files or {FILES_BYTES_MAX} bytes");
+                    let most =
+                        format!("more than {FILES_COUNT_MAX} files or {FILES_BYTES_MAX} bytes");
                     return Err(io::Error::new(io::ErrorKind::FileTooLarge, most));
                 }
             }
@@ -84,7 +87,8 @@ impl Files {
         // A name sorts before those of its copies.
         while let Some((name, file)) = added.pop_first() {
             let gzip = added.get(&format!("{name}.gz"));
-            let is_stale = gzip.is_some_and(|gzip| gunzip(&gzip.bytes).as_ref() != Some(&file.bytes));
+            let is_stale =
+                gzip.is_some_and(|gzip| gunzip(&gzip.bytes).as_ref() != Some(&file.bytes));
             if is_stale {
                 warn!(file = name, "web file differs from its .gz; sending it uncompressed");
             }
@@ -108,7 +112,9 @@ impl Files {
         let (encoding, file) = ENCODINGS
             .into_iter()
             .filter(|(encoding, _)| accepts(request_headers, encoding))
-            .find_map(|(encoding, ending)| Some((Some(encoding), self.0.get(&format!("{path}{ending}"))?)))
+            .find_map(|(encoding, ending)| {
+                Some((Some(encoding), self.0.get(&format!("{path}{ending}"))?))
+            })
             .unwrap_or((None, file));
 
         let headers = [
@@ -121,10 +127,13 @@ impl Files {
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         ];
         // Proxies weaken tags, and caches list those of all encodings that they have.
-        if list(request_headers, IF_NONE_MATCH).any(|tag| tag == "*" || tag.trim_start_matches("W/") == file.tag) {
+        if list(request_headers, IF_NONE_MATCH)
+            .any(|tag| tag == "*" || tag.trim_start_matches("W/") == file.tag)
+        {
             return (StatusCode::NOT_MODIFIED, headers).into_response();
         }
-        (headers, encoding.map(|encoding| [(CONTENT_ENCODING, encoding)]), file.bytes.clone()).into_response()
+        (headers, encoding.map(|encoding| [(CONTENT_ENCODING, encoding)]), file.bytes.clone())
+            .into_response()
     }
 }
 
@@ -145,7 +154,8 @@ fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
 fn accepts(headers: &HeaderMap, encoding: &str) -> bool {
     list(headers, ACCEPT_ENCODING).any(|element| {
         let (name, weight) = element.split_once(';').unwrap_or((element, "q=1"));
-        name.trim_end().eq_ignore_ascii_case(encoding) && weight.contains(|digit| matches!(digit, '1'..='9'))
+        name.trim_end().eq_ignore_ascii_case(encoding)
+            && weight.contains(|digit| matches!(digit, '1'..='9'))
     })
 }
 
@@ -194,8 +204,12 @@ mod tests {
         std::fs::write(directory.path().join("web/snippets/a.wasm"), "\0asm").unwrap();
         let files = Files::read(&directory.path().join("web")).unwrap();
         let status = |path| files.respond(path, &HeaderMap::new()).status();
-        assert_eq!((status("index.js"), status("snippets/a.wasm")), (StatusCode::OK, StatusCode::OK));
-        for path in ["", "snippets", "../secret", "/index.js", "snippets/../index.js", "index.js/"] {
+        assert_eq!(
+            (status("index.js"), status("snippets/a.wasm")),
+            (StatusCode::OK, StatusCode::OK)
+        );
+        for path in ["", "snippets", "../secret", "/index.js", "snippets/../index.js", "index.js/"]
+        {
             assert_eq!(status(path), StatusCode::NOT_FOUND, "{path}");
         }
     }
@@ -213,7 +227,10 @@ mod tests {
 
     fn ask(files: &Files, path: &str, accepted: &str, known: &str) -> Response {
         let headers = [(ACCEPT_ENCODING, accepted), (IF_NONE_MATCH, known)];
-        files.respond(path, &headers.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect())
+        files.respond(
+            path,
+            &headers.into_iter().map(|(name, value)| (name, value.parse().unwrap())).collect(),
+        )
     }
 
     fn encoding(response: &Response) -> Option<&str> {
@@ -236,7 +253,11 @@ mod tests {
             assert_eq!(response.headers()[CONTENT_TYPE], "application/wasm");
 
             let again = ask(&files, "engine_bg.wasm", accepted, &known);
-            assert_eq!(again.status() == StatusCode::NOT_MODIFIED, sent == Some("gzip"), "{accepted}");
+            assert_eq!(
+                again.status() == StatusCode::NOT_MODIFIED,
+                sent == Some("gzip"),
+                "{accepted}"
+            );
             assert_eq!(again.headers()[VARY], "accept-encoding");
         }
         assert!(files.0["engine_bg.wasm"].bytes.starts_with(b"\0asm"));

@@ -42,8 +42,13 @@ mod tests {
     use super::*;
 
     fn client_of(lines: &[&str]) -> Option<String> {
-        let access = AccessConfig { trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()], ..AccessConfig::open() };
-        let header = |line: &&str| (HeaderName::from_static(HEADER), HeaderValue::from_bytes(line.as_bytes()).unwrap());
+        let access = AccessConfig {
+            trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
+            ..AccessConfig::open()
+        };
+        let header = |line: &&str| {
+            (HeaderName::from_static(HEADER), HeaderValue::from_bytes(line.as_bytes()).unwrap())
+        };
         client(&lines.iter().map(header).collect(), &access).map(|address| address.to_string())
     }
 

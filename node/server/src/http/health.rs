@@ -41,8 +41,15 @@ pub(super) async fn ready(
 /// Checks that the node reaches at least half of the layout's nodes in its region. Of two sides of a split, one thus stays
 /// ready, and so does a whole region that is cut off.
 pub(super) fn check_peers(status: &Status) -> Result<(), String> {
-    let own = status.members.iter().map(|member| &member.endpoint).find(|endpoint| endpoint.node == status.node);
-    let neighbors = status.members.iter().filter(|member| own.is_none_or(|own| own.region == member.endpoint.region));
+    let own = status
+        .members
+        .iter()
+        .map(|member| &member.endpoint)
+        .find(|endpoint| endpoint.node == status.node);
+    let neighbors = status
+        .members
+        .iter()
+        .filter(|member| own.is_none_or(|own| own.region == member.endpoint.region));
     let holders = neighbors.filter(|member| member.in_layout);
     let count = holders.clone().count();
     let reached_count = holders.filter(|member| member.is_reachable()).count();

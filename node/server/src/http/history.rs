@@ -93,7 +93,10 @@ pub(super) async fn record(site: Arc<Site>, data_dir: PathBuf) {
 
 /// Returns each bucket's bound, and how many durations it has gained.
 fn added(before: &Times, now: &Times) -> Vec<(Option<Duration>, u64)> {
-    now.buckets().zip(before.buckets()).map(|((bound, now), (_, before))| (bound, now.saturating_sub(before))).collect()
+    now.buckets()
+        .zip(before.buckets())
+        .map(|((bound, now), (_, before))| (bound, now.saturating_sub(before)))
+        .collect()
 }
 
 impl Traffic {
@@ -111,7 +114,11 @@ impl Traffic {
             }
             last.map(|bound: Duration| bound.as_micros() as f64 / 1_000.0)
         };
-        Self { per_second: count as f64 / elapsed.as_secs_f64(), median_ms: within_ms(50), p99_ms: within_ms(99) }
+        Self {
+            per_second: count as f64 / elapsed.as_secs_f64(),
+            median_ms: within_ms(50),
+            p99_ms: within_ms(99),
+        }
     }
 }
 
@@ -140,7 +147,13 @@ mod tests {
             Traffic::of(&[(ms(1), fast), (ms(2), slow), (ms(4), 0), (None, endless)], SAMPLE_EVERY)
         };
         assert_eq!(of(0, 0, 0), Traffic { per_second: 0.0, median_ms: None, p99_ms: None });
-        assert_eq!(of(50, 49, 1), Traffic { per_second: 10.0, median_ms: Some(1.0), p99_ms: Some(2.0) });
-        assert_eq!(of(0, 98, 2), Traffic { per_second: 10.0, median_ms: Some(2.0), p99_ms: Some(4.0) });
+        assert_eq!(
+            of(50, 49, 1),
+            Traffic { per_second: 10.0, median_ms: Some(1.0), p99_ms: Some(2.0) }
+        );
+        assert_eq!(
+            of(0, 98, 2),
+            Traffic { per_second: 10.0, median_ms: Some(2.0), p99_ms: Some(4.0) }
+        );
     }
 }

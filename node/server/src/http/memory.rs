@@ -27,7 +27,9 @@ impl RequestMemory {
     /// request holds itself.
     pub(super) fn is_full(&self) -> bool {
         let reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        reservations.last().is_some_and(|reservation| !reservation.account().has_capacity_for_response())
+        reservations
+            .last()
+            .is_some_and(|reservation| !reservation.account().has_capacity_for_response())
     }
 
     /// Counts a text that is being written, and has `bytes` so far.
@@ -38,7 +40,11 @@ impl RequestMemory {
         let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let more = bytes.saturating_sub(reservations.iter().map(Reservation::bytes).sum());
         let Some(last) = reservations.last_mut() else { return Ok(()) };
-        if last.overdraw_to(last.bytes() + more) { Ok(()) } else { Err(no_capacity(last.account())) }
+        if last.overdraw_to(last.bytes() + more) {
+            Ok(())
+        } else {
+            Err(no_capacity(last.account()))
+        }
     }
 
     /// Counts such a text even if there is no capacity, because it reports writes that were made.
@@ -57,9 +63,11 @@ impl RequestMemory {
     /// `Overloaded` if the share has no capacity for `text`, even with an overdraft. JSON can be several times as long
     /// as the data in it.
     pub(super) fn keep(&self, text: Bytes) -> Result<Bytes, RequestError> {
-        let mut reservations = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut reservations =
+            std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let Some(mut reservation) = reservations.pop() else { return Ok(text) };
-        reservation.set(reservations.iter().map(Reservation::bytes).sum::<usize>() + reservation.bytes());
+        reservation
+            .set(reservations.iter().map(Reservation::bytes).sum::<usize>() + reservation.bytes());
         drop(reservations);
         if !reservation.overdraw_to(text.len()) {
             return Err(no_capacity(reservation.account()));
@@ -111,7 +119,10 @@ mod tests {
             held.add(Some(budget.account("a").reservation()));
             held.keep(Bytes::from(vec![b'x'; 500]))
         });
-        assert!(responses[0].is_ok() && responses[1].is_err(), "only one response has an overdraft");
+        assert!(
+            responses[0].is_ok() && responses[1].is_err(),
+            "only one response has an overdraft"
+        );
         assert_eq!(budget.held(), 1_100);
     }
 
@@ -130,7 +141,10 @@ mod tests {
         let budget = Budget::new(1_000);
         let held = RequestMemory::default();
         held.add(budget.account("a").reserve(300));
-        assert_eq!([200, 900, 1 << 30].map(|bytes| held.count_text(bytes).is_ok()), [true, true, false]);
+        assert_eq!(
+            [200, 900, 1 << 30].map(|bytes| held.count_text(bytes).is_ok()),
+            [true, true, false]
+        );
         assert_eq!(budget.held(), 900);
     }
 

@@ -41,7 +41,14 @@ impl Messages {
     pub(super) fn new(socket: WebSocket) -> Self {
         let mut beat = interval_at(Instant::now() + BEAT, BEAT);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { socket, rest: Bytes::new(), beat, is_heard: true, is_beat_due: false, ping: PingStage::Sent }
+        Self {
+            socket,
+            rest: Bytes::new(),
+            beat,
+            is_heard: true,
+            is_beat_due: false,
+            ping: PingStage::Sent,
+        }
     }
 
     /// Returns the bytes of the next message; `None` at the end of the stream.
@@ -106,7 +113,11 @@ impl Messages {
 }
 
 impl AsyncRead for Messages {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         while self.rest.is_empty() {
             match self.poll_message(cx)? {
                 Poll::Ready(Some(bytes)) => self.rest = bytes,
@@ -122,7 +133,11 @@ impl AsyncRead for Messages {
 }
 
 impl AsyncWrite for Messages {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(Pin::new(&mut self.socket).poll_ready(cx)).map_err(io::Error::other)?;
         let count = bytes.len().min(MESSAGE_BYTES_MAX);
         let message = Message::Binary(Bytes::copy_from_slice(&bytes[..count]));

@@ -37,7 +37,10 @@ impl NodeCollector {
 
         let reachable = status.members.iter().filter(|member| member.is_reachable()).count();
         let own = [
-            ("ready", u64::from(status.serving.is_ok() && super::health::check_peers(status).is_ok())),
+            (
+                "ready",
+                u64::from(status.serving.is_ok() && super::health::check_peers(status).is_ok()),
+            ),
             ("members", status.members.len() as u64),
             ("members_reachable", reachable as u64),
             ("warnings", status.warnings.len() as u64),
@@ -47,7 +50,12 @@ impl NodeCollector {
             status.metrics.iter().map(|(name, value)| (name.as_str(), *value)).chain(own).collect();
 
         for family in FAMILIES {
-            let mut metric = encoder.encode_descriptor(family.name, family.help, None, family.kind.metric_type())?;
+            let mut metric = encoder.encode_descriptor(
+                family.name,
+                family.help,
+                None,
+                family.kind.metric_type(),
+            )?;
             for (labels, key) in family.metrics {
                 // Some metrics exist only if the process can measure them.
                 if let Some(value) = metrics.remove(key) {
@@ -57,7 +65,8 @@ impl NodeCollector {
         }
 
         let help = "Days for which tombstone GC has been stalled, for each node that it waits for";
-        let mut metric = encoder.encode_descriptor("horizon_awaited_days", help, None, MetricType::Gauge)?;
+        let mut metric =
+            encoder.encode_descriptor("horizon_awaited_days", help, None, MetricType::Gauge)?;
         for member in &status.tombstone_gc.awaited {
             metric
                 .encode_family(&[("node", member.name.as_str())])?
@@ -67,7 +76,12 @@ impl NodeCollector {
         // Metrics without a family become gauges.
         for (name, value) in metrics {
             encoder
-                .encode_descriptor(name, documented_help(name).unwrap_or(name), None, MetricType::Gauge)?
+                .encode_descriptor(
+                    name,
+                    documented_help(name).unwrap_or(name),
+                    None,
+                    MetricType::Gauge,
+                )?
                 .encode_gauge(&value)?;
         }
         Ok(())
@@ -75,13 +89,19 @@ impl NodeCollector {
 
     fn encode_regions(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let help = "Age of the oldest write that another region has not confirmed; NaN if unknown";
-        let mut metric = encoder.encode_descriptor("region_lag_seconds", help, None, MetricType::Gauge)?;
+        let mut metric =
+            encoder.encode_descriptor("region_lag_seconds", help, None, MetricType::Gauge)?;
         for link in &self.0.regions {
             let seconds = link.lag_ms.map_or(f64::NAN, |ms| ms as f64 / 1_000.0);
             metric.encode_family(&[("to", link.to.as_str())])?.encode_gauge(&seconds)?;
         }
         let help = "Time within which each shared partition was compared with another region; NaN if one never was";
-        let mut metric = encoder.encode_descriptor("region_compared_age_seconds", help, None, MetricType::Gauge)?;
+        let mut metric = encoder.encode_descriptor(
+            "region_compared_age_seconds",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
         for link in &self.0.regions {
             let seconds = link.compared_s.map_or(f64::NAN, |seconds| seconds as f64);
             metric.encode_family(&[("to", link.to.as_str())])?.encode_gauge(&seconds)?;
@@ -92,18 +112,29 @@ impl NodeCollector {
     fn encode_requests(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let requests = &self.0.requests;
         let help = "From the start of a request to its quorum";
-        let mut metric = encoder.encode_descriptor("quorum_duration_seconds", help, None, MetricType::Histogram)?;
+        let mut metric = encoder.encode_descriptor(
+            "quorum_duration_seconds",
+            help,
+            None,
+            MetricType::Histogram,
+        )?;
         for (operation, times) in [("read", &requests.reads), ("write", &requests.writes)] {
             encode_times(&mut metric.encode_family(&[("operation", operation)])?, times)?;
         }
         let noted = &requests.noted;
         let help = "Additional replicas asked for a read because others were slow";
-        encode_count(&mut encoder.encode_descriptor("hedges", help, None, MetricType::Counter)?, noted.hedges)?;
+        encode_count(
+            &mut encoder.encode_descriptor("hedges", help, None, MetricType::Counter)?,
+            noted.hedges,
+        )?;
         let help = "Rows that scans and queries found, or skipped because they are deleted or do not match";
-        let mut metric = encoder.encode_descriptor("scanned_rows", help, None, MetricType::Counter)?;
-        for (state, count) in
-            [("live", noted.live_rows), ("deleted", noted.deleted_rows), ("filtered", noted.filtered_rows)]
-        {
+        let mut metric =
+            encoder.encode_descriptor("scanned_rows", help, None, MetricType::Counter)?;
+        for (state, count) in [
+            ("live", noted.live_rows),
+            ("deleted", noted.deleted_rows),
+            ("filtered", noted.filtered_rows),
+        ] {
             encode_count(&mut metric.encode_family(&[("state", state)])?, count)?;
         }
 
@@ -112,27 +143,43 @@ impl NodeCollector {
             let mut members = self.0.status.members.iter().map(|member| &member.endpoint);
             members.find(|member| member.node == *node).map(|member| member.name.as_str())
         };
-        let replicas: Vec<_> =
-            requests.replicas.iter().filter_map(|(node, metrics)| Some((name_of(node)?, metrics))).collect();
+        let replicas: Vec<_> = requests
+            .replicas
+            .iter()
+            .filter_map(|(node, metrics)| Some((name_of(node)?, metrics)))
+            .collect();
         let help = "Time until a replica responds to a request";
-        let mut metric = encoder.encode_descriptor("replica_duration_seconds", help, None, MetricType::Histogram)?;
+        let mut metric = encoder.encode_descriptor(
+            "replica_duration_seconds",
+            help,
+            None,
+            MetricType::Histogram,
+        )?;
         for (node, metrics) in &replicas {
             encode_times(&mut metric.encode_family(&[("node", *node)])?, &metrics.responses)?;
         }
         let help = "Requests to which a replica did not respond";
-        let mut metric = encoder.encode_descriptor("replica_failures", help, None, MetricType::Counter)?;
+        let mut metric =
+            encoder.encode_descriptor("replica_failures", help, None, MetricType::Counter)?;
         for (node, metrics) in &replicas {
-            for (reason, count) in [("refused", metrics.refused), ("late", metrics.late), ("lost", metrics.lost)] {
-                encode_count(&mut metric.encode_family(&[("node", *node), ("reason", reason)])?, count)?;
+            for (reason, count) in
+                [("refused", metrics.refused), ("late", metrics.late), ("lost", metrics.lost)]
+            {
+                encode_count(
+                    &mut metric.encode_family(&[("node", *node), ("reason", reason)])?,
+                    count,
+                )?;
             }
         }
         let help = "Share of the requests for the most requested collection, the second, and so on";
-        let mut metric = encoder.encode_descriptor("hot_collection_ratio", help, None, MetricType::Gauge)?;
+        let mut metric =
+            encoder.encode_descriptor("hot_collection_ratio", help, None, MetricType::Gauge)?;
         for (rank, (_, hot)) in (1u64..).zip(&self.0.hottest) {
             metric.encode_family(&[("rank", rank)])?.encode_gauge(&hot.share)?;
         }
         let help = "Bytes of the largest collection on this node, the second, and so on";
-        let mut metric = encoder.encode_descriptor("largest_collection_bytes", help, None, MetricType::Gauge)?;
+        let mut metric =
+            encoder.encode_descriptor("largest_collection_bytes", help, None, MetricType::Gauge)?;
         for (rank, (_, one)) in (1u64..).zip(&self.0.largest) {
             metric.encode_family(&[("rank", rank)])?.encode_gauge(&one.bytes)?;
         }
@@ -154,8 +201,11 @@ fn encode_count(metric: &mut MetricEncoder<'_>, count: u64) -> fmt::Result {
 }
 
 fn encode_times(metric: &mut MetricEncoder<'_>, times: &Times) -> fmt::Result {
-    let bound = |bound: Option<std::time::Duration>| bound.map_or(f64::INFINITY, |bound| bound.as_secs_f64());
-    let buckets: Vec<(f64, u64)> = times.buckets().map(|(up_to, count)| (bound(up_to), count)).collect();
+    let bound = |bound: Option<std::time::Duration>| {
+        bound.map_or(f64::INFINITY, |bound| bound.as_secs_f64())
+    };
+    let buckets: Vec<(f64, u64)> =
+        times.buckets().map(|(up_to, count)| (bound(up_to), count)).collect();
     let count = buckets.iter().map(|(_, count)| count).sum();
     metric.encode_histogram::<NoLabelSet>(times.sum().as_secs_f64(), count, &buckets, None)
 }
@@ -248,23 +298,41 @@ const FAMILIES: &[Family] = &[
         "gossip_dropped",
         MetricKind::Counter,
         "Gossip messages that were malformed or beyond a limit",
-        &[(&[("reason", "malformed")], "gossip_malformed"), (&[("reason", "over_limits")], "gossip_over_limits")],
+        &[
+            (&[("reason", "malformed")], "gossip_malformed"),
+            (&[("reason", "over_limits")], "gossip_over_limits"),
+        ],
     ),
-    family("hints_oldest_seconds", MetricKind::Gauge, "Age of the oldest hint", &[(&[], "hints_oldest_s")]),
+    family(
+        "hints_oldest_seconds",
+        MetricKind::Gauge,
+        "Age of the oldest hint",
+        &[(&[], "hints_oldest_s")],
+    ),
     family(
         "hints_refused",
         MetricKind::Counter,
         "Hints refused because a limit was reached",
         &[(&[], "hints_refused")],
     ),
-    family("tombstones", MetricKind::Gauge, "Deleted keys that are not purged yet", &[(&[], "tombstones")]),
+    family(
+        "tombstones",
+        MetricKind::Gauge,
+        "Deleted keys that are not purged yet",
+        &[(&[], "tombstones")],
+    ),
     family(
         "horizon_late_days",
         MetricKind::Gauge,
         "Days for which no tombstone could be purged",
         &[(&[], "horizon_late_days")],
     ),
-    family("gc_purged_rows", MetricKind::Counter, "Tombstones that were purged", &[(&[], "gc_purged_rows")]),
+    family(
+        "gc_purged_rows",
+        MetricKind::Counter,
+        "Tombstones that were purged",
+        &[(&[], "gc_purged_rows")],
+    ),
     family(
         "gc_purged_bytes",
         MetricKind::Counter,
@@ -301,7 +369,12 @@ const FAMILIES: &[Family] = &[
         "Longest time since a partition was last found equal",
         &[(&[], "repair_partitions_clean_age_max_s")],
     ),
-    family("anti_entropy_bytes", MetricKind::Counter, "Bytes of hashes and bounds", &[(&[], "anti_entropy_bytes")]),
+    family(
+        "anti_entropy_bytes",
+        MetricKind::Counter,
+        "Bytes of hashes and bounds",
+        &[(&[], "anti_entropy_bytes")],
+    ),
     family(
         "repair_keys",
         MetricKind::Counter,
@@ -332,10 +405,30 @@ const FAMILIES: &[Family] = &[
         "Partitions that were fully verified",
         &[(&[], "scrub_partitions")],
     ),
-    family("issuer_fetches", MetricKind::Counter, "Fetches of an issuer's keys", &[(&[], "issuer_fetches")]),
-    family("issuer_fetch_failures", MetricKind::Counter, "Failed fetches of keys", &[(&[], "issuer_fetch_failures")]),
-    family("log_dropped_lines", MetricKind::Counter, "Lines that the log has dropped", &[(&[], "log_dropped_lines")]),
-    family("allocations", MetricKind::Counter, "Allocations of memory by the process", &[(&[], "allocations")]),
+    family(
+        "issuer_fetches",
+        MetricKind::Counter,
+        "Fetches of an issuer's keys",
+        &[(&[], "issuer_fetches")],
+    ),
+    family(
+        "issuer_fetch_failures",
+        MetricKind::Counter,
+        "Failed fetches of keys",
+        &[(&[], "issuer_fetch_failures")],
+    ),
+    family(
+        "log_dropped_lines",
+        MetricKind::Counter,
+        "Lines that the log has dropped",
+        &[(&[], "log_dropped_lines")],
+    ),
+    family(
+        "allocations",
+        MetricKind::Counter,
+        "Allocations of memory by the process",
+        &[(&[], "allocations")],
+    ),
 ];
 
 #[cfg(test)]

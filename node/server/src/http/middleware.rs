@@ -37,10 +37,18 @@ pub(super) struct Middleware {
 
 impl Middleware {
     pub(super) fn new(site: Arc<Site>) -> Self {
-        Self { routes: TowerToHyperService::new(routes(Arc::clone(&site))), site, ids: RequestIds::new() }
+        Self {
+            routes: TowerToHyperService::new(routes(Arc::clone(&site))),
+            site,
+            ids: RequestIds::new(),
+        }
     }
 
-    pub(super) async fn respond(&self, link: &HttpConnection, request: Request<Incoming>) -> Response {
+    pub(super) async fn respond(
+        &self,
+        link: &HttpConnection,
+        request: Request<Incoming>,
+    ) -> Response {
         if let Some(access) = &link.proxies {
             link.permit.forwards_for(forwarded::client(request.headers(), access));
         }
@@ -60,8 +68,12 @@ impl Middleware {
             Err(problem) => problem.into_response(),
             Ok(()) if is_preflight => StatusCode::NO_CONTENT.into_response(),
             Ok(()) => {
-                let caller =
-                    HttpCaller::new(&self.site, link, &request.headers, request_id::name(&id, &request.headers));
+                let caller = HttpCaller::new(
+                    &self.site,
+                    link,
+                    &request.headers,
+                    request_id::name(&id, &request.headers),
+                );
                 request.extensions.insert(link.clone());
                 self.route(caller, request, body).await.into_response()
             }
@@ -84,7 +96,12 @@ impl Middleware {
     }
 
     /// Runs the handler of a request. Its response counts in the caller's share until the client has read it.
-    async fn route(&self, caller: HttpCaller, request: Parts, body: Upload) -> Result<Response, Problem> {
+    async fn route(
+        &self,
+        caller: HttpCaller,
+        request: Parts,
+        body: Upload,
+    ) -> Result<Response, Problem> {
         if api::writes_collection(&request) {
             return Ok(api::refuse_method(request.uri).await);
         }
@@ -109,7 +126,9 @@ impl Middleware {
         }
         // A stream of events counts each event separately.
         if response.body().size_hint().exact().is_some() {
-            let text = to_bytes(std::mem::take(response.body_mut()), usize::MAX).await.map_err(Problem::damaged)?;
+            let text = to_bytes(std::mem::take(response.body_mut()), usize::MAX)
+                .await
+                .map_err(Problem::damaged)?;
             *response.body_mut() = held.keep(text)?.into();
         }
         Ok(response)
@@ -129,11 +148,14 @@ fn check_origin(site: &Site, request: &Parts) -> Result<(), Problem> {
         (Some(origin), _) => {
             let origin = origin.to_str().unwrap_or_default();
             let is_allowed = site.web.origins.allow(origin, requested.unwrap_or_default());
-            (!is_allowed).then(|| format!("pages of {origin} may not use this node (setting `web_origins`)"))
+            (!is_allowed)
+                .then(|| format!("pages of {origin} may not use this node (setting `web_origins`)"))
         }
         (None, Some(request)) if !is_health => {
             let is_allowed = site.web.origins.allow_unnamed(request);
-            (!is_allowed).then(|| format!("{request} is not a name of this node (`advertise_client`, `web_origins`)"))
+            (!is_allowed).then(|| {
+                format!("{request} is not a name of this node (`advertise_client`, `web_origins`)")
+            })
         }
         // Browsers always send a host name.
         (None, _) => None,
@@ -148,11 +170,16 @@ fn allow_origin(headers: &mut HeaderMap, origin: Option<HeaderValue>, is_preflig
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         headers.insert(
             ACCESS_CONTROL_EXPOSE_HEADERS,
-            HeaderValue::from_static("date, etag, retry-after, shoal-context, shoal-region, x-request-id"),
+            HeaderValue::from_static(
+                "date, etag, retry-after, shoal-context, shoal-region, x-request-id",
+            ),
         );
     }
     if is_preflight {
-        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, PUT, POST, DELETE, PATCH"));
+        headers.insert(
+            ACCESS_CONTROL_ALLOW_METHODS,
+            HeaderValue::from_static("GET, PUT, POST, DELETE, PATCH"),
+        );
         headers.insert(
             ACCESS_CONTROL_ALLOW_HEADERS,
             HeaderValue::from_static(

@@ -37,7 +37,14 @@ pub(super) struct ProblemDocument<'a> {
 
 impl Problem {
     pub(super) fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
-        Self { status, code, detail: shortened(detail), retry_after_ms: None, weak: false, more: Box::default() }
+        Self {
+            status,
+            code,
+            detail: shortened(detail),
+            retry_after_ms: None,
+            weak: false,
+            more: Box::default(),
+        }
     }
 
     /// Adds the members of a JSON object to the document.
@@ -53,7 +60,10 @@ impl Problem {
     /// Creates the error for an absent key. `weak`: fewer replicas were asked than the keyspace requires, so
     /// another one may have it.
     pub(super) fn not_found(weak: bool) -> Self {
-        Self { weak, ..Self::new(StatusCode::NOT_FOUND, "not_found", "nothing is at this key".into()) }
+        Self {
+            weak,
+            ..Self::new(StatusCode::NOT_FOUND, "not_found", "nothing is at this key".into())
+        }
     }
 
     /// Creates the error for a write that must say what the client has seen.
@@ -149,7 +159,11 @@ fn shortened(text: String) -> String {
     }
     let head = DETAIL_BYTES_MAX / 2;
     let tail = text.len() - DETAIL_BYTES_MAX / 2;
-    format!("{} ... {}", &text[..text.floor_char_boundary(head)], &text[text.ceil_char_boundary(tail)..])
+    format!(
+        "{} ... {}",
+        &text[..text.floor_char_boundary(head)],
+        &text[text.ceil_char_boundary(tail)..]
+    )
 }
 
 impl From<RequestError> for Problem {
@@ -158,27 +172,45 @@ impl From<RequestError> for Problem {
         let status = match code {
             "unauthenticated" => StatusCode::UNAUTHORIZED,
             "forbidden" | "invitation_invalid" | "email_required" => StatusCode::FORBIDDEN,
-            "not_found" | "unknown_keyspace" | "unknown_credential" | "unknown_member" => StatusCode::NOT_FOUND,
+            "not_found" | "unknown_keyspace" | "unknown_credential" | "unknown_member" => {
+                StatusCode::NOT_FOUND
+            }
             "keyspace_gone" => StatusCode::GONE,
-            "keyspace_exists" | "wrong_type" | "type_conflict" | "layout_refused" | "idempotency_key_refused" => {
+            "keyspace_exists"
+            | "wrong_type"
+            | "type_conflict"
+            | "layout_refused"
+            | "idempotency_key_refused" => StatusCode::CONFLICT,
+            "context_mismatch" | "context_invalid" | "context_lost" => {
+                StatusCode::PRECONDITION_FAILED
+            }
+            "limit" if error.is_watch_limit() => StatusCode::TOO_MANY_REQUESTS,
+            "superseded" | "counter_changed" | "last_admin" | "number_too_early" | "conflict" => {
                 StatusCode::CONFLICT
             }
-            "context_mismatch" | "context_invalid" | "context_lost" => StatusCode::PRECONDITION_FAILED,
-            "limit" if error.is_watch_limit() => StatusCode::TOO_MANY_REQUESTS,
-            "superseded" | "counter_changed" | "last_admin" | "number_too_early" | "conflict" => StatusCode::CONFLICT,
             "number_reused" | "idempotency_key_reused" => StatusCode::UNPROCESSABLE_ENTITY,
             "limit" => StatusCode::PAYLOAD_TOO_LARGE,
-            "quota_exceeded" if matches!(error, RequestError::QuotaExceeded { quota: Quota::StoredBytes, .. }) => {
+            "quota_exceeded"
+                if matches!(
+                    error,
+                    RequestError::QuotaExceeded { quota: Quota::StoredBytes, .. }
+                ) =>
+            {
                 StatusCode::INSUFFICIENT_STORAGE
             }
             "quota_exceeded" => StatusCode::TOO_MANY_REQUESTS,
-            "overloaded" | "unavailable" | "not_serving" | "hints_full" => StatusCode::SERVICE_UNAVAILABLE,
+            "overloaded" | "unavailable" | "not_serving" | "hints_full" => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             "wrong_region" => StatusCode::MISDIRECTED_REQUEST,
             "disk_full" => StatusCode::INSUFFICIENT_STORAGE,
             "unknown" | "timeout" | "stale" => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::BAD_REQUEST,
         };
-        let problem = Self { retry_after_ms: error.retry_after_ms(), ..Self::new(status, code, error.to_string()) };
+        let problem = Self {
+            retry_after_ms: error.retry_after_ms(),
+            ..Self::new(status, code, error.to_string())
+        };
         if let RequestError::BadQuery { place, .. } = error {
             problem.with(json!({ "place": place }))
         } else if let RequestError::NeedsIndex { command, .. } = error {
@@ -223,7 +255,8 @@ mod tests {
 
     #[test]
     fn an_error_that_quotes_a_large_input_keeps_its_beginning_and_its_end() {
-        let Problem { detail, .. } = Problem::request(format!("invalid {} for a number", "€".repeat(1 << 20)));
+        let Problem { detail, .. } =
+            Problem::request(format!("invalid {} for a number", "€".repeat(1 << 20)));
         assert!(
             detail.starts_with("invalid €")
                 && detail.ends_with("€ for a number")
@@ -235,8 +268,18 @@ mod tests {
     fn a_refusal_names_its_resource_or_quota() {
         let document = |error| json!(Problem::from(error).document());
         let busy = document(RequestError::overloaded(shoal_protocol::error::Resource::Memory));
-        assert_eq!(json!([busy["status"], busy["resource"], busy["retry_after_ms"]]), json!([503, "memory", 1_000]));
-        let full = document(RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope: "app".into(), limit: 5 });
-        assert_eq!(json!([full["status"], full["quota"], full["retry_after_ms"]]), json!([507, "stored_bytes", null]));
+        assert_eq!(
+            json!([busy["status"], busy["resource"], busy["retry_after_ms"]]),
+            json!([503, "memory", 1_000])
+        );
+        let full = document(RequestError::QuotaExceeded {
+            quota: Quota::StoredBytes,
+            scope: "app".into(),
+            limit: 5,
+        });
+        assert_eq!(
+            json!([full["status"], full["quota"], full["retry_after_ms"]]),
+            json!([507, "stored_bytes", null])
+        );
     }
 }

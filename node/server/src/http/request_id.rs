@@ -34,8 +34,9 @@ pub(super) fn name(id: &HeaderValue, headers: &HeaderMap) -> RequestName {
 }
 
 fn given(headers: &HeaderMap) -> Option<HeaderValue> {
-    let is_good =
-        |name: &&HeaderValue| (1..=BYTES_MAX).contains(&name.len()) && name.as_bytes().iter().all(u8::is_ascii_graphic);
+    let is_good = |name: &&HeaderValue| {
+        (1..=BYTES_MAX).contains(&name.len()) && name.as_bytes().iter().all(u8::is_ascii_graphic)
+    };
     headers.get(HEADER).filter(is_good).cloned()
 }
 
@@ -57,7 +58,12 @@ mod tests {
             given(&headers).is_some()
         };
         assert!(taken(b"1-67891233-abcdef012345678912345678") && taken(&[b'a'; BYTES_MAX]));
-        assert!(!taken(b"") && !taken(b"two words") && !taken("é".as_bytes()) && !taken(&[b'a'; BYTES_MAX + 1]));
+        assert!(
+            !taken(b"")
+                && !taken(b"two words")
+                && !taken("é".as_bytes())
+                && !taken(&[b'a'; BYTES_MAX + 1])
+        );
         let ids = RequestIds::new();
         assert_ne!(ids.of(&HeaderMap::new()), ids.of(&HeaderMap::new()));
     }

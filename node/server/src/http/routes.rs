@@ -50,7 +50,10 @@ pub(super) struct Site {
     /// The slot for short work, which runs on the node's own thread.
     pub(super) short_work: FairSlots,
     /// Counts the streams that watch a whole keyspace: each holds a clone of the inner `Arc`.
-    #[expect(clippy::redundant_allocation, reason = "the sites of the loops share the count without adding to it")]
+    #[expect(
+        clippy::redundant_allocation,
+        reason = "the sites of the loops share the count without adding to it"
+    )]
     pub(super) keyspace_streams: Arc<Arc<()>>,
     pub(super) event_texts: Arc<super::event_texts::EventTexts>,
     /// Permits for WebSockets.
@@ -134,12 +137,19 @@ async fn upgrade(
         .on_upgrade(async move |socket| {
             // If the node is stopping, the socket is dropped.
             commands
-                .send(link.permit.unauthenticated(), RouteCommand::Client(Box::new(socket), link.is_private, permit))
+                .send(
+                    link.permit.unauthenticated(),
+                    RouteCommand::Client(Box::new(socket), link.is_private, permit),
+                )
                 .await;
         })
 }
 
-async fn file(State(site): State<Arc<Site>>, Path(path): Path<String>, headers: HeaderMap) -> Response {
+async fn file(
+    State(site): State<Arc<Site>>,
+    Path(path): Path<String>,
+    headers: HeaderMap,
+) -> Response {
     site.files.respond(&path, &headers)
 }
 

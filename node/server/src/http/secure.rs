@@ -48,9 +48,12 @@ impl Secure {
         listen: SocketAddr,
         current: Arc<CurrentCertificates>,
     ) -> Result<Self, TlsError> {
-        let builder = TlsConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let shown = Arc::new(ByServerName { https: certificates(config, listen, &current)?, current });
-        let mut tls = builder.map_err(TlsError::new)?.with_no_client_auth().with_cert_resolver(shown);
+        let builder =
+            TlsConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+        let shown =
+            Arc::new(ByServerName { https: certificates(config, listen, &current)?, current });
+        let mut tls =
+            builder.map_err(TlsError::new)?.with_no_client_auth().with_cert_resolver(shown);
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self(TlsAcceptor::from(Arc::new(tls))))
     }
@@ -71,20 +74,31 @@ impl Secure {
                 return Ok((Box::new(stream) as Box<dyn HttpStream>, link));
             }
             let stream = FlushedFirst(self.0.accept(stream).await?);
-            Ok((Box::new(stream) as Box<dyn HttpStream>, HttpConnection { is_private: true, is_tls: true, ..link }))
+            Ok((
+                Box::new(stream) as Box<dyn HttpStream>,
+                HttpConnection { is_private: true, is_tls: true, ..link },
+            ))
         });
         opened.await?
     }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for FlushedFirst<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for FlushedFirst<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
@@ -119,7 +133,11 @@ struct ByServerName {
 
 impl ResolvesServerCert for ByServerName {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if hello.server_name() == Some(NODE_SERVER_NAME) { self.current.node() } else { self.https.resolve(hello) }
+        if hello.server_name() == Some(NODE_SERVER_NAME) {
+            self.current.node()
+        } else {
+            self.https.resolve(hello)
+        }
     }
 }
 
@@ -139,7 +157,8 @@ fn certificates(
         return Ok(followed);
     }
     let authority = HttpsAuthority::derive(config.secrets_or_public().first())?;
-    let advertised = config.advertise_client.iter().chain(&config.advertise_peer).map(String::as_str);
+    let advertised =
+        config.advertise_client.iter().chain(&config.advertise_peer).map(String::as_str);
     let listed = config.web.origins.iter().filter_map(|origin| Some(origin.split_once("://")?.1));
     Ok(self_issued(authority, advertised.chain(listed), listen.ip()))
 }
@@ -171,12 +190,16 @@ mod tests {
 
     /// Returns both ends of TLS for a node at `address`.
     fn tls_ends(address: SocketAddr) -> (Secure, TlsConnector) {
-        let config = Settings { data_dir: Some("d".into()), name: Some("a".into()), ..Settings::default() };
+        let config =
+            Settings { data_dir: Some("d".into()), name: Some("a".into()), ..Settings::default() };
         let mut roots = RootCertStore::empty();
         let authority = HttpsAuthority::derive(ClusterSecrets::public().first()).unwrap();
         roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
-        let tls = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
-        let tls = TlsConnector::from(Arc::new(tls.with_root_certificates(roots).with_no_client_auth()));
+        let tls = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap();
+        let tls =
+            TlsConnector::from(Arc::new(tls.with_root_certificates(roots).with_no_client_auth()));
         (Secure::new(&config.resolve().unwrap(), address, Arc::default()).unwrap(), tls)
     }
 
@@ -184,8 +207,10 @@ mod tests {
     async fn key_updates_of_a_client_that_reads_nothing_queue_no_responses() {
         let (secure, tls) = tls_ends(([127, 0, 0, 1], 7400).into());
         let (near, far) = duplex(16 << 10);
-        let (server, client) =
-            tokio::join!(secure.0.accept(near), tls.connect(ServerName::try_from("127.0.0.1").unwrap(), far));
+        let (server, client) = tokio::join!(
+            secure.0.accept(near),
+            tls.connect(ServerName::try_from("127.0.0.1").unwrap(), far)
+        );
         let mut server = FlushedFirst(server.unwrap());
         let mut client = client.unwrap();
         while server.write(&[0; 1_000]).now_or_never().is_some() {}
@@ -215,7 +240,10 @@ mod tests {
             let (stream, _) = listener.accept().await.unwrap();
             let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());
             secure
-                .open(stream, HttpConnection { is_private: false, is_tls: false, proxies: None, permit })
+                .open(
+                    stream,
+                    HttpConnection { is_private: false, is_tls: false, proxies: None, permit },
+                )
                 .await
                 .unwrap()
         };

@@ -32,14 +32,19 @@ pub(super) async fn list(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     Ok(Json(json!({ "tenants": metrics.tenants.iter().map(document).collect::<Vec<_>>() })))
 }
 
-pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, tenants: &[CredentialUsage]) -> fmt::Result {
+pub(super) fn encode(
+    encoder: &mut DescriptorEncoder<'_>,
+    tenants: &[CredentialUsage],
+) -> fmt::Result {
     let labelled = || tenants.iter().map(|one| (("credential", one.name.as_str()), one));
 
     for (name, kind, help, value) in USE {
         let mut family = encoder.encode_descriptor(name, help, None, kind)?;
         for (credential, one) in labelled() {
             if matches!(kind, Counter) {
-                family.encode_family(&[credential])?.encode_counter::<NoLabelSet, _, u64>(&value(one), None)?;
+                family
+                    .encode_family(&[credential])?
+                    .encode_counter::<NoLabelSet, _, u64>(&value(one), None)?;
             } else {
                 family.encode_family(&[credential])?.encode_gauge(&value(one))?;
             }
@@ -51,8 +56,10 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, tenants: &[CredentialU
         let mut family = encoder.encode_descriptor(&name, help, None, Counter)?;
         for (credential, one) in labelled() {
             // Most causes never occur. The first one is always there, so that a sum is 0 and not absent.
-            for (_, (cause, count)) in
-                counts(one).into_iter().enumerate().filter(|(at, (_, count))| *at == 0 || *count > 0)
+            for (_, (cause, count)) in counts(one)
+                .into_iter()
+                .enumerate()
+                .filter(|(at, (_, count))| *at == 0 || *count > 0)
             {
                 family
                     .encode_family(&[credential, (label, cause)])?
@@ -81,10 +88,16 @@ type UsagePart<T> = fn(&CredentialUsage) -> T;
 /// The name, type, help and value of each metric of use.
 const USE: [(&str, MetricType, &str, UsagePart<f64>); 7] = [
     ("tenant_weight", Gauge, "Share of a busy node", |one| one.limits.weight.into()),
-    ("tenant_operations", Counter, "Requests and items of batches", |one| used(one, Used::Operations) as f64),
+    ("tenant_operations", Counter, "Requests and items of batches", |one| {
+        used(one, Used::Operations) as f64
+    }),
     ("tenant_cpu_seconds", Counter, "Time as coordinator and replica", cpu_seconds),
-    ("tenant_written_bytes", Counter, "Bytes written as a replica", |one| used(one, Used::WrittenBytes) as f64),
-    ("tenant_memory_bytes", Gauge, "Memory of requests and responses", |one| one.memory_bytes as f64),
+    ("tenant_written_bytes", Counter, "Bytes written as a replica", |one| {
+        used(one, Used::WrittenBytes) as f64
+    }),
+    ("tenant_memory_bytes", Gauge, "Memory of requests and responses", |one| {
+        one.memory_bytes as f64
+    }),
     ("tenant_watches", Gauge, "Watches that wait for changes", |one| one.watches_count as f64),
     ("tenant_connections", Gauge, "Open connections", |one| one.connections_count as f64),
 ];
@@ -92,7 +105,9 @@ const USE: [(&str, MetricType, &str, UsagePart<f64>); 7] = [
 /// The name, label, help and values of each count of throttling.
 const THROTTLING: [(&str, &str, &str, UsagePart<ByCause>); 3] = [
     ("delayed", "resource", "Work that waited in a queue", |one| by_resource(one.totals.delayed)),
-    ("overloaded", "resource", "Refusals for lack of a resource", |one| by_resource(one.totals.overloaded)),
+    ("overloaded", "resource", "Refusals for lack of a resource", |one| {
+        by_resource(one.totals.overloaded)
+    }),
     ("quota_exceeded", "quota", "Refusals by a quota", |one| {
         Quota::NAMES.into_iter().zip(one.totals.quota_exceeded).collect()
     }),

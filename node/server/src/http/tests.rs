@@ -23,7 +23,8 @@ fn start(access: AccessConfig, connections_max: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let address = listener.local_addr().unwrap();
-    let config = Settings { data_dir: Some("d".into()), name: Some("a".into()), ..Settings::default() };
+    let config =
+        Settings { data_dir: Some("d".into()), name: Some("a".into()), ..Settings::default() };
     let config = config.resolve().unwrap();
     let setup = HttpSetup {
         secure: Secure::new(&config, address, Arc::default()).unwrap(),
@@ -33,7 +34,8 @@ fn start(access: AccessConfig, connections_max: usize) -> SocketAddr {
         connections_max,
         data_dir: config.data_dir.clone(),
     };
-    let web = Web::new(&config, Arc::new(WebCertificates::new(ClusterSecrets::public(), provider())));
+    let web =
+        Web::new(&config, Arc::new(WebCertificates::new(ClusterSecrets::public(), provider())));
     let (sender, _) = EventSender::new(WorkerId::FIRST, LinkResources::new(&config.limits));
     HttpServer::new(setup, web).serve(tokio::net::TcpListener::from_std(listener).unwrap(), sender);
     address
@@ -81,8 +83,9 @@ async fn a_client_does_not_wait_for_each_connection_of_a_crowd_with_pipelined_re
             socket.write_all(HEALTH.repeat(200).as_bytes()).unwrap();
         }
         send_request(&client, HEALTH).await;
-        let responses =
-            crowd.iter().map(|socket| String::from_utf8(arrived(socket)).unwrap().matches("200 OK").count());
+        let responses = crowd
+            .iter()
+            .map(|socket| String::from_utf8(arrived(socket)).unwrap().matches("200 OK").count());
         let count: usize = responses.sum();
         assert!(count < 8 * CROWD_COUNT, "the crowd got {count} responses first");
     };
@@ -108,12 +111,18 @@ async fn a_client_does_not_wait_for_the_empty_fragments_of_a_crowd_of_websockets
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crowd_with_one_forwarded_address_closes_only_its_own_connections_if_its_proxy_is_trusted() {
+async fn a_crowd_with_one_forwarded_address_closes_only_its_own_connections_if_its_proxy_is_trusted()
+ {
     let is_closed = |mut socket: &Socket| socket.read_to_end(&mut Vec::new()).is_ok();
     let test = async |request: &str, proxy: u8| {
-        let access = AccessConfig { trusted_proxies: vec!["127.0.0.2/32".parse().unwrap()], ..AccessConfig::open() };
+        let access = AccessConfig {
+            trusted_proxies: vec!["127.0.0.2/32".parse().unwrap()],
+            ..AccessConfig::open()
+        };
         let server = start(access, 8);
-        let from = |client: &str| request.replacen("\r\n", &format!("\r\nX-Forwarded-For: {client}\r\n"), 1);
+        let from = |client: &str| {
+            request.replacen("\r\n", &format!("\r\nX-Forwarded-For: {client}\r\n"), 1)
+        };
         let oldest = connect(server, proxy, &from("192.0.2.1")).await;
         let mut crowd = Vec::new();
         for _ in 0..16 {
@@ -126,7 +135,10 @@ async fn a_crowd_with_one_forwarded_address_closes_only_its_own_connections_if_i
     };
     for request in [HEALTH, UPGRADE] {
         assert!(!LocalSet::new().run_until(test(request, 2)).await, "{request}");
-        assert!(LocalSet::new().run_until(test(request, 3)).await, "the header of another sender counts: {request}");
+        assert!(
+            LocalSet::new().run_until(test(request, 3)).await,
+            "the header of another sender counts: {request}"
+        );
     }
 }
 

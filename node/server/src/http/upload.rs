@@ -39,7 +39,11 @@ pub(super) fn receive(request: Request<Incoming>) -> Request<Upload> {
 /// connection fails.
 ///
 /// Each piece is copied and dropped at once. It is a slice of a read buffer, so a piece of one byte keeps kilobytes.
-pub(super) async fn collect(body: Body, bytes_max: usize, mut admits: impl FnMut(usize) -> bool) -> Option<Bytes> {
+pub(super) async fn collect(
+    body: Body,
+    bytes_max: usize,
+    mut admits: impl FnMut(usize) -> bool,
+) -> Option<Bytes> {
     let mut pieces = body.into_data_stream();
     let mut whole = Vec::new();
     while let Some(piece) = pieces.next().await {
@@ -66,7 +70,8 @@ pub(super) async fn collect_large(
             received.store(bytes, Relaxed);
             true
         });
-        return take_large(account, u32::try_from(bytes).unwrap_or(u32::MAX), &received, whole).await;
+        return take_large(account, u32::try_from(bytes).unwrap_or(u32::MAX), &received, whole)
+            .await;
     }
 
     let mut reservation = account.reservation();
@@ -89,7 +94,10 @@ impl HttpBody for Upload {
     type Data = Bytes;
     type Error = hyper::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         self.is_held_back = false;
         self.body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx))
     }
@@ -105,7 +113,11 @@ impl HttpBody for Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        let Some(rest) = self.body.take().filter(|rest| !self.is_held_back && !rest.is_end_stream()) else { return };
+        let Some(rest) =
+            self.body.take().filter(|rest| !self.is_held_back && !rest.is_end_stream())
+        else {
+            return;
+        };
         // There is no runtime if the node has ended. Then nothing more is read.
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(discard(rest));
@@ -137,7 +149,11 @@ mod tests {
         let account = Budget::new(10_000).account("ada");
         let stalling = |count| {
             let pieces = stream::repeat_with(|| Ok::<_, std::io::Error>(vec![0_u8; 1_000]));
-            collect_large(Body::from_stream(pieces.take(count).chain(stream::pending())), 1 << 20, &account)
+            collect_large(
+                Body::from_stream(pieces.take(count).chain(stream::pending())),
+                1 << 20,
+                &account,
+            )
         };
         let mut short = std::pin::pin!(stalling(1));
         assert!(timeout(WHOLE_WITHIN / 2, &mut short).await.is_err());

@@ -20,7 +20,9 @@ use shoal_protocol::frame::CLOSE_SLOW_READER;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
-use web_transport_proto::{Capsule, ConnectRequest, ConnectResponse, Frame, Settings, SettingsError};
+use web_transport_proto::{
+    Capsule, ConnectRequest, ConnectResponse, Frame, Settings, SettingsError,
+};
 
 use super::WEBTRANSPORT_PATH;
 use crate::auth::origins::Origins;
@@ -32,7 +34,12 @@ use crate::quic::packets::{Contained, contain};
 use crate::quic::windows::Windows;
 
 /// Serves a browser until its session ends, then closes the connection.
-pub(crate) async fn serve(connection: &Connection, origins: &Origins, windows: &Windows<'_>, sender: &EventSender) {
+pub(crate) async fn serve(
+    connection: &Connection,
+    origins: &Origins,
+    windows: &Windows<'_>,
+    sender: &EventSender,
+) {
     let from = connection.remote_address();
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(STREAMS_COUNT_MAX));
     match timeout(HELLO_WITHIN, Session::accept(connection, origins)).await {
@@ -58,7 +65,8 @@ impl Session {
     async fn accept(connection: &Connection, origins: &Origins) -> io::Result<Self> {
         let settings = exchange_settings(connection).await?;
         let (mut response, mut request) = accept_stream(connection).await?;
-        let connect = ConnectRequest::read(&mut Stepped(&mut request)).await.map_err(io::Error::other)?;
+        let connect =
+            ConnectRequest::read(&mut Stepped(&mut request)).await.map_err(io::Error::other)?;
         let status = status_for(&connect, origins);
         ConnectResponse::new(status).write(&mut response).await.map_err(io::Error::other)?;
         if !status.is_success() {
@@ -74,13 +82,22 @@ impl Session {
         Ok(Self { _settings: settings, request, response, stream: (send, receive) })
     }
 
-    async fn serve(mut self, connection: &Connection, windows: &Windows<'_>, sender: &EventSender) -> LinkEnd {
+    async fn serve(
+        mut self,
+        connection: &Connection,
+        windows: &Windows<'_>,
+        sender: &EventSender,
+    ) -> LinkEnd {
         let send = windows.meter(self.stream.0);
         let receive = windows.meter(self.stream.1);
-        let client = async { Err::<Infallible, _>(serve_client(receive, send, true, windows.permit(), sender).await) };
+        let client = async {
+            Err::<Infallible, _>(serve_client(receive, send, true, windows.permit(), sender).await)
+        };
         let page = async {
-            let Err(_) =
-                tokio::try_join!(keep_alive(&mut self.response), until_ended(windows.meter(&mut self.request)));
+            let Err(_) = tokio::try_join!(
+                keep_alive(&mut self.response),
+                until_ended(windows.meter(&mut self.request))
+            );
             // This also ends the client's conversation, in the normal way.
             part(connection, &mut self.response).await;
             std::future::pending::<Result<Infallible, LinkEnd>>().await
@@ -89,7 +106,10 @@ impl Session {
 
         match end {
             LinkEnd::SlowReader { .. } | LinkEnd::StalledReader { .. } => {
-                let capsule = Capsule::CloseWebTransportSession { code: CLOSE_SLOW_READER, reason: end.to_string() };
+                let capsule = Capsule::CloseWebTransportSession {
+                    code: CLOSE_SLOW_READER,
+                    reason: end.to_string(),
+                };
                 // If the browser does not read, there may be no capacity for this message.
                 let _ = timeout(GOODBYE_WITHIN, send_capsule(&mut self.response, &capsule)).await;
             }
@@ -113,12 +133,16 @@ impl Session {
     }
 }
 
-async fn accept_stream(connection: &Connection) -> io::Result<(Contained<SendStream>, Contained<RecvStream>)> {
+async fn accept_stream(
+    connection: &Connection,
+) -> io::Result<(Contained<SendStream>, Contained<RecvStream>)> {
     let (send, receive) = connection.accept_bi().await?;
     Ok((contain(send), contain(receive)))
 }
 
-async fn exchange_settings(connection: &Connection) -> io::Result<(Contained<SendStream>, Vec<Contained<RecvStream>>)> {
+async fn exchange_settings(
+    connection: &Connection,
+) -> io::Result<(Contained<SendStream>, Vec<Contained<RecvStream>>)> {
     let mut ours = contain(connection.open_uni().await?);
     let mut settings = Settings::default();
     settings.enable_webtransport(1);

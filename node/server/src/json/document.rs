@@ -40,13 +40,23 @@ impl DocumentRow {
     }
 
     /// Creates a row with its lifetime from an encoded object.
-    pub fn of_skim(collection: &Bytes, key: &Bytes, skim: Skim<'_>, context: Option<String>) -> Self {
+    pub fn of_skim(
+        collection: &Bytes,
+        key: &Bytes,
+        skim: Skim<'_>,
+        context: Option<String>,
+    ) -> Self {
         let row = Self::of_document(collection, key, Document::of_skim(&skim), context);
         let lifetime = skim.lifetime;
         if skim.has_expiry() { row.expiring(&skim.into_view(), lifetime) } else { row }
     }
 
-    fn of_document(collection: &Bytes, key: &Bytes, document: Option<Document>, context: Option<String>) -> Self {
+    fn of_document(
+        collection: &Bytes,
+        key: &Bytes,
+        document: Option<Document>,
+        context: Option<String>,
+    ) -> Self {
         Self {
             collection: (!collection.is_empty()).then(|| Name::of(collection)),
             key: Name::of(key),

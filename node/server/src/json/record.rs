@@ -46,7 +46,10 @@ impl JsonRecord {
     /// Reads a line.
     pub fn parse(line: &str) -> Result<Self, String> {
         if line.starts_with('[') {
-            return Err("expected one record on each line, not a JSON array; `jq -c '.[]'` converts one".into());
+            return Err(
+                "expected one record on each line, not a JSON array; `jq -c '.[]'` converts one"
+                    .into(),
+            );
         }
         if !line.trim_start().starts_with('{') {
             return Err("expected a JSON object, which begins with `{`".into());
@@ -74,12 +77,15 @@ pub fn typed(view: &View) -> Vec<Typed<'_>> {
         }
         View::Flag(on) => one(RecordType::Flag, Natural::Flag(*on)),
         View::Counter(value) => one(RecordType::Counter, Natural::Counter(*value)),
-        View::Set(elements) => {
-            one(RecordType::Set, Natural::Set { json: elements.iter().map(PrintedElement::of).collect() })
-        }
+        View::Set(elements) => one(
+            RecordType::Set,
+            Natural::Set { json: elements.iter().map(PrintedElement::of).collect() },
+        ),
         View::Map(fields) => one(
             RecordType::Map,
-            Natural::Map(fields.iter().map(|(name, views)| (name.as_str(), field(views))).collect()),
+            Natural::Map(
+                fields.iter().map(|(name, views)| (name.as_str(), field(views))).collect(),
+            ),
         ),
     }
 }
@@ -142,7 +148,11 @@ impl<'a> Whole<'a> {
 
     /// Adds the lifetime, if anything in the row expires. The values of a register show all of theirs.
     pub fn expiring(self, view: &View, document: Option<DocumentLifetime>) -> Self {
-        Self { lifetime: Lifetime::of(view, document).filter(|_| !matches!(view, View::Register { .. })), ..self }
+        Self {
+            lifetime: Lifetime::of(view, document)
+                .filter(|_| !matches!(view, View::Register { .. })),
+            ..self
+        }
     }
 
     /// Adds the version of a key in a consistent keyspace.
@@ -344,7 +354,9 @@ fn content(
         RecordType::Flag => View::Flag(natural(value)?),
         RecordType::Counter => View::Counter(natural(value)?),
         RecordType::Set => View::Set(elements(value)?),
-        RecordType::Map if depth == DEPTH_MAX => return Err(format!("maps are nested deeper than {DEPTH_MAX} levels")),
+        RecordType::Map if depth == DEPTH_MAX => {
+            return Err(format!("maps are nested deeper than {DEPTH_MAX} levels"));
+        }
         RecordType::Map => View::Map(fields(value, depth + 1)?),
     })
 }
@@ -354,10 +366,14 @@ fn register(values: Option<Vec<GivenValue<'_>>>, value: Option<&RawValue>) -> Re
         (Some(_), Some(_)) => return Err("use either `value` or `values`".into()),
         (Some(values), None) if values.is_empty() => return Err("`values` is empty".into()),
         (Some(values), None) => values,
-        (None, Some(value)) => vec![serde_json::from_str(value.get()).map_err(|error| said(&error))?],
+        (None, Some(value)) => {
+            vec![serde_json::from_str(value.get()).map_err(|error| said(&error))?]
+        }
         (None, None) => return Err("`values` (or `value`) is missing".into()),
     };
-    Ok(View::Register { values: given.into_iter().map(GivenValue::into_value).collect::<Result<_, _>>()? })
+    Ok(View::Register {
+        values: given.into_iter().map(GivenValue::into_value).collect::<Result<_, _>>()?,
+    })
 }
 
 impl GivenValue<'_> {
@@ -370,12 +386,16 @@ impl GivenValue<'_> {
                 let bytes = Bytes::from(json.get().to_owned());
                 Ok(Value { content_type: ContentType::Json, bytes, expires_at })
             }
-            (Some(_), None, Some(other)) => Err(format!("`json` is of type application/json, not {other}")),
+            (Some(_), None, Some(other)) => {
+                Err(format!("`json` is of type application/json, not {other}"))
+            }
             (None, Some(base64), content_type) => {
                 let content_type = content_type.unwrap_or(ContentType::Bytes);
                 Ok(Value { content_type, bytes: from_base64(&base64)?, expires_at })
             }
-            (Some(_), Some(_), _) | (None, None, _) => Err("a value is either `json` or `base64`".into()),
+            (Some(_), Some(_), _) | (None, None, _) => {
+                Err("a value is either `json` or `base64`".into())
+            }
         }
     }
 }
@@ -416,7 +436,8 @@ fn elements(value: &RawValue) -> Result<Vec<Element>, String> {
 }
 
 fn fields(value: &RawValue, depth: usize) -> Result<SortedMap<String, Vec<View>>, String> {
-    let given: BTreeMap<String, &RawValue> = serde_json::from_str(value.get()).map_err(|error| said(&error))?;
+    let given: BTreeMap<String, &RawValue> =
+        serde_json::from_str(value.get()).map_err(|error| said(&error))?;
     let read = |(name, given): (String, &RawValue)| {
         let in_field = |error: String| format!("field {name:?}: {error}");
         let nested: Vec<Nested<'_>> = if given.get().starts_with('[') {
@@ -425,7 +446,9 @@ fn fields(value: &RawValue, depth: usize) -> Result<SortedMap<String, Vec<View>>
             serde_json::from_str(given.get()).map(|one| vec![one])
         }
         .map_err(|error| in_field(said(&error)))?;
-        let views = nested.into_iter().map(|nested| content(nested.kind, nested.values, nested.value, depth));
+        let views = nested
+            .into_iter()
+            .map(|nested| content(nested.kind, nested.values, nested.value, depth));
         let views = views.collect::<Result<Vec<_>, _>>().map_err(in_field)?;
         Ok((name, views))
     };
@@ -435,7 +458,9 @@ fn fields(value: &RawValue, depth: usize) -> Result<SortedMap<String, Vec<View>>
 /// Checks an `expires_at` that a client has given.
 pub(crate) fn expiry(expires_at: Option<u64>) -> Result<Option<WallTime>, String> {
     if expires_at.is_some_and(|at| at < EXPIRES_AT_MIN) {
-        return Err("`expires_at` is in milliseconds since 1970; a value without it does not expire".into());
+        return Err(
+            "`expires_at` is in milliseconds since 1970; a value without it does not expire".into(),
+        );
     }
     Ok(expires_at.map(WallTime))
 }

@@ -70,7 +70,10 @@ pub(crate) enum ClientKey {
 
 impl ClientKey {
     fn unauthenticated(address: Option<IpAddr>, permit_number: u64) -> Self {
-        Self::Unauthenticated(address.map(network), if address.is_some() { 0 } else { permit_number })
+        Self::Unauthenticated(
+            address.map(network),
+            if address.is_some() { 0 } else { permit_number },
+        )
     }
 }
 
@@ -106,10 +109,20 @@ impl ConnectionLimit {
         let lost = Arc::<Notify>::default();
         permits.insert(
             number,
-            PermitEntry { holder: ClientKey::unauthenticated(address, number), lost: Arc::clone(&lost) },
+            PermitEntry {
+                holder: ClientKey::unauthenticated(address, number),
+                lost: Arc::clone(&lost),
+            },
         );
         let (tenant, is_nodes) = Default::default();
-        Some(ConnectionPermit { limit: self.clone(), number, address: Mutex::new(address), tenant, is_nodes, lost })
+        Some(ConnectionPermit {
+            limit: self.clone(),
+            number,
+            address: Mutex::new(address),
+            tenant,
+            is_nodes,
+            lost,
+        })
     }
 
     fn permits(&self) -> MutexGuard<'_, Permits> {
@@ -121,7 +134,9 @@ impl Permits {
     /// Returns the connection that loses its permit to the next one.
     fn loser(&self, count_max: usize) -> Option<u64> {
         let holders = match self.by_count.last().filter(|(count, _)| !is_small(count_max, *count)) {
-            Some((_, largest)) if self.unauthenticated.permits_count <= count_max / UNAUTHENTICATED_PART => {
+            Some((_, largest))
+                if self.unauthenticated.permits_count <= count_max / UNAUTHENTICATED_PART =>
+            {
                 self.credentials.get(largest)?
             }
             Some(_) | None => &self.unauthenticated,
@@ -271,7 +286,8 @@ mod tests {
         let known = limit.enter(address(1)).unwrap();
         known.belongs_to(&Budget::new(0).account("ada")).unwrap();
         let quiet = limit.enter(address(2)).unwrap();
-        let crowd: Vec<ConnectionPermit> = (0..62).map(|_| limit.enter(address(3)).unwrap()).collect();
+        let crowd: Vec<ConnectionPermit> =
+            (0..62).map(|_| limit.enter(address(3)).unwrap()).collect();
         let next = limit.enter(address(4)).unwrap();
         assert!(is_lost(&crowd[0]) && !is_lost(&crowd[1]));
         assert!(!is_lost(&known) && !is_lost(&quiet) && !is_lost(&next));
@@ -284,7 +300,8 @@ mod tests {
         let behind_proxy = |_| None;
         for address_of in [behind_proxy, address] {
             let limit = ConnectionLimit::new(8);
-            let permits: Vec<ConnectionPermit> = (0..12).map(|at| limit.enter(address_of(at)).unwrap()).collect();
+            let permits: Vec<ConnectionPermit> =
+                (0..12).map(|at| limit.enter(address_of(at)).unwrap()).collect();
             assert!(permits[..4].iter().all(is_lost) && !permits[4..].iter().any(is_lost));
         }
     }
@@ -294,7 +311,8 @@ mod tests {
         let limit = ConnectionLimit::new(8);
         let node = limit.enter(address(1)).unwrap();
         node.belongs_to_node();
-        let crowd: Vec<ConnectionPermit> = (0..64).map(|_| limit.enter(address(1)).unwrap()).collect();
+        let crowd: Vec<ConnectionPermit> =
+            (0..64).map(|_| limit.enter(address(1)).unwrap()).collect();
         assert!(!is_lost(&node) && is_lost(&crowd[0]));
     }
 
@@ -307,12 +325,14 @@ mod tests {
             Some(permit)
         };
         let all: Vec<ConnectionPermit> = (0..64).map(|_| enter("hog").unwrap()).collect();
-        let others: Vec<ConnectionPermit> = (0..8).map(|_| limit.enter(address(2)).unwrap()).collect();
+        let others: Vec<ConnectionPermit> =
+            (0..8).map(|_| limit.enter(address(2)).unwrap()).collect();
         assert!(all[..8].iter().all(is_lost) && !is_lost(&all[8]));
         let bob = enter("bob").unwrap();
         assert!(is_lost(&all[8]) && !others.iter().any(is_lost));
         drop((all, others, bob));
-        let many: Vec<ConnectionPermit> = (0..64).map(|number| enter(&number.to_string()).unwrap()).collect();
+        let many: Vec<ConnectionPermit> =
+            (0..64).map(|number| enter(&number.to_string()).unwrap()).collect();
         assert!(limit.enter(address(1)).is_none(), "each tenant has a small share");
         drop(many);
     }
@@ -322,7 +342,9 @@ mod tests {
         let limit = ConnectionLimit::new(64);
         let enter = |credential, subject| {
             let permit = limit.enter(address(1)).unwrap();
-            permit.belongs_to(&Budget::new(0).account(Tenant { subject, ..Tenant::of(credential) })).unwrap();
+            permit
+                .belongs_to(&Budget::new(0).account(Tenant { subject, ..Tenant::of(credential) }))
+                .unwrap();
             permit
         };
         let crowd: Vec<_> = (0..64_u64).map(|subject| enter(1, subject.min(62))).collect();

@@ -63,7 +63,9 @@ impl FairSlots {
         let tenant = match client {
             ClientKey::Tenant(tenant) => tenant,
             ClientKey::Unauthenticated(Some(IpAddr::V4(ip)), _) => address(ip.to_bits().into()),
-            ClientKey::Unauthenticated(Some(IpAddr::V6(ip)), _) => address((ip.to_bits() >> 64) as u64),
+            ClientKey::Unauthenticated(Some(IpAddr::V6(ip)), _) => {
+                address((ip.to_bits() >> 64) as u64)
+            }
             ClientKey::Unauthenticated(None, number) => address(!number),
         };
         let slot = {
@@ -165,7 +167,11 @@ mod tests {
             let mut third = take("hog");
             let mut fourth = take("hog");
             let mut little = take(name);
-            assert!([&mut third, &mut fourth, &mut little].into_iter().all(|slot| slot.now_or_never().is_none()));
+            assert!(
+                [&mut third, &mut fourth, &mut little]
+                    .into_iter()
+                    .all(|slot| slot.now_or_never().is_none())
+            );
             drop(first);
             let little = little.now_or_never().expect("this client is next");
             assert!((&mut third).now_or_never().is_none());
@@ -196,7 +202,9 @@ mod tests {
     fn the_subjects_of_one_credential_leave_a_spare_slot_to_another() {
         let slots = FairSlots::with_spare(1);
         let taken = [(1, 1), (1, 2), (1, 3), (2, 0)].map(|(credential, subject)| {
-            slots.take(ClientKey::Tenant(Tenant { subject, ..Tenant::of(credential) })).now_or_never()
+            slots
+                .take(ClientKey::Tenant(Tenant { subject, ..Tenant::of(credential) }))
+                .now_or_never()
         });
         assert_eq!(taken.each_ref().map(Option::is_some), [true, true, false, true]);
     }
@@ -222,7 +230,9 @@ mod tests {
         let mut gone = take("b");
         let mut late = take("c");
         let mut last = take("d");
-        assert!([&mut gone, &mut late, &mut last].into_iter().all(|slot| slot.now_or_never().is_none()));
+        assert!(
+            [&mut gone, &mut late, &mut last].into_iter().all(|slot| slot.now_or_never().is_none())
+        );
         drop(gone);
         drop(only);
         // This request was given the slot, but has not taken it.

@@ -102,7 +102,11 @@ impl TimeShares {
     }
 
     /// Runs a task at the cost of `payer`, which changes when the client is authenticated.
-    pub(crate) async fn charge<T>(&self, payer: impl Fn() -> Payer, mut task: Pin<&mut impl Future<Output = T>>) -> T {
+    pub(crate) async fn charge<T>(
+        &self,
+        payer: impl Fn() -> Payer,
+        mut task: Pin<&mut impl Future<Output = T>>,
+    ) -> T {
         let mut share = self.share(payer().split().0);
         let mut call: Option<oneshot::Receiver<()>> = None;
         poll_fn(|cx| {
@@ -114,8 +118,14 @@ impl TimeShares {
             }
 
             // The first task of a queue always gets on, even if other tasks of its payer have run before it.
-            let allowed = if is_called { QUANTUM } else { QUANTUM.saturating_sub(share.spent.get()) };
-            CURRENT.set(Some(TimedPoll { began: Instant::now(), allowed, steps_count: 0, is_stopped: false }));
+            let allowed =
+                if is_called { QUANTUM } else { QUANTUM.saturating_sub(share.spent.get()) };
+            CURRENT.set(Some(TimedPoll {
+                began: Instant::now(),
+                allowed,
+                steps_count: 0,
+                is_stopped: false,
+            }));
             let outcome = task.as_mut().poll(cx);
             let poll = CURRENT.take().expect("no charged task runs inside of another one");
             let spent = poll.spent().min(SPENT_MAX);
@@ -153,7 +163,9 @@ impl TimeShares {
             self.sweep_count.set(2 * shares.len() + SWEEP_COUNT_MIN);
         }
         let (weight, spent, queue, is_due) = Default::default();
-        let new = |payer: &Payer| Rc::new(TimeShare { payer: payer.clone(), weight, spent, queue, is_due });
+        let new = |payer: &Payer| {
+            Rc::new(TimeShare { payer: payer.clone(), weight, spent, queue, is_due })
+        };
         Rc::clone(shares.entry(payer).or_insert_with_key(new))
     }
 
@@ -175,11 +187,13 @@ impl TimeShares {
             self.became_due.notified().await;
             yield_now().await;
             let unauthenticated = self.due_unauthenticated.borrow_mut().pop_front();
-            let heaviest = self.due.borrow().iter().filter_map(|share| share.weight.get()).max().unwrap_or(1);
+            let heaviest =
+                self.due.borrow().iter().filter_map(|share| share.weight.get()).max().unwrap_or(1);
             round.append(&mut self.due.borrow_mut());
             for share in round.drain(..).chain(unauthenticated) {
                 share.is_due.set(false);
-                let quantum = QUANTUM * u32::from(share.weight.get().unwrap_or(heaviest)) / u32::from(heaviest);
+                let quantum = QUANTUM * u32::from(share.weight.get().unwrap_or(heaviest))
+                    / u32::from(heaviest);
                 share.spent.set(share.spent.get().saturating_sub(quantum));
                 share.call_next();
                 self.note_if_due(&share);
@@ -196,7 +210,9 @@ impl TimeShare {
     fn call_next(&self) {
         let mut queue = self.queue.borrow_mut();
         // A call fails if its task has ended.
-        while self.spent.get() < QUANTUM && queue.pop().is_some_and(|(_, caller)| caller.send(()).is_err()) {}
+        while self.spent.get() < QUANTUM
+            && queue.pop().is_some_and(|(_, caller)| caller.send(()).is_err())
+        {}
     }
 }
 
@@ -219,7 +235,8 @@ pub(crate) fn poll_step() -> Poll<()> {
 /// Charges the current task for work that it causes in the event loop.
 pub(crate) fn spend(time: Duration) {
     let count = time.subsec_nanos() / STEP.subsec_nanos();
-    CURRENT.set(CURRENT.get().map(|poll| TimedPoll { steps_count: poll.steps_count + count, ..poll }));
+    CURRENT
+        .set(CURRENT.get().map(|poll| TimedPoll { steps_count: poll.steps_count + count, ..poll }));
 }
 
 /// Waits until the current task may take a step.
@@ -229,7 +246,10 @@ pub(crate) async fn step() {
 
 /// Returns `None` if `work` is still pending after `patience`, unless it only waits for a step. That wait is the node's
 /// doing, and no reason to end a client's connection.
-pub(crate) async fn unless_stalled<T>(patience: Duration, work: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn unless_stalled<T>(
+    patience: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
     let mut work = pin!(work);
     if let Ok(result) = timeout(patience, &mut work).await {
         return Some(result);
@@ -242,14 +262,22 @@ pub(crate) async fn unless_stalled<T>(patience: Duration, work: impl Future<Outp
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Stepped<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         ready!(poll_step());
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Stepped<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(poll_step());
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
@@ -347,7 +375,9 @@ mod tests {
             assert_eq!(unless_stalled(Duration::ZERO, delayed()).await, Some(()));
             assert_eq!(unless_stalled(Duration::ZERO, std::future::pending::<()>()).await, None);
         };
-        LocalSet::new().run_until(async { TimeShares::start().charge(|| principal("ada"), pin!(task)).await }).await;
+        LocalSet::new()
+            .run_until(async { TimeShares::start().charge(|| principal("ada"), pin!(task)).await })
+            .await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -370,8 +400,10 @@ mod tests {
         let began = Instant::now();
         let all = async {
             let shares = TimeShares::start();
-            let count =
-                flood(&shares, (0..40).map(|at| if at < 20 { principal("hog") } else { unauthenticated(at / 4) }));
+            let count = flood(
+                &shares,
+                (0..40).map(|at| if at < 20 { principal("hog") } else { unauthenticated(at / 4) }),
+            );
             while count.get() < 40_000 {
                 shares.charge(|| principal("hog"), pin!(step())).now_or_never();
                 yield_now().await;
@@ -409,18 +441,26 @@ mod tests {
                 tokio::time::advance(QUANTUM / 4).now_or_never();
             }
         };
-        let one_poll = async { TimeShares::start().charge(|| unauthenticated(1), pin!(parser)).now_or_never() };
+        let one_poll = async {
+            TimeShares::start().charge(|| unauthenticated(1), pin!(parser)).now_or_never()
+        };
         assert!(LocalSet::new().run_until(one_poll).await.is_none());
         assert_eq!(reads_count, 4);
     }
 
     #[tokio::test(start_paused = true)]
     async fn subjects_share_the_quantum_of_their_credential_equally() {
-        let user = |name, subject| Payer::Client(ClientKey::Tenant(Tenant { subject, ..Tenant::named(name, None) }));
+        let user = |name, subject| {
+            Payer::Client(ClientKey::Tenant(Tenant { subject, ..Tenant::named(name, None) }))
+        };
         let crowd = (1..500).map(|subject| user("hog", subject));
-        assert!(LocalSet::new().run_until(steps_beside_ten(crowd)).await <= 20 * QUANTUM_STEPS_COUNT);
+        assert!(
+            LocalSet::new().run_until(steps_beside_ten(crowd)).await <= 20 * QUANTUM_STEPS_COUNT
+        );
         let fellow = std::iter::repeat_n(user("ada", 1), 500);
-        assert!(LocalSet::new().run_until(steps_beside_ten(fellow)).await <= 50 * QUANTUM_STEPS_COUNT);
+        assert!(
+            LocalSet::new().run_until(steps_beside_ten(fellow)).await <= 50 * QUANTUM_STEPS_COUNT
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -428,7 +468,10 @@ mod tests {
         let both = async {
             let shares = TimeShares::start();
             let flood_with = |weight: u16| {
-                let payer = Payer::Client(ClientKey::Tenant(Tenant { weight, ..Tenant::of(weight.into()) }));
+                let payer = Payer::Client(ClientKey::Tenant(Tenant {
+                    weight,
+                    ..Tenant::of(weight.into())
+                }));
                 flood(&shares, std::iter::repeat_n(payer, 20))
             };
             let light = flood_with(100);

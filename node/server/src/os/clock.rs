@@ -67,7 +67,12 @@ pub(crate) struct LoopTimes(Family<[(&'static str, u8); 1], Counter<f64>>);
 impl LoopTimes {
     /// Adds the metric `loop_cpu_seconds` to a registry.
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register_with_unit("loop_cpu", "Processor time of each event loop", Unit::Seconds, self.0.clone());
+        registry.register_with_unit(
+            "loop_cpu",
+            "Processor time of each event loop",
+            Unit::Seconds,
+            self.0.clone(),
+        );
     }
 
     /// Returns the clock of one loop, which counts in the metric.

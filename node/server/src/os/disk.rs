@@ -49,7 +49,12 @@ impl DirectoryDisk {
         own(&path).map_err(failed)?;
         let lock = writable(&path.join(LOCK_FILE)).map_err(failed)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { wal_mode: probe(&path), path, lock: Arc::new(lock), doubts: FileDoubts::default() }),
+            Ok(()) => Ok(Self {
+                wal_mode: probe(&path),
+                path,
+                lock: Arc::new(lock),
+                doubts: FileDoubts::default(),
+            }),
             Err(TryLockError::WouldBlock) => Err(OpenError::Locked),
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
@@ -92,7 +97,9 @@ impl Disk for DirectoryDisk {
 
     fn allocated_bytes(&self, name: &str) -> io::Result<u64> {
         #[cfg(unix)]
-        return Ok(512 * std::os::unix::fs::MetadataExt::blocks(&fs::metadata(self.path.join(name))?));
+        return Ok(
+            512 * std::os::unix::fs::MetadataExt::blocks(&fs::metadata(self.path.join(name))?)
+        );
         #[cfg(not(unix))]
         self.len(name)
     }
@@ -130,7 +137,12 @@ impl Disk for DirectoryDisk {
         let path = self.path.join(name);
         own(&path)?;
         self.sync_directory()?;
-        Ok(Self { wal_mode: probe(&path), path, lock: Arc::clone(&self.lock), doubts: FileDoubts::default() })
+        Ok(Self {
+            wal_mode: probe(&path),
+            path,
+            lock: Arc::clone(&self.lock),
+            doubts: FileDoubts::default(),
+        })
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -153,7 +165,10 @@ pub(crate) fn free_bytes(_: &Path) -> io::Result<u64> {
 /// Returns the size of the filesystem that holds `path`, or will hold it once it is created.
 #[cfg(unix)]
 pub(crate) fn total_bytes(path: &Path) -> Option<u64> {
-    let space = std::path::absolute(path).ok()?.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+    let space = std::path::absolute(path)
+        .ok()?
+        .ancestors()
+        .find_map(|path| rustix::fs::statvfs(path).ok())?;
     Some(space.f_blocks.saturating_mul(space.f_frsize)).filter(|bytes| *bytes > 0)
 }
 
@@ -227,7 +242,10 @@ fn direct(path: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt;
 
     let flags = (rustix::fs::OFlags::DIRECT | rustix::fs::OFlags::DSYNC).bits().cast_signed();
-    private_files::open(private_files::options().read(true).write(true).truncate(false).custom_flags(flags), path)
+    private_files::open(
+        private_files::options().read(true).write(true).truncate(false).custom_flags(flags),
+        path,
+    )
 }
 
 #[cfg(not(target_os = "linux"))]

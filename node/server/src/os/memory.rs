@@ -38,7 +38,13 @@ fn machine(root: &Path) -> Option<u64> {
 /// Reads a line such as `MemTotal: 2048 kB`.
 fn bytes_in(file: &Path, label: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
-    let kib: u64 = text.lines().find_map(|line| line.strip_prefix(label))?.trim().strip_suffix(" kB")?.parse().ok()?;
+    let kib: u64 = text
+        .lines()
+        .find_map(|line| line.strip_prefix(label))?
+        .trim()
+        .strip_suffix(" kB")?
+        .parse()
+        .ok()?;
     Some(kib << 10)
 }
 
@@ -58,10 +64,14 @@ fn groups(root: &Path) -> Vec<u64> {
         Some((root.join(tree), group.trim_start_matches('/'), files))
     });
     let paths = limit.flat_map(|(tree, group, files)| {
-        Path::new(group).ancestors().flat_map(move |group| files.map(|file| tree.join(group).join(file)))
+        Path::new(group)
+            .ancestors()
+            .flat_map(move |group| files.map(|file| tree.join(group).join(file)))
     });
     let limit_in = |text: String| {
-        text.lines().find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse::<u64>().ok())
+        text.lines().find_map(|line| {
+            line.trim_start_matches("hierarchical_memory_limit ").parse::<u64>().ok()
+        })
     };
     paths.filter_map(|path| limit_in(fs::read_to_string(path).ok()?)).collect()
 }
@@ -78,7 +88,11 @@ mod tests {
     fn the_least_limit_of_all_groups_counts_in_both_versions() {
         for (own, tree, file) in [
             ("0::/pod/box\n", "sys/fs/cgroup", "memory.max"),
-            ("9:cpu:/x\n4:hugetlb,memory:/pod/box\n", "sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+            (
+                "9:cpu:/x\n4:hugetlb,memory:/pod/box\n",
+                "sys/fs/cgroup/memory",
+                "memory.limit_in_bytes",
+            ),
         ] {
             let root = tempfile::tempdir().unwrap();
             let write = |path: &str, text: &str| {

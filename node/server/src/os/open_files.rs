@@ -7,7 +7,10 @@ pub fn allow_all_open_files() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let allowed = getrlimit(Resource::Nofile);
     // If this fails, the process continues with the lower limit.
-    let _ = setrlimit(Resource::Nofile, rustix::process::Rlimit { current: allowed.maximum, ..allowed });
+    let _ = setrlimit(
+        Resource::Nofile,
+        rustix::process::Rlimit { current: allowed.maximum, ..allowed },
+    );
 }
 
 /// Does nothing, because this system has no such limit.

@@ -51,7 +51,10 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
 /// The path begins with `SCHEME://`.
 pub fn refuse_url(path: &Path) -> io::Result<()> {
     if path.to_string_lossy().split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/')) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "expected a path on this machine, not a URL"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "expected a path on this machine, not a URL",
+        ));
     }
     Ok(())
 }
@@ -65,7 +68,10 @@ pub fn close_directory(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(unix)]
-fn close(found: &fs::Metadata, set: impl FnOnce(fs::Permissions) -> io::Result<()>) -> io::Result<()> {
+fn close(
+    found: &fs::Metadata,
+    set: impl FnOnce(fs::Permissions) -> io::Result<()>,
+) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
 
     let mode = found.permissions().mode();
@@ -73,7 +79,10 @@ fn close(found: &fs::Metadata, set: impl FnOnce(fs::Permissions) -> io::Result<(
 }
 
 #[cfg(not(unix))]
-fn close(_found: &fs::Metadata, _set: impl FnOnce(fs::Permissions) -> io::Result<()>) -> io::Result<()> {
+fn close(
+    _found: &fs::Metadata,
+    _set: impl FnOnce(fs::Permissions) -> io::Result<()>,
+) -> io::Result<()> {
     Ok(())
 }
 
@@ -104,14 +113,20 @@ mod tests {
         replace(&file, b"1").unwrap();
         assert_eq!(mode(&file), 0o600);
 
-        let open_to_all = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        let open_to_all = |path: &Path, mode| {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap()
+        };
         open_to_all(&file, 0o644);
         open(options().append(true), &file).unwrap();
         assert_eq!(mode(&file), 0o600);
         open_to_all(&above, 0o755);
         open_to_all(&directory, 0o755);
         close_directory(&directory).unwrap();
-        assert_eq!((mode(&above), mode(&directory)), (0o755, 0o700), "only the directory itself is closed");
+        assert_eq!(
+            (mode(&above), mode(&directory)),
+            (0o755, 0o700),
+            "only the directory itself is closed"
+        );
     }
 
     #[test]

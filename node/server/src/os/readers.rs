@@ -109,7 +109,9 @@ impl ReaderPool {
         for effect in effects.drain(..) {
             match (state.reads.back_mut(), effect) {
                 // One completion has one limit for its work.
-                (Some(ReadEffect::Load { keys }), ReadEffect::Load { keys: more }) => keys.extend(more),
+                (Some(ReadEffect::Load { keys }), ReadEffect::Load { keys: more }) => {
+                    keys.extend(more)
+                }
                 (_, effect) => state.reads.push_back(effect),
             }
         }
@@ -165,7 +167,8 @@ impl ReaderPool {
                     thread::park_timeout(IDLE_MAX)
                 }
                 state = self.state();
-                let is_unneeded = state.idle.extract_if(.., |idle| idle.id() == this.id()).count() > 0;
+                let is_unneeded =
+                    state.idle.extract_if(.., |idle| idle.id() == this.id()).count() > 0;
                 if is_unneeded && state.threads_count > 1 {
                     break;
                 }
@@ -190,7 +193,10 @@ impl ReaderPool {
                 let mut state = self.state();
                 (state.reader, state.reads) = Default::default();
             }
-            if TURN.with_borrow_mut(|turn| turn.as_mut().map(|turn| turn.done.append(&mut done))).is_none() {
+            if TURN
+                .with_borrow_mut(|turn| turn.as_mut().map(|turn| turn.done.append(&mut done)))
+                .is_none()
+            {
                 reader.deliver(done);
                 break;
             }
@@ -249,7 +255,8 @@ pub(super) fn hand_over() {
     let was_runner = end_turn();
     let mut state = pool.state();
     state.has_runner &= !was_runner;
-    let has_lookups = state.fetches.iter().any(|fetch| fetch.next.load(Ordering::Relaxed) < fetch.count);
+    let has_lookups =
+        state.fetches.iter().any(|fetch| fetch.next.load(Ordering::Relaxed) < fetch.count);
     if has_lookups || was_runner && pool.needs_runner(&state) {
         pool.wake(state);
     }
@@ -354,7 +361,10 @@ mod tests {
         assert_eq!([delivered.recv(), delivered.recv()], [Ok(2), Ok(3)]);
         DISK.wait();
         pool.close();
-        assert_eq!([delivered.try_recv(), delivered.try_recv()], [Ok(1), Err(mpsc::TryRecvError::Disconnected)]);
+        assert_eq!(
+            [delivered.try_recv(), delivered.try_recv()],
+            [Ok(1), Err(mpsc::TryRecvError::Disconnected)]
+        );
     }
 
     #[test]

@@ -19,9 +19,12 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 use shoal_storage::engine::{
-    Disk, Doubt, Engine, IoThread, OpenError, OpenOptions, ReadThread, Rest, RowsThread, WalThread, damage,
+    Disk, Doubt, Engine, IoThread, OpenError, OpenOptions, ReadThread, Rest, RowsThread, WalThread,
+    damage,
 };
-use shoal_storage::{CellId, ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect, StoreFailure, WalEffect};
+use shoal_storage::{
+    CellId, ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect, StoreFailure, WalEffect,
+};
 use tokio::sync::mpsc::UnboundedSender;
 
 use self::inbox::{Inbox, Taken};
@@ -113,13 +116,22 @@ impl<D: Disk> Reader for OpenReader<D> {
 
 impl Inboxes {
     fn new(cell: CellId, cache_bytes: usize) -> Self {
-        let reading_max = (cache_bytes / CACHE_BYTES_PER_READ).clamp(READERS_MAX / 4, READERS_MAX / 4 * 3);
+        let reading_max =
+            (cache_bytes / CACHE_BYTES_PER_READ).clamp(READERS_MAX / 4, READERS_MAX / 4 * 3);
         let pool = |name: &str, part: usize| {
-            let size = PoolSize { threads_max: READERS_MAX / part, reading_max: reading_max / part };
+            let size =
+                PoolSize { threads_max: READERS_MAX / part, reading_max: reading_max / part };
             ReaderPool::start(format!("shoal-{name}-{}", cell.0), size)
         };
         let (wal, rows, pressure, foreground_count) = Default::default();
-        Self { wal, rows, reads: pool("reads", 1), background: pool("backgr", 2), pressure, foreground_count }
+        Self {
+            wal,
+            rows,
+            reads: pool("reads", 1),
+            background: pool("backgr", 2),
+            pressure,
+            foreground_count,
+        }
     }
 }
 
@@ -152,8 +164,10 @@ impl StorageThreads {
         let for_wal = Arc::clone(&shared);
         let for_rows = shared;
         let name = |io_thread: &str| format!("shoal-{io_thread}-{}", options.place.cell.0);
-        let threads =
-            vec![spawn(name("wal"), move || for_wal.run_wal()), spawn(name("rows"), move || for_rows.run_rows())];
+        let threads = vec![
+            spawn(name("wal"), move || for_wal.run_wal()),
+            spawn(name("rows"), move || for_rows.run_rows()),
+        ];
         Ok((Self { inboxes, threads, added: Added::default(), _done: None }, recovered))
     }
 
@@ -174,7 +188,9 @@ impl StorageThreads {
         match effect {
             StoreEffect::Wal(effect) => self.added.wal.push(effect),
             StoreEffect::Rows(effect) => self.added.rows.push(effect),
-            StoreEffect::Reads(effect) if effect.is_background() => self.added.background.push(effect),
+            StoreEffect::Reads(effect) if effect.is_background() => {
+                self.added.background.push(effect)
+            }
             StoreEffect::Reads(effect) => self.added.reads.push(effect),
             StoreEffect::Reopen => {
                 self.added = Added::default();
@@ -278,7 +294,11 @@ impl<D: Disk> ThreadState<D> {
 
     /// Performs work and sends the results. Returns `false` if they have no receiver any more. While the
     /// files are not open, the work is dropped, because the store has failed and does not expect results.
-    fn work<L>(&self, io_thread: &Mutex<Option<L>>, work: impl FnOnce(&mut L) -> Vec<StoreDone>) -> bool {
+    fn work<L>(
+        &self,
+        io_thread: &Mutex<Option<L>>,
+        work: impl FnOnce(&mut L) -> Vec<StoreDone>,
+    ) -> bool {
         let mut io_thread = locked(io_thread);
         self.report(io_thread.as_mut().map(work).unwrap_or_default())
     }
@@ -343,7 +363,10 @@ impl<D: Disk> ThreadState<D> {
     }
 }
 
-fn io_threads<D: Disk>(engine: Engine<D>, inboxes: &Arc<Inboxes>) -> (WalThread<D>, RowsThread, ReadThread) {
+fn io_threads<D: Disk>(
+    engine: Engine<D>,
+    inboxes: &Arc<Inboxes>,
+) -> (WalThread<D>, RowsThread, ReadThread) {
     let (wal, rows, reads) = engine.into_io_threads();
     (wal, rows.resting(rest(Arc::clone(inboxes))), reads)
 }
@@ -353,11 +376,18 @@ fn rest(inboxes: Arc<Inboxes>) -> Rest {
     let mut since = Instant::now();
     let mut foreground_count = 0;
     Box::new(move |chunk| {
-        let before = std::mem::replace(&mut foreground_count, inboxes.foreground_count.load(Ordering::Relaxed));
+        let before = std::mem::replace(
+            &mut foreground_count,
+            inboxes.foreground_count.load(Ordering::Relaxed),
+        );
         // The duration of a flush's first chunk is unknown, so there is no pause after it.
         if !chunk.is_first && !chunk.is_urgent {
             let pressure = f32::from_bits(inboxes.pressure.load(Ordering::Relaxed));
-            inboxes.rows.is_stopped_within(pause_after(since.elapsed(), pressure, foreground_count - before));
+            inboxes.rows.is_stopped_within(pause_after(
+                since.elapsed(),
+                pressure,
+                foreground_count - before,
+            ));
         }
         since = Instant::now();
     })
@@ -376,7 +406,10 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
-    thread::Builder::new().name(name).spawn(run).expect("a process that just started can start a few threads")
+    thread::Builder::new()
+        .name(name)
+        .spawn(run)
+        .expect("a process that just started can start a few threads")
 }
 
 /// Most threads for the reads of clients. Background reads have half as many. Guess: the queue depth that fills an SSD.
@@ -401,7 +434,8 @@ mod tests {
 
     #[test]
     fn a_flush_pauses_in_proportion_to_other_work() {
-        let pause_ms = |pressure, count| pause_after(Duration::from_secs(1), pressure, count).as_millis();
+        let pause_ms =
+            |pressure, count| pause_after(Duration::from_secs(1), pressure, count).as_millis();
         assert_eq!([0, 1, 100, 10_000].map(|count| pause_ms(0.0, count)), [0, 10, 1_000, 2_000]);
         assert_eq!([0.5, 1.5].map(|pressure| pause_ms(pressure, 10_000)), [500, 0]);
     }
@@ -409,7 +443,8 @@ mod tests {
     #[test]
     fn background_reads_do_not_use_the_readers_of_clients() {
         let inboxes = Arc::new(Inboxes::new(CellId::HOME, 0));
-        let mut threads = StorageThreads { inboxes, threads: Vec::new(), added: Added::default(), _done: None };
+        let mut threads =
+            StorageThreads { inboxes, threads: Vec::new(), added: Added::default(), _done: None };
         threads.add(StoreEffect::Reads(ReadEffect::Partitions));
         threads.add(StoreEffect::Reads(ReadEffect::Load { keys: Vec::new() }));
         assert!(matches!(threads.added.reads[..], [ReadEffect::Load { .. }]));

@@ -50,8 +50,9 @@ impl AddressBook {
             Addresses::new()
         });
         let (sender, notes) = mpsc::channel();
-        let writer =
-            std::thread::Builder::new().name("shoal addresses".to_owned()).spawn(move || keep(&path, &notes))?;
+        let writer = std::thread::Builder::new()
+            .name("shoal addresses".to_owned())
+            .spawn(move || keep(&path, &notes))?;
         Ok(Self { known, writer: Some((sender, writer)) })
     }
 
@@ -111,8 +112,12 @@ fn read(path: &Path) -> Result<Addresses, String> {
 }
 
 fn write(path: &Path, addresses: &Addresses) -> io::Result<()> {
-    let nodes = addresses.iter().map(|(node, addresses)| (format!("{:016x}", node.0), addresses.clone())).collect();
-    let text = toml::to_string(&AddressFile { version: VERSION, nodes }).map_err(io::Error::other)?;
+    let nodes = addresses
+        .iter()
+        .map(|(node, addresses)| (format!("{:016x}", node.0), addresses.clone()))
+        .collect();
+    let text =
+        toml::to_string(&AddressFile { version: VERSION, nodes }).map_err(io::Error::other)?;
     private_files::replace(path, text.as_bytes())
 }
 

@@ -49,7 +49,8 @@ impl KnownPeer {
     pub(super) fn learn(&self, member: &Member, contact: Option<PeerContact>) -> bool {
         let before = self.addresses();
         let earlier = self.boot_nonce.replace(Some(member.boot_nonce));
-        self.advertised.replace(member.advertise_peer.iter().take(ADDRESSES_COUNT_MAX).cloned().collect());
+        self.advertised
+            .replace(member.advertise_peer.iter().take(ADDRESSES_COUNT_MAX).cloned().collect());
         match contact {
             Some(PeerContact::Seed(seed)) => _ = self.found_at.replace(Some(seed)),
             Some(PeerContact::Source(ip)) => {
@@ -77,7 +78,8 @@ impl KnownPeer {
         };
         let names = addresses.iter().filter(|address| address.parse::<SocketAddr>().is_err());
         let mut others: Vec<String> = names.filter_map(at_source).collect();
-        others.extend(self.found_at.borrow().iter().chain(self.remembered.borrow().iter()).cloned());
+        others
+            .extend(self.found_at.borrow().iter().chain(self.remembered.borrow().iter()).cloned());
         for address in others.into_iter().take(ADDRESSES_COUNT_MAX) {
             if !addresses.contains(&address) {
                 addresses.push(address);

@@ -87,12 +87,21 @@ pub(crate) fn open_ephemeral(socket: UdpSocket) -> io::Result<quinn::Endpoint> {
     open_with(EndpointConfig::default(), socket, None)
 }
 
-fn open_with(mut config: EndpointConfig, socket: UdpSocket, sides: Option<&Sides>) -> io::Result<quinn::Endpoint> {
+fn open_with(
+    mut config: EndpointConfig,
+    socket: UdpSocket,
+    sides: Option<&Sides>,
+) -> io::Result<quinn::Endpoint> {
     // quinn's default has only 2^24 ids. A new handshake would then often get the id of an open connection, and hang.
     config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
     config.max_udp_payload_size(MTU_BYTES_MAX).expect("6,500 is above QUIC's least of 1,200");
 
-    quinn::Endpoint::new(config, sides.map(|sides| sides.server.clone()), socket, Arc::new(FairRuntime))
+    quinn::Endpoint::new(
+        config,
+        sides.map(|sides| sides.server.clone()),
+        socket,
+        Arc::new(FairRuntime),
+    )
 }
 
 /// Returns the key of a socket for stateless resets.
@@ -139,7 +148,11 @@ pub(crate) fn sides(tls: &NodeTls, window_bytes: u32) -> Sides {
 }
 
 /// Returns the connection attempt, unless its sender must first prove its address. `is_busy`: many attempts wait.
-pub(crate) fn screen(endpoint: &quinn::Endpoint, incoming: quinn::Incoming, is_busy: bool) -> Option<quinn::Incoming> {
+pub(crate) fn screen(
+    endpoint: &quinn::Endpoint,
+    incoming: quinn::Incoming,
+    is_busy: bool,
+) -> Option<quinn::Incoming> {
     if (is_busy || endpoint.open_connections() >= RETRY_ABOVE_COUNT) && incoming.may_retry() {
         // With many connections or attempts, the sender must prove its address before this node spends CPU on a
         // handshake. The sender tries again at once.
@@ -269,12 +282,19 @@ mod tests {
         let loopback = "127.0.0.1:0".parse().unwrap();
         let secrets = ClusterSecrets::one(secret.clone());
         let web = Arc::new(WebCertificates::new(secrets.clone(), provider()));
-        let sides = sides(&NodeTls::new(&NodeIdentity { node, secrets, files: None }, web).unwrap(), WINDOW_BYTES_MIN);
-        let open_endpoint = |number| open(bind(loopback, false).unwrap(), Some(&sides), &secret, node, number).unwrap();
+        let sides = sides(
+            &NodeTls::new(&NodeIdentity { node, secrets, files: None }, web).unwrap(),
+            WINDOW_BYTES_MIN,
+        );
+        let open_endpoint = |number| {
+            open(bind(loopback, false).unwrap(), Some(&sides), &secret, node, number).unwrap()
+        };
         let server = open_endpoint(0);
         let client = open_endpoint(1);
 
-        let dialing = client.connect_with(sides.dialer.peer, server.local_addr().unwrap(), NODE_SERVER_NAME).unwrap();
+        let dialing = client
+            .connect_with(sides.dialer.peer, server.local_addr().unwrap(), NODE_SERVER_NAME)
+            .unwrap();
         let (connecting, task) = ConnectionTask::accept(server.accept().await.unwrap()).unwrap();
         let began = tokio::time::Instant::now();
         drop(connecting);
@@ -292,7 +312,8 @@ mod tests {
         let outsider = tokio::net::UdpSocket::bind(loopback).await.unwrap();
         let mut tokens = Vec::new();
         for number in [0, 2, 2] {
-            let endpoint = open(bind(loopback, false).unwrap(), None, &secret, node, number).unwrap();
+            let endpoint =
+                open(bind(loopback, false).unwrap(), None, &secret, node, number).unwrap();
             // A short header, any connection id, and a body.
             outsider.send_to(&[0x40; 90], endpoint.local_addr().unwrap()).await.unwrap();
             let mut reset = [0; 100];

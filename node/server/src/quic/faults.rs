@@ -55,7 +55,12 @@ pub fn set(faults: PeerFaults) {
 pub(super) fn wrap(socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     let Some(listen) = LISTEN.get() else { return Ok(socket) };
     let is_listening = socket.local_addr()? == *listen;
-    Ok(Arc::new(FaultySocket { socket, is_listening, runtime: Handle::current(), delayed: Mutex::default() }))
+    Ok(Arc::new(FaultySocket {
+        socket,
+        is_listening,
+        runtime: Handle::current(),
+        delayed: Mutex::default(),
+    }))
 }
 
 #[derive(Debug)]
@@ -87,7 +92,12 @@ impl FaultySocket {
         });
         let due_at = Instant::now() + delay;
         // A full queue drops datagrams, as that of a router does.
-        let _ = queue.try_send(DelayedTransmit { due_at, contents: contents.to_vec(), ecn, segment_size });
+        let _ = queue.try_send(DelayedTransmit {
+            due_at,
+            contents: contents.to_vec(),
+            ecn,
+            segment_size,
+        });
     }
 }
 
@@ -99,7 +109,13 @@ async fn deliver(
     while let Some(DelayedTransmit { due_at, contents, ecn, segment_size }) = queue.recv().await {
         sleep_until(due_at).await;
         let Some(socket) = socket.upgrade() else { return };
-        let _ = socket.try_send(&Transmit { destination, ecn, contents: &contents, segment_size, src_ip: None });
+        let _ = socket.try_send(&Transmit {
+            destination,
+            ecn,
+            contents: &contents,
+            segment_size,
+            src_ip: None,
+        });
     }
 }
 
@@ -114,7 +130,8 @@ impl AsyncUdpSocket for FaultySocket {
             return Ok(());
         }
         // The peer does not delay what it sends to an unknown port, so this end delays for the whole round trip.
-        let delay = if self.is_listening { outgoing.delay } else { outgoing.delay + incoming.delay };
+        let delay =
+            if self.is_listening { outgoing.delay } else { outgoing.delay + incoming.delay };
         if delay.is_zero() {
             return self.socket.try_send(transmit);
         }

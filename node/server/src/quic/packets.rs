@@ -22,8 +22,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::BytesMut;
 use quinn::crypto::rustls::HandshakeData;
 use quinn_proto::crypto::{
-    CryptoError, ExportKeyingMaterialError, HeaderKey, KeyPair, Keys, PacketKey, ServerConfig, Session,
-    UnsupportedVersion,
+    CryptoError, ExportKeyingMaterialError, HeaderKey, KeyPair, Keys, PacketKey, ServerConfig,
+    Session, UnsupportedVersion,
 };
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectionId, Side, TransportError, TransportErrorCode};
@@ -77,7 +77,8 @@ impl Handshake {
 impl PacketCheck {
     #[doc(hidden)]
     pub fn new() -> Self {
-        let client = ClientPackets { numbers: None, waste: Waste::default(), window_bytes: NARROW_BYTES };
+        let client =
+            ClientPackets { numbers: None, waste: Waste::default(), window_bytes: NARROW_BYTES };
         Self(Arc::new(Mutex::new(Some(client))))
     }
 
@@ -126,8 +127,15 @@ impl PacketCheck {
     }
 
     /// Checks a decrypted packet. An error makes QUIC drop it.
-    pub fn apply(&self, number: u64, header: &[u8], packet: &mut BytesMut) -> Result<(), CryptoError> {
-        let Some(ClientPackets { numbers, waste, window_bytes }) = &mut *self.client() else { return Ok(()) };
+    pub fn apply(
+        &self,
+        number: u64,
+        header: &[u8],
+        packet: &mut BytesMut,
+    ) -> Result<(), CryptoError> {
+        let Some(ClientPackets { numbers, waste, window_bytes }) = &mut *self.client() else {
+            return Ok(());
+        };
         if !waste.has_time_for_packet() || number > NUMBER_MAX {
             return Err(CryptoError);
         }
@@ -160,7 +168,11 @@ fn without_panic<T>(parse: impl FnOnce() -> T) -> Result<T, TransportError> {
 }
 
 impl ServerConfig for CheckingTls {
-    fn initial_keys(&self, version: u32, dst_cid: &ConnectionId) -> Result<Keys, UnsupportedVersion> {
+    fn initial_keys(
+        &self,
+        version: u32,
+        dst_cid: &ConnectionId,
+    ) -> Result<Keys, UnsupportedVersion> {
         Ok(PacketCheck::new().add_to(self.0.initial_keys(version, dst_cid)?))
     }
 
@@ -168,8 +180,15 @@ impl ServerConfig for CheckingTls {
         self.0.retry_tag(version, orig_dst_cid, packet)
     }
 
-    fn start_session(self: Arc<Self>, version: u32, params: &TransportParameters) -> Box<dyn Session> {
-        Box::new(CheckingSession { tls: Arc::clone(&self.0).start_session(version, params), check: PacketCheck::new() })
+    fn start_session(
+        self: Arc<Self>,
+        version: u32,
+        params: &TransportParameters,
+    ) -> Box<dyn Session> {
+        Box::new(CheckingSession {
+            tls: Arc::clone(&self.0).start_session(version, params),
+            check: PacketCheck::new(),
+        })
     }
 }
 
@@ -205,7 +224,10 @@ impl Session for CheckingSession {
 
     fn handshake_data(&self) -> Option<Box<dyn Any>> {
         let data = self.tls.handshake_data()?.downcast::<HandshakeData>().ok()?;
-        Some(Box::new(Handshake { alpn: data.protocol.unwrap_or_default(), check: self.check.clone() }))
+        Some(Box::new(Handshake {
+            alpn: data.protocol.unwrap_or_default(),
+            check: self.check.clone(),
+        }))
     }
 
     fn peer_identity(&self) -> Option<Box<dyn Any>> {
@@ -235,13 +257,22 @@ impl Session for CheckingSession {
 }
 
 impl PacketKey for CheckingKey {
-    fn decrypt(&self, packet: u64, header: &[u8], payload: &mut BytesMut) -> Result<(), CryptoError> {
+    fn decrypt(
+        &self,
+        packet: u64,
+        header: &[u8],
+        payload: &mut BytesMut,
+    ) -> Result<(), CryptoError> {
         self.key.decrypt(packet, header, payload)?;
         without_panic(|| self.check.apply(packet, header, payload)).unwrap_or(Err(CryptoError))
     }
 
     fn encrypt(&self, packet: u64, buf: &mut [u8], header_len: usize) {
-        self.check.count_sent(packet, &buf[..header_len], &buf[header_len..buf.len() - self.tag_len()]);
+        self.check.count_sent(
+            packet,
+            &buf[..header_len],
+            &buf[header_len..buf.len() - self.tag_len()],
+        );
         self.key.encrypt(packet, buf, header_len);
     }
 
@@ -284,17 +315,19 @@ mod tests {
     /// Returns the checks of connections to which `frames` came in a packet that QUIC drops: before the end of the handshake, with a
     /// long header, with a repeated number, and very late. `prepare` runs before that packet.
     fn after_dropped_packets(prepare: impl Fn(&PacketCheck), frames: &[u8]) -> [PacketCheck; 4] {
-        [(false, 1, SHORT), (true, 1, LONG), (true, 1_000, SHORT), (true, 1, SHORT)].map(|(is_open, number, header)| {
-            let check = PacketCheck::new();
-            if is_open {
+        [(false, 1, SHORT), (true, 1, LONG), (true, 1_000, SHORT), (true, 1, SHORT)].map(
+            |(is_open, number, header)| {
+                let check = PacketCheck::new();
+                if is_open {
+                    check.end_handshake(false);
+                    assert!(passes(&check, 1_000, SHORT, &PING));
+                }
+                prepare(&check);
+                passes(&check, number, header, frames);
                 check.end_handshake(false);
-                assert!(passes(&check, 1_000, SHORT, &PING));
-            }
-            prepare(&check);
-            passes(&check, number, header, frames);
-            check.end_handshake(false);
-            check
-        })
+                check
+            },
+        )
     }
 
     #[test]
@@ -322,7 +355,8 @@ mod tests {
     #[test]
     fn most_packets_are_lost_if_all_of_them_are_full_of_small_frames_or_ranges() {
         let ack_with_ranges = |count: u16| {
-            [&[0x02, 0, 0][..], &(0x4000 | count).to_be_bytes(), &[0], &[0, 0].repeat(count.into())].concat()
+            [&[0x02, 0, 0][..], &(0x4000 | count).to_be_bytes(), &[0], &[0, 0].repeat(count.into())]
+                .concat()
         };
         for header in [SHORT, LONG] {
             let passed_count = |frames: &[u8]| {
@@ -330,7 +364,10 @@ mod tests {
                 check.end_handshake(false);
                 (0..1_000).filter(|number| passes(&check, *number, header, frames)).count()
             };
-            assert_eq!(passed_count(&[&ack_with_ranges(64)[..], &PING, &[0; 1_000]].concat()), 1_000);
+            assert_eq!(
+                passed_count(&[&ack_with_ranges(64)[..], &PING, &[0; 1_000]].concat()),
+                1_000
+            );
             assert!((10..20).contains(&passed_count(&PING.repeat(6_000))));
             assert!((20..40).contains(&passed_count(&ack_with_ranges(3_000))));
         }
@@ -339,7 +376,12 @@ mod tests {
     #[test]
     fn the_streams_of_a_client_together_stay_within_its_window() {
         let reaches = |check: &PacketCheck, stream: u8, end: u32| {
-            passes(check, stream.into(), SHORT, &[&[0x0c, stream][..], &(0x8000_0000 | end).to_be_bytes()].concat())
+            passes(
+                check,
+                stream.into(),
+                SHORT,
+                &[&[0x0c, stream][..], &(0x8000_0000 | end).to_be_bytes()].concat(),
+            )
         };
         for (read_count, windows_count, is_passed) in [(0, 1, false), (1, 1, true), (0, 2, true)] {
             let check = PacketCheck::new();

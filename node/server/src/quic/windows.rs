@@ -103,7 +103,9 @@ impl<'a> Windows<'a> {
         self.moved_bytes.set(self.moved_bytes.get() + bytes);
         if self.moved_bytes.get() >= NARROW_BYTES as usize && self.wide.get().is_none() {
             self.moved_bytes.set(0);
-            if let Some(reservation) = self.permit.tenant().and_then(|tenant| self.pool.reserve(tenant)) {
+            if let Some(reservation) =
+                self.permit.tenant().and_then(|tenant| self.pool.reserve(tenant))
+            {
                 self.wide.get_or_init(|| reservation);
                 self.check.widen(self.pool.receive_bytes);
                 self.connection.set_receive_window(VarInt::from_u32(self.pool.receive_bytes));
@@ -136,7 +138,11 @@ impl RecentWrites {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Metered<'_, S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         let read = buffer.filled().len() - before;
@@ -147,7 +153,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Metered<'_, S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<'_, S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))?;
         self.windows.wrote(written);
         Poll::Ready(Ok(written))
@@ -178,7 +188,8 @@ mod tests {
         let mut count = 0;
         let mut bytes = 0;
         for length in lengths {
-            let written = length.min((recent.window(WINDOW_BYTES_MAX) as usize).saturating_sub(bytes));
+            let written =
+                length.min((recent.window(WINDOW_BYTES_MAX) as usize).saturating_sub(bytes));
             if written == 0 {
                 break;
             }
@@ -192,7 +203,10 @@ mod tests {
     #[test]
     fn a_client_that_acknowledges_nothing_leaves_a_few_thousand_writes_at_most() {
         for length in [1, 20, 1_000] {
-            assert!((1_000..5_000).contains(&unacknowledged(std::iter::repeat(length)).0), "{length}");
+            assert!(
+                (1_000..5_000).contains(&unacknowledged(std::iter::repeat(length)).0),
+                "{length}"
+            );
         }
         let growing = (0..1_000_000).map(|n| if n % 200 == 0 { 1 << (n / 200).min(20) } else { 1 });
         assert!(unacknowledged(growing).0 < 5_000);

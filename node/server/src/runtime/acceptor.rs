@@ -85,7 +85,9 @@ async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
     let queue = HandshakeQueue::new();
     while let Some(incoming) = endpoint.accept().await {
         step().await;
-        let Some(incoming) = endpoint::screen(&endpoint, incoming, queue.is_long()) else { continue };
+        let Some(incoming) = endpoint::screen(&endpoint, incoming, queue.is_long()) else {
+            continue;
+        };
         match queue.enter(incoming.remote_address().ip()) {
             Some(slot) => _ = spawn_local(admit(incoming, slot, Rc::clone(&acceptor))),
             // The sender repeats its first packet a little later.
@@ -108,12 +110,19 @@ async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, accepto
     let Some(permit) = limit.enter(Some(from.ip())) else { return incoming.refuse() };
 
     // This is most of the handshake's work.
-    let Some((accepted, mut task)) = slot.run_here(|| ConnectionTask::accept(incoming)).await else { return };
+    let Some((accepted, mut task)) = slot.run_here(|| ConnectionTask::accept(incoming)).await
+    else {
+        return;
+    };
     {
         let served = pin!(serve(accepted, from, &acceptor, &permit));
         let lost = pin!(permit.lost());
         let panicked = pin!(task.panicked());
-        select(select(panicked, pin!(acceptor.sender.shares.charge(|| permit.payer(), served))), lost).await;
+        select(
+            select(panicked, pin!(acceptor.sender.shares.charge(|| permit.payer(), served))),
+            lost,
+        )
+        .await;
     }
 
     if permit.payer() == Payer::Nodes {
@@ -124,13 +133,22 @@ async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, accepto
     task.end(CLOSED).await;
 }
 
-async fn serve(accepted: Accepted, from: SocketAddr, acceptor: &Acceptor, permit: &ConnectionPermit) {
+async fn serve(
+    accepted: Accepted,
+    from: SocketAddr,
+    acceptor: &Acceptor,
+    permit: &ConnectionPermit,
+) {
     let connection = match timeout(HANDSHAKE_WITHIN, accepted.established()).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return debug!(%from, %error, "handshake failed"),
         Err(_) => return debug!(%from, "handshake timed out"),
     };
-    select(pin!(converse(&connection, acceptor, permit)), pin!(drop_datagrams_of_clients(&connection))).await;
+    select(
+        pin!(converse(&connection, acceptor, permit)),
+        pin!(drop_datagrams_of_clients(&connection)),
+    )
+    .await;
 }
 
 async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &ConnectionPermit) {

@@ -122,7 +122,9 @@ impl EventLoop<'_> {
         let mut alarm = pin!(sleep_until(Instant::now()));
         let mut alarm_at = None;
         while !self.is_abandoned {
-            if let Some(next) = self.next_timer(next_iteration).filter(|next| alarm_at.is_none_or(|at| *next < at)) {
+            if let Some(next) =
+                self.next_timer(next_iteration).filter(|next| alarm_at.is_none_or(|at| *next < at))
+            {
                 alarm.as_mut().reset(next);
                 alarm_at = Some(next);
             }
@@ -179,7 +181,9 @@ impl EventLoop<'_> {
                 return self.finish().await;
             }
             // While results of storage or mail keep coming, the loop never waits, and no socket would be read.
-            if next_iteration.is_behind || self.common.node.clock.timer(began).elapsed() >= LONG_ITERATION {
+            if next_iteration.is_behind
+                || self.common.node.clock.timer(began).elapsed() >= LONG_ITERATION
+            {
                 yield_now().await;
             }
         }
@@ -190,17 +194,22 @@ impl EventLoop<'_> {
     }
 
     fn next_timer(&self, next_iteration: NextIteration) -> Option<Instant> {
-        let deadline = next_iteration.deadline.into_iter().chain(self.token_checks.next_deadline()).min();
+        let deadline =
+            next_iteration.deadline.into_iter().chain(self.token_checks.next_deadline()).min();
         let node = deadline.map(|deadline| self.common.node.clock.timer(deadline));
         let stage = match self.stage {
             StopStage::Serving => None,
             StopStage::Draining(_) | StopStage::Leaving(_) if self.controls.is_none() => None,
-            StopStage::Draining(until) | StopStage::Leaving(until) | StopStage::Parting(until) => Some(until),
+            StopStage::Draining(until) | StopStage::Leaving(until) | StopStage::Parting(until) => {
+                Some(until)
+            }
         };
         // Another loop can bring about what the first one waits for, and does not wake it.
         let waits = self.controls.is_some() && (stage.is_some() || !self.awaiting.is_empty());
-        let look = (waits && self.common.node.loops_count() > 1).then(|| Instant::now() + LOOK_AGAIN_AFTER);
-        let abandoned = self.connections.may_have_abandoned().then(|| self.looked_at + CHECK_ABANDONED_EVERY);
+        let look = (waits && self.common.node.loops_count() > 1)
+            .then(|| Instant::now() + LOOK_AGAIN_AFTER);
+        let abandoned =
+            self.connections.may_have_abandoned().then(|| self.looked_at + CHECK_ABANDONED_EVERY);
         [node, stage, look, abandoned].into_iter().flatten().min()
     }
 
@@ -224,7 +233,9 @@ impl EventLoop<'_> {
                 Mail::Effect(effect) => self.node.effects.push(effect),
                 Mail::Input(input) => self.handle(input),
                 Mail::Order(order) => self.follow(order),
-                Mail::Gossip(incoming) => _ = spawn_local(gossip::take_over(incoming, self.sender.clone())),
+                Mail::Gossip(incoming) => {
+                    _ = spawn_local(gossip::take_over(incoming, self.sender.clone()))
+                }
             }
         }
     }
@@ -235,7 +246,9 @@ impl EventLoop<'_> {
         match event {
             Event::Input(input) => self.input(now, input, None),
             Event::Drain => self.begin_drain(),
-            Event::Trace { link, request, parent } => self.tracer.on_peer_request((link, request), parent, now.instant),
+            Event::Trace { link, request, parent } => {
+                self.tracer.on_peer_request((link, request), parent, now.instant)
+            }
             Event::ClientHello { connection, hello, credentials, outbox, verdict } => {
                 let welcomed = self.welcome(now, &hello, &credentials);
                 if let Ok((_, principal)) = &welcomed {
@@ -245,7 +258,9 @@ impl EventLoop<'_> {
                 }
                 let _ = verdict.send(welcomed);
             }
-            Event::ClientThrottled(by, error) => self.audit.throttled_client(now.instant, &by, &error),
+            Event::ClientThrottled(by, error) => {
+                self.audit.throttled_client(now.instant, &by, &error)
+            }
             Event::ClientGone { connection } => {
                 self.connections.remove_client(connection);
                 self.token_checks.remove(connection);
@@ -253,16 +268,25 @@ impl EventLoop<'_> {
             // The client has given up while its request waited for this loop.
             Event::Request { call, reply_to, .. }
                 if reply_to.is_closed()
-                    && matches!(call.request, ClientRequest::Data(_) | ClientRequest::Transaction(_)) => {}
-            Event::Request { credentials, call, name, reply_to } => match self.caller(now, &credentials) {
-                Ok(caller) => {
-                    let (connection, request) = self.connections.expect(reply_to);
-                    self.cache_keyspace(&call.request);
-                    let _named = name.enter_span(&call.request);
-                    self.input(now, Input::ClientCall { connection, request, caller, call }, Some(&name));
+                    && matches!(
+                        call.request,
+                        ClientRequest::Data(_) | ClientRequest::Transaction(_)
+                    ) => {}
+            Event::Request { credentials, call, name, reply_to } => {
+                match self.caller(now, &credentials) {
+                    Ok(caller) => {
+                        let (connection, request) = self.connections.expect(reply_to);
+                        self.cache_keyspace(&call.request);
+                        let _named = name.enter_span(&call.request);
+                        self.input(
+                            now,
+                            Input::ClientCall { connection, request, caller, call },
+                            Some(&name),
+                        );
+                    }
+                    Err(error) => _ = reply_to.send((Err(error), None)),
                 }
-                Err(error) => _ = reply_to.send((Err(error), None)),
-            },
+            }
             Event::Grant { credentials, reply_to } => {
                 let _ = reply_to.send(self.grant(now, &credentials));
             }
@@ -285,7 +309,9 @@ impl EventLoop<'_> {
             Event::GossipUp { hello, link, verdict } => {
                 let _ = verdict.send(self.gossip_up(&hello, link));
             }
-            Event::GossipOpened(incoming) => self.node.send(WorkerId::FIRST, Mail::Gossip(incoming)),
+            Event::GossipOpened(incoming) => {
+                self.node.send(WorkerId::FIRST, Mail::Gossip(incoming))
+            }
             Event::GossipGone { node, id } => self.gossip_links.remove(node, id),
             Event::GossipUnreachable { node } => self.gossip_links.give_up(node),
             Event::OwnHello { reply_to } => {
@@ -312,13 +338,16 @@ impl EventLoop<'_> {
         for connection in connections.iter() {
             self.tracer.client_gone(*connection, now.instant);
         }
-        self.node.tell_others(|| Mail::Input(Input::ClientsGone { connections: connections.clone() }));
+        self.node
+            .tell_others(|| Mail::Input(Input::ClientsGone { connections: connections.clone() }));
         self.handle(Input::ClientsGone { connections });
     }
 
     /// Ends the requests of disconnected clients. That takes a pass over all open requests, so it is not done for each client.
     fn end_abandoned_requests(&mut self) {
-        if self.connections.may_have_abandoned() && self.looked_at + CHECK_ABANDONED_EVERY <= Instant::now() {
+        if self.connections.may_have_abandoned()
+            && self.looked_at + CHECK_ABANDONED_EVERY <= Instant::now()
+        {
             self.looked_at = Instant::now();
             let connections = self.connections.take_abandoned();
             if !connections.is_empty() {
@@ -380,13 +409,18 @@ impl EventLoop<'_> {
         reservation: Option<Reservation>,
     ) {
         // The token may have expired or been revoked while a watch was waiting.
-        if let (Ok(ClientResponse::Changes(_)), Some(principal)) = (result, self.audit.principal((connection, request)))
+        if let (Ok(ClientResponse::Changes(_)), Some(principal)) =
+            (result, self.audit.principal((connection, request)))
             && let Err(error) = self.node.read().check_proof(self.node.now(), principal)
         {
             return self.respond(connection, request, &Err(error), None);
         }
         let now = self.common.node.clock.now().instant;
-        self.tracer.on_response((connection, request), result.as_ref().err().map(RequestError::code), now);
+        self.tracer.on_response(
+            (connection, request),
+            result.as_ref().err().map(RequestError::code),
+            now,
+        );
         self.meter.on_response((connection, request), result, now);
         self.count_refusals((connection, request), result, now);
         self.audit.on_response((connection, request), result, now);
@@ -432,8 +466,14 @@ impl EventLoop<'_> {
                 self.respond(connection, request, &result, reservation);
             }
             Effect::Call { to, request, call } => {
-                if let Err(refusal) = self.connections.call(to, request, &call, self.tracer.parent_of(request)) {
-                    self.handle(Input::PeerResponse { from: to, request, response: PeerResponse::Refused(refusal) });
+                if let Err(refusal) =
+                    self.connections.call(to, request, &call, self.tracer.parent_of(request))
+                {
+                    self.handle(Input::PeerResponse {
+                        from: to,
+                        request,
+                        response: PeerResponse::Refused(refusal),
+                    });
                 }
             }
             Effect::RespondToPeer { link, request, response } => {
@@ -450,7 +490,9 @@ impl EventLoop<'_> {
                 self.order(LoopOrder::Abandon);
             }
             Effect::FetchIssuerKeys(fetch) => self.fetch_issuer_keys(fetch),
-            Effect::Traced(traced) => self.tracer.traced(traced, self.common.node.clock.now().instant),
+            Effect::Traced(traced) => {
+                self.tracer.traced(traced, self.common.node.clock.now().instant)
+            }
             Effect::Gossip { to, parcel } => self.gossip(to, parcel),
             Effect::Learn { member } => self.learn(member, None),
             Effect::Store { cell, effect } => {

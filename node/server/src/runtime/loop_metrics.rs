@@ -21,8 +21,16 @@ impl LoopMetrics {
         let gathered = ByLoop::<f64>::default();
         registry.register("loop_iterations", "Iterations of each event loop", iterations.clone());
         registry.register("loop_mail", "Messages sent to other event loops", mail.clone());
-        registry.register("loop_letters", "Batches of such messages; each can wake a thread", letters.clone());
-        registry.register("loop_gathered_seconds", "Time for which a loop has stopped the others", gathered.clone());
+        registry.register(
+            "loop_letters",
+            "Batches of such messages; each can wake a thread",
+            letters.clone(),
+        );
+        registry.register(
+            "loop_gathered_seconds",
+            "Time for which a loop has stopped the others",
+            gathered.clone(),
+        );
 
         move |index| {
             let label = [("loop", index)];

@@ -111,13 +111,15 @@ pub(crate) fn run(
     controls: mpsc::Receiver<Control>,
     started: oneshot::Sender<Result<(Facts, Renewal), StartError>>,
 ) -> Option<LoopEnd> {
-    let runtime = |_| tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(system);
+    let runtime =
+        |_| tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(system);
     let runtimes: Vec<Runtime> = match (0..config.processors).map(runtime).collect() {
         Ok(runtimes) => runtimes,
         Err(error) => return started.send(Err(error)).ok().and(None),
     };
     let tasks = LocalSet::new();
-    let assembled = tasks.block_on(&runtimes[0], async { assemble(config, sockets, controls, &runtimes) });
+    let assembled =
+        tasks.block_on(&runtimes[0], async { assemble(config, sockets, controls, &runtimes) });
     let Assembled { common, loops, facts, renewal } = match assembled {
         Ok(assembled) => assembled,
         Err(error) => return started.send(Err(error)).ok().and(None),
@@ -143,7 +145,11 @@ pub(crate) fn run(
         // The caller may have stopped waiting. Then the controls are closed, and the loops end at once.
         let _ = started.send(Ok((facts, renewal)));
         let end = tasks.block_on(runtime, first.run(common));
-        others.into_iter().map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic))).chain([end]).max()
+        others
+            .into_iter()
+            .map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            .chain([end])
+            .max()
     });
 
     // This closes the sockets. A name lookup that hangs must not delay the end.
@@ -164,16 +170,32 @@ impl LoopParts {
     }
 
     fn start(self, common: &Common) -> EventLoop<'_> {
-        let Self { id, network, storage, mailbox, metrics, audit, cpu, mut entropy, controls, book } = self;
+        let Self {
+            id,
+            network,
+            storage,
+            mailbox,
+            metrics,
+            audit,
+            cpu,
+            mut entropy,
+            controls,
+            book,
+        } = self;
         let Common { config, .. } = common;
         let (node, _) = common.own;
         let (sender, events) = EventSender::new(id, common.resources.clone());
         common.http.serve(network.listener, sender.clone());
-        let acceptor = Acceptor { web: common.web.clone(), sender: sender.clone(), limits: common.acceptor.clone() };
+        let acceptor = Acceptor {
+            web: common.web.clone(),
+            sender: sender.clone(),
+            limits: common.acceptor.clone(),
+        };
         acceptor.start(network.endpoint.clone());
 
         let dialer = Dialer::new(network.dialing, common.dialer.clone(), sender.clone());
-        let mut peers = PeerLinks::new(dialer, node, seed(&mut entropy), common.remembered.clone(), book);
+        let mut peers =
+            PeerLinks::new(dialer, node, seed(&mut entropy), common.remembered.clone(), book);
         if id == WorkerId::FIRST {
             for seed in config.seeds.iter() {
                 peers.find(seed.clone());
@@ -196,7 +218,13 @@ impl LoopParts {
             connections: Connections::new(id),
             token_checks: Default::default(),
             audit,
-            tracer: Tracer::start(&config.traces, node, &config.name, common.node.clock.now(), span_ids),
+            tracer: Tracer::start(
+                &config.traces,
+                node,
+                &config.name,
+                common.node.clock.now(),
+                span_ids,
+            ),
             gossip_links: GossipLinks::default(),
             cut: Default::default(),
             stage: StopStage::Serving,

@@ -114,7 +114,10 @@ impl Server {
     }
 
     /// Starts a node on sockets that are already bound.
-    pub async fn start_on(config: ServerConfig, sockets: Sockets) -> Result<RunningServer, StartError> {
+    pub async fn start_on(
+        config: ServerConfig,
+        sockets: Sockets,
+    ) -> Result<RunningServer, StartError> {
         let (control, controls) = mpsc::channel(CONTROLS_COUNT_MAX);
         let (started, start) = oneshot::channel();
         let (end, ended) = oneshot::channel();
@@ -249,9 +252,10 @@ fn conclude(end: LoopEnd, data_dir: &Path, reserve_bytes: u64) -> Result<(), Ser
     Err(match end {
         LoopEnd::Stopped | LoopEnd::Abandoned => return Ok(()),
         LoopEnd::StorageGone => ServerFailure::Storage,
-        LoopEnd::Ended(Ending::OnlyCopy { damaged }) => {
-            ServerFailure::Damaged { file: damaged, reason: "some of its data has no other replica".into() }
-        }
+        LoopEnd::Ended(Ending::OnlyCopy { damaged }) => ServerFailure::Damaged {
+            file: damaged,
+            reason: "some of its data has no other replica".into(),
+        },
         LoopEnd::Ended(Ending::SetAside { is_refilled, damaged }) => {
             let reserve_bytes = is_refilled.then_some(reserve_bytes);
             let begun = DirectoryDisk::open(data_dir).and_then(|disk| {
@@ -263,7 +267,9 @@ fn conclude(end: LoopEnd, data_dir: &Path, reserve_bytes: u64) -> Result<(), Ser
             });
             match (begun, damaged) {
                 (Ok(()), _) => ServerFailure::SetAside,
-                (Err(error), Some(file)) => ServerFailure::Damaged { file, reason: error.to_string() },
+                (Err(error), Some(file)) => {
+                    ServerFailure::Damaged { file, reason: error.to_string() }
+                }
                 (Err(error), None) => ServerFailure::Outdated { reason: error.to_string() },
             }
         }

@@ -95,11 +95,19 @@ pub(crate) struct NextIteration {
 
 impl SharedNode {
     /// Lends the workers of a new node, and sends its first effects to the loops. Returns the mailbox of each loop.
-    pub(crate) fn new(mut node: Node, effects: Vec<Effect>, clock: Clock, time: NodeTime) -> (Self, Vec<Mailbox>) {
+    pub(crate) fn new(
+        mut node: Node,
+        effects: Vec<Effect>,
+        clock: Clock,
+        time: NodeTime,
+    ) -> (Self, Vec<Mailbox>) {
         let desk = |worker: Worker| {
             let (mailbox, receiver) = unbounded_channel();
             let (requests_count, waiting_count) = Default::default();
-            (Desk { requests_count, waiting_count, worker: Mutex::new(Some(worker)), mailbox }, receiver)
+            (
+                Desk { requests_count, waiting_count, worker: Mutex::new(Some(worker)), mailbox },
+                receiver,
+            )
         };
         let (desks, mailboxes): (Vec<_>, _) = node.lend_workers().into_iter().map(desk).unzip();
         for (to, mail) in effects.into_iter().map(|effect| as_mail(&node, effect)) {
@@ -144,7 +152,12 @@ impl Desk {
 }
 
 impl<'n> NodeAccess<'n> {
-    pub(crate) fn new(shared: &'n SharedNode, id: WorkerId, mailbox: Mailbox, metrics: LoopMetrics) -> Self {
+    pub(crate) fn new(
+        shared: &'n SharedNode,
+        id: WorkerId,
+        mailbox: Mailbox,
+        metrics: LoopMetrics,
+    ) -> Self {
         Self {
             shared,
             id,
@@ -191,8 +204,15 @@ impl<'n> NodeAccess<'n> {
         }
         let node = self.shared.node.read().expect(PANICKED);
         let mut worker = self.shared.desk(self.id).take();
-        let others = self.shared.desks.iter().enumerate().filter(|(other, _)| *other != usize::from(self.id.0));
-        worker.note_others(others.map(|(_, desk)| desk.load()).fold(WorkerLoad::default(), WorkerLoad::plus));
+        let others = self
+            .shared
+            .desks
+            .iter()
+            .enumerate()
+            .filter(|(other, _)| *other != usize::from(self.id.0));
+        worker.note_others(
+            others.map(|(_, desk)| desk.load()).fold(WorkerLoad::default(), WorkerLoad::plus),
+        );
         let now = node.peek_time(self.shared.clock.now());
         self.taken = TakenPart::Worker(node, worker);
         self.read_mail();
@@ -226,9 +246,14 @@ impl<'n> NodeAccess<'n> {
     }
 
     /// Gathers the node, and calls it. `call` appends its effects to the last argument.
-    pub(crate) fn whole<T>(&mut self, call: impl FnOnce(&mut Node, Now, &mut Vec<Effect>) -> T) -> T {
+    pub(crate) fn whole<T>(
+        &mut self,
+        call: impl FnOnce(&mut Node, Now, &mut Vec<Effect>) -> T,
+    ) -> T {
         self.gather();
-        let TakenPart::Whole(node, _) = &mut self.taken else { unreachable!("the node is gathered") };
+        let TakenPart::Whole(node, _) = &mut self.taken else {
+            unreachable!("the node is gathered")
+        };
         let known_count = self.effects.len();
         let result = call(node, self.now, &mut self.effects);
         self.sort_effects(known_count);
@@ -278,7 +303,9 @@ impl<'n> NodeAccess<'n> {
     pub(crate) fn may_resume(&self) -> bool {
         match &self.taken {
             TakenPart::Worker(_, worker) => worker.may_resume(self.now.instant),
-            TakenPart::Whole(..) | TakenPart::Nothing => self.read().may_resume(self.id, self.now.instant),
+            TakenPart::Whole(..) | TakenPart::Nothing => {
+                self.read().may_resume(self.id, self.now.instant)
+            }
         }
     }
 
@@ -286,7 +313,9 @@ impl<'n> NodeAccess<'n> {
     pub(crate) fn is_tick_due(&mut self) -> bool {
         let now = self.now.instant;
         let is_due = |deadline: Option<Instant>| deadline.is_some_and(|at| at <= now);
-        if self.modules_due.take_if(|at| *at <= now).is_some() && is_due(self.read().modules_deadline()) {
+        if self.modules_due.take_if(|at| *at <= now).is_some()
+            && is_due(self.read().modules_deadline())
+        {
             self.gather();
         }
         match &self.taken {
@@ -311,7 +340,8 @@ impl<'n> NodeAccess<'n> {
     /// Sends mail to all other loops.
     pub(crate) fn tell_others(&mut self, mail: impl Fn() -> Mail) {
         let own = self.id;
-        let others = (0..=u8::MAX).map(WorkerId).take(self.letters.len()).filter(|other| *other != own);
+        let others =
+            (0..=u8::MAX).map(WorkerId).take(self.letters.len()).filter(|other| *other != own);
         for other in others {
             self.send(other, mail());
         }
@@ -347,7 +377,8 @@ impl<'n> NodeAccess<'n> {
                 self.modules_due = node.modules_deadline();
                 let now = self.now.instant;
                 let mut published = locked(&self.shared.status);
-                published.latest = std::mem::take(&mut published.was_read).then(|| (now, node.status(now)));
+                published.latest =
+                    std::mem::take(&mut published.was_read).then(|| (now, node.status(now)));
                 for (worker, before) in node.lend_workers().into_iter().zip(deadlines) {
                     self.put(worker, before);
                 }
@@ -361,7 +392,8 @@ impl<'n> NodeAccess<'n> {
 
     /// Puts a worker on its desk. Its loop is woken if it needs an iteration sooner than `before`.
     fn put(&mut self, worker: Worker, before: Option<Instant>) {
-        let next_iteration = NextIteration { deadline: worker.next_deadline(), is_behind: worker.is_behind() };
+        let next_iteration =
+            NextIteration { deadline: worker.next_deadline(), is_behind: worker.is_behind() };
         if worker.id() == self.id {
             self.next_iteration = next_iteration;
         } else if next_iteration.is_behind
@@ -402,7 +434,11 @@ impl<'n> NodeAccess<'n> {
 
     fn open(&mut self, letter: impl IntoIterator<Item = Mail>) {
         for mail in letter {
-            if let Mail::Effect(effect) = mail { self.effects.push(effect) } else { self.received.push_back(mail) }
+            if let Mail::Effect(effect) = mail {
+                self.effects.push(effect)
+            } else {
+                self.received.push_back(mail)
+            }
         }
     }
 }

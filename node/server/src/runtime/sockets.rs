@@ -31,7 +31,8 @@ impl Sockets {
         let mut tries = if listen.port() == 0 { FREE_PORT_TRIES } else { 1 };
         loop {
             tries -= 1;
-            let udp = endpoint::bind(listen, false).map_err(|error| refused("UDP", listen, error))?;
+            let udp =
+                endpoint::bind(listen, false).map_err(|error| refused("UDP", listen, error))?;
             let address = udp.local_addr().map_err(|error| refused("UDP", listen, error))?;
             match listen_on(address) {
                 Ok(tcp) => return Ok(Self { udp, tcp }),
@@ -51,7 +52,8 @@ impl Sockets {
         }
         let address = udp.local_addr()?;
         endpoint::share_port(&SockRef::from(&udp))?;
-        let others = (1..count).map(|_| endpoint::bind(address, true)).collect::<io::Result<Vec<_>>>()?;
+        let others =
+            (1..count).map(|_| endpoint::bind(address, true)).collect::<io::Result<Vec<_>>>()?;
         // The rest of a handshake that has begun already would reach another socket. Its sender repeats the first packet.
         for _ in 0..EARLY_PACKETS_MAX {
             if udp.recv(&mut [0]).is_err() {
@@ -61,8 +63,13 @@ impl Sockets {
 
         let mut any_port = address;
         any_port.set_port(0);
-        let of_loop =
-            |udp| Ok(LoopSockets { udp, tcp: tcp.try_clone()?, dialing: Some(endpoint::bind(any_port, false)?) });
+        let of_loop = |udp| {
+            Ok(LoopSockets {
+                udp,
+                tcp: tcp.try_clone()?,
+                dialing: Some(endpoint::bind(any_port, false)?),
+            })
+        };
         [udp].into_iter().chain(others).map(of_loop).collect()
     }
 

@@ -16,7 +16,9 @@ use prometheus_client::registry::Registry;
 use shoal_core::admission::LeakyBuckets;
 use shoal_core::node::{ConnectionId, Principal};
 use shoal_protocol::access::Rights;
-use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest};
+use shoal_protocol::client::{
+    AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{RequestId, Tenant};
 use shoal_protocol::index::IndexRequest;
@@ -73,14 +75,29 @@ impl Audit {
     fn counting_in(auth: Auth, refusals: RefusalCounts) -> Self {
         let lines = LeakyBuckets::new(Duration::from_secs(1) / LINES_PER_S * (LINES_PER_S - 1));
         let throttled_lines = LeakyBuckets::new(Duration::ZERO);
-        Self { auth, in_flight: Table::default(), refusals, lines, throttled_lines, untold_counts: BTreeMap::new() }
+        Self {
+            auth,
+            in_flight: Table::default(),
+            refusals,
+            lines,
+            throttled_lines,
+            untold_counts: BTreeMap::new(),
+        }
     }
 
-    pub(crate) fn began(&mut self, of: (ConnectionId, RequestId), by: &Arc<Principal>, request: &ClientRequest) {
+    pub(crate) fn began(
+        &mut self,
+        of: (ConnectionId, RequestId),
+        by: &Arc<Principal>,
+        request: &ClientRequest,
+    ) {
         // A change that will be refused is not described, because its client may disconnect before the refusal.
         // Nor is a user's change of a group, because users could fill the log.
-        let change =
-            by.check_rights(request).ok().filter(|()| by.rights.user().is_none()).and_then(|()| change(request));
+        let change = by
+            .check_rights(request)
+            .ok()
+            .filter(|()| by.rights.user().is_none())
+            .and_then(|()| change(request));
         if change.is_some() || self.auth == Auth::On {
             self.in_flight.insert(of, AuditedRequest { by: Arc::clone(by), change, name: None });
         }
@@ -104,7 +121,10 @@ impl Audit {
         result: &Result<ClientResponse, RequestError>,
         now: Instant,
     ) {
-        let Some(AuditedRequest { by: principal, change, name }) = self.in_flight.remove(&of) else { return };
+        let Some(AuditedRequest { by: principal, change, name }) = self.in_flight.remove(&of)
+        else {
+            return;
+        };
         if change.is_none() && refusal(result).is_none() {
             return;
         }
@@ -114,14 +134,20 @@ impl Audit {
         let (by, credential, address) = fields(&principal);
         match (refusal(result), result, change) {
             (Some(error), _, _) => self.refused(now, &principal, request, error),
-            (None, Ok(_), Some(change)) => info!(target: "audit", by, credential, address, request, "{change}"),
+            (None, Ok(_), Some(change)) => {
+                info!(target: "audit", by, credential, address, request, "{change}")
+            }
             (None, Err(error), Some(change)) if error.may_have_happened() => {
                 info!(target: "audit", by, credential, address, request, %error, "{change}");
             }
             (None, Err(error), Some(change)) => match self.take_line(now, by) {
                 None => {}
-                Some(0) => info!(target: "audit", by, credential, address, request, %error, "{change}"),
-                Some(others) => info!(target: "audit", by, credential, address, request, %error, others, "{change}"),
+                Some(0) => {
+                    info!(target: "audit", by, credential, address, request, %error, "{change}")
+                }
+                Some(others) => {
+                    info!(target: "audit", by, credential, address, request, %error, others, "{change}")
+                }
             },
             (None, _, None) => {}
         }
@@ -129,7 +155,9 @@ impl Audit {
 
     /// Ends the requests of a client that has disconnected. Their changes are logged nevertheless.
     pub(crate) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
-        for (_, AuditedRequest { by, change, name }) in self.in_flight.extract(|(of, _), _| connections.contains(of)) {
+        for (_, AuditedRequest { by, change, name }) in
+            self.in_flight.extract(|(of, _), _| connections.contains(of))
+        {
             if let Some(change) = change {
                 let (by, credential, address) = fields(&by);
                 let request = name.as_deref();
@@ -142,14 +170,25 @@ impl Audit {
     }
 
     /// Logs and counts the refusal of a client that is not authenticated.
-    pub(crate) fn refused_unknown(&mut self, now: Instant, address: Option<IpAddr>, error: &RequestError) {
+    pub(crate) fn refused_unknown(
+        &mut self,
+        now: Instant,
+        address: Option<IpAddr>,
+        error: &RequestError,
+    ) {
         let name = "unknown client".to_owned();
         let by = Principal { name, rights: Rights::of(&[]), address, ..Principal::operator() };
         self.refused(now, &by, None, error);
     }
 
     /// Logs and counts a refusal. `request` is the id of the request, if it has one.
-    pub(crate) fn refused(&mut self, now: Instant, by: &Principal, request: Option<&str>, error: &RequestError) {
+    pub(crate) fn refused(
+        &mut self,
+        now: Instant,
+        by: &Principal,
+        request: Option<&str>,
+        error: &RequestError,
+    ) {
         self.refusals.get_or_create(&[("code", error.code())]).inc();
         let (by, credential, address) = fields(by);
         let Some(others) = self.take_line(now, by) else { return };
@@ -162,7 +201,12 @@ impl Audit {
     }
 
     /// Names the principal of a request that admission control has refused, once a minute. Metrics name no subjects.
-    pub(crate) fn throttled(&mut self, now: Instant, of: (ConnectionId, RequestId), error: &RequestError) {
+    pub(crate) fn throttled(
+        &mut self,
+        now: Instant,
+        of: (ConnectionId, RequestId),
+        error: &RequestError,
+    ) {
         if let Some(by) = self.in_flight.get(&of).map(|request| Arc::clone(&request.by)) {
             self.throttled_client(now, &by, error);
         }
@@ -200,12 +244,17 @@ fn excerpt(error: &RequestError) -> String {
 /// Returns the name, the credential and the address by which a line identifies a client.
 fn fields(principal: &Principal) -> (&str, Option<impl Value>, Option<impl Value>) {
     let name = if principal.name.is_empty() { "operator" } else { &principal.name };
-    (name, principal.credential.map(display), principal.address.map(|address| display(address.to_canonical())))
+    (
+        name,
+        principal.credential.map(display),
+        principal.address.map(|address| display(address.to_canonical())),
+    )
 }
 
 /// Returns the refusal in a result, if it is one. For a batch, this is the first refused item.
 fn refusal(result: &Result<ClientResponse, RequestError>) -> Option<&RequestError> {
-    let is_refusal = |error: &&RequestError| matches!(error.code(), "forbidden" | "unauthenticated");
+    let is_refusal =
+        |error: &&RequestError| matches!(error.code(), "forbidden" | "unauthenticated");
     if let Ok(ClientResponse::Batch(items)) = result {
         return items.iter().filter_map(|item| item.as_ref().err()).find(is_refusal);
     }
@@ -223,38 +272,59 @@ fn change(request: &ClientRequest) -> Option<String> {
                 // The name has not been checked yet.
                 let shown = |name: &str| name.escape_default().take(64).collect::<String>();
                 match request {
-                    IndexRequest::Create { name, .. } => Some(format!("create index {} of {keyspace}", shown(name))),
-                    IndexRequest::Drop { name } => Some(format!("drop index {} of {keyspace}", shown(name))),
+                    IndexRequest::Create { name, .. } => {
+                        Some(format!("create index {} of {keyspace}", shown(name)))
+                    }
+                    IndexRequest::Drop { name } => {
+                        Some(format!("drop index {} of {keyspace}", shown(name)))
+                    }
                     IndexRequest::List => None,
                 }
             }
         },
         ClientRequest::Access(request) => match request {
             AccessRequest::Add(credential) => {
-                let grants: Vec<String> = credential.grants.iter().map(ToString::to_string).collect();
+                let grants: Vec<String> =
+                    credential.grants.iter().map(ToString::to_string).collect();
                 let id = credential.id();
                 let name = &credential.name;
                 Some(format!("register credential {id} ({name}): {}", grants.join(" ")))
             }
-            AccessRequest::Group(request) => request.is_write().then(|| format!("group: {request:?}")),
-            AccessRequest::Revoke { id } => Some(format!("revoke credential {id}")),
-            AccessRequest::SetLimits { name, change } => Some(format!("set limits of {name:.255}: {change:?}")),
-            AccessRequest::SetPolicy(json) => {
-                Some(format!("apply policy {:?}", &json[..json.floor_char_boundary(POLICY_BYTES_MAX)]))
+            AccessRequest::Group(request) => {
+                request.is_write().then(|| format!("group: {request:?}"))
             }
-            AccessRequest::List | AccessRequest::Limits | AccessRequest::Policy | AccessRequest::Caller => None,
+            AccessRequest::Revoke { id } => Some(format!("revoke credential {id}")),
+            AccessRequest::SetLimits { name, change } => {
+                Some(format!("set limits of {name:.255}: {change:?}"))
+            }
+            AccessRequest::SetPolicy(json) => Some(format!(
+                "apply policy {:?}",
+                &json[..json.floor_char_boundary(POLICY_BYTES_MAX)]
+            )),
+            AccessRequest::List
+            | AccessRequest::Limits
+            | AccessRequest::Policy
+            | AccessRequest::Caller => None,
         },
-        ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)) => Some(format!("change layout: {change:?}")),
-        ClientRequest::Cluster(ClusterRequest::Drain { node }) => Some(format!("drain node {node}")),
-        ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate)) => Some(format!("set repair rate: {rate:?}")),
+        ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)) => {
+            Some(format!("change layout: {change:?}"))
+        }
+        ClientRequest::Cluster(ClusterRequest::Drain { node }) => {
+            Some(format!("drain node {node}"))
+        }
+        ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate)) => {
+            Some(format!("set repair rate: {rate:?}"))
+        }
         ClientRequest::Cluster(ClusterRequest::PauseTransactions { command, .. }) => {
             Some(format!("{command:?} transactions").to_lowercase())
         }
         ClientRequest::Cluster(ClusterRequest::RecordBackup(_)) => Some("record backup".to_owned()),
-        ClientRequest::Cluster(ClusterRequest::Quotas(QuotaRequest::Set { scope, bytes })) => Some(match bytes {
-            Some(bytes) => format!("set quota of {scope} to {bytes} bytes"),
-            None => format!("remove quota of {scope}"),
-        }),
+        ClientRequest::Cluster(ClusterRequest::Quotas(QuotaRequest::Set { scope, bytes })) => {
+            Some(match bytes {
+                Some(bytes) => format!("set quota of {scope} to {bytes} bytes"),
+                None => format!("remove quota of {scope}"),
+            })
+        }
         ClientRequest::Cluster(_)
         | ClientRequest::Data(_)
         | ClientRequest::Batch(_)
@@ -291,16 +361,27 @@ mod tests {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         assert!(text.contains("refusals_total{code=\"unauthenticated\"} 3000\n"), "{text}");
-        assert_eq!(audit.take_line(Instant(3_000_000), "token ada"), Some(0), "the count belongs to its principal");
-        assert_eq!(audit.take_line(Instant(3_000_000), "unknown client"), Some(99), "ten lines a second");
+        assert_eq!(
+            audit.take_line(Instant(3_000_000), "token ada"),
+            Some(0),
+            "the count belongs to its principal"
+        );
+        assert_eq!(
+            audit.take_line(Instant(3_000_000), "unknown client"),
+            Some(99),
+            "ten lines a second"
+        );
     }
 
     #[test]
     fn a_flood_of_failed_changes_is_counted_and_hides_no_change_that_was_made() {
         let mut audit = Audit::new(Auth::On, &mut Registry::default());
         let of = (ConnectionId(1), RequestId(1));
-        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("app").unwrap() });
-        let failures = vec![Err(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 1 }); 100];
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop {
+            name: KeyspaceName::new("app").unwrap(),
+        });
+        let failures =
+            vec![Err(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 1 }); 100];
         for result in failures.into_iter().chain([Ok(ClientResponse::Keyspaces(Vec::new()))]) {
             audit.began(of, &Arc::new(Principal::operator()), &drop);
             audit.on_response(of, &result, Instant(0));
@@ -314,9 +395,14 @@ mod tests {
         let log = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).finish();
         let error = RequestError::Forbidden { grant: format!("write:app/{}", "ö".repeat(10_000)) };
         let mut audit = Audit::new(Auth::On, &mut Registry::default());
-        let ada = Principal { name: "token ada".into(), credential: Some(CredentialId(7)), ..Principal::operator() };
+        let ada = Principal {
+            name: "token ada".into(),
+            credential: Some(CredentialId(7)),
+            ..Principal::operator()
+        };
         // With a single subscriber in the process, another test's thread could disable the event for all threads.
-        let _second = tracing::Dispatch::new(tracing_subscriber::fmt().with_env_filter("off").finish());
+        let _second =
+            tracing::Dispatch::new(tracing_subscriber::fmt().with_env_filter("off").finish());
         tracing::subscriber::with_default(log, || audit.refused(Instant(0), &ada, None, &error));
         let line = std::fs::read_to_string(file).unwrap();
         assert!(line.contains("write:app/ö") && line.len() < 1_000, "{line}");
@@ -339,7 +425,9 @@ mod tests {
     fn a_change_without_the_right_is_not_kept_for_a_line() {
         let mut audit = Audit::new(Auth::On, &mut Registry::default());
         let of = (ConnectionId(1), RequestId(1));
-        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("app").unwrap() });
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop {
+            name: KeyspaceName::new("app").unwrap(),
+        });
         for (grant, is_kept) in [("write:app", false), ("admin:app", true)] {
             let rights = Rights::of(&[grant.parse().unwrap()]);
             audit.began(of, &Arc::new(Principal { rights, ..Principal::operator() }), &drop);
@@ -355,7 +443,12 @@ mod tests {
         assert_eq!(change(&ClientRequest::Keyspace(KeyspaceRequest::Show { name })), None);
         assert_eq!(change(&ClientRequest::Cluster(ClusterRequest::Status)), None);
         let grants = vec!["read:app".parse().unwrap()];
-        let added = Credential { name: "ci".into(), proof: Proof::Token([1; 32]), grants, expires_at: None };
+        let added = Credential {
+            name: "ci".into(),
+            proof: Proof::Token([1; 32]),
+            grants,
+            expires_at: None,
+        };
         assert_eq!(
             change(&ClientRequest::Access(AccessRequest::Add(added))).as_deref(),
             Some("register credential 0101010101010101 (ci): read:app")

@@ -15,14 +15,20 @@ pub(crate) struct RegionTraffic(Arc<Mutex<BTreeMap<String, Counter>>>);
 
 impl RegionTraffic {
     pub(crate) fn counter(&self, region: &str) -> Counter {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(region.to_owned()).or_default().clone()
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(region.to_owned())
+            .or_default()
+            .clone()
     }
 }
 
 impl Collector for RegionTraffic {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let help = "Bytes of requests and responses to another region";
-        let mut metric = encoder.encode_descriptor("region_sent_bytes", help, None, MetricType::Counter)?;
+        let mut metric =
+            encoder.encode_descriptor("region_sent_bytes", help, None, MetricType::Counter)?;
         for (region, counter) in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             counter.encode(metric.encode_family(&[("to", region.as_str())])?)?;
         }

@@ -90,7 +90,10 @@ impl Meter {
         if let Some(Request { operation, began, id }) = self.in_flight.remove(&of) {
             let outcome = result.as_ref().map_or_else(RequestError::code, |_| "ok");
             let took = now.since(began);
-            let times = self.used.entry((operation, outcome)).or_insert_with(|| self.times.of(operation, outcome));
+            let times = self
+                .used
+                .entry((operation, outcome))
+                .or_insert_with(|| self.times.of(operation, outcome));
             times.observe(took.as_secs_f64());
             let connection = of.0.0;
             let request = of.1.0;
@@ -119,18 +122,26 @@ pub(crate) fn operation(request: &ClientRequest) -> &'static str {
     match request {
         ClientRequest::Data(DataRequest::Get(_) | DataRequest::GetPart(..)) => "get",
         ClientRequest::Data(DataRequest::Write(_) | DataRequest::Numbered { .. }) => "write",
-        ClientRequest::Data(DataRequest::ProposeOnce(_) | DataRequest::Step(_)) => "conditional_write",
+        ClientRequest::Data(DataRequest::ProposeOnce(_) | DataRequest::Step(_)) => {
+            "conditional_write"
+        }
         ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_)) => "operate",
-        ClientRequest::Data(DataRequest::Propose(proposal)) if proposal.write.is_some() => "conditional_write",
+        ClientRequest::Data(DataRequest::Propose(proposal)) if proposal.write.is_some() => {
+            "conditional_write"
+        }
         ClientRequest::Data(DataRequest::Propose(_)) => "get",
-        ClientRequest::Data(DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_)) => "scan",
+        ClientRequest::Data(
+            DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_),
+        ) => "scan",
         ClientRequest::Data(DataRequest::Watch(_)) => "watch",
         ClientRequest::Batch(_) => "batch",
         ClientRequest::Transaction(transaction) if transaction.is_read_only() => "snapshot",
         ClientRequest::Transaction(_) => "transaction",
         ClientRequest::Keyspace(_) => "keyspaces",
         ClientRequest::Cluster(
-            ClusterRequest::ChangeLayout(_) | ClusterRequest::Layouts | ClusterRequest::WeighLayouts,
+            ClusterRequest::ChangeLayout(_)
+            | ClusterRequest::Layouts
+            | ClusterRequest::WeighLayouts,
         ) => "layout",
         ClientRequest::Cluster(_) | ClientRequest::Access(_) => "admin",
     }
@@ -168,9 +179,14 @@ mod tests {
         let mut text = String::new();
         times.register(&mut registry);
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
-        for (operation, outcome) in [("keyspaces", "ok"), ("keyspaces", "overloaded"), ("unread", "overloaded")] {
+        for (operation, outcome) in
+            [("keyspaces", "ok"), ("keyspaces", "overloaded"), ("unread", "overloaded")]
+        {
             let labels = format!("{{operation=\"{operation}\",outcome=\"{outcome}\"}}");
-            assert!(text.contains(&format!("request_duration_seconds_count{labels} 1\n")), "{text}");
+            assert!(
+                text.contains(&format!("request_duration_seconds_count{labels} 1\n")),
+                "{text}"
+            );
         }
         assert!(text.contains("sum{operation=\"keyspaces\",outcome=\"ok\"} 0.003\n"), "{text}");
         assert!(meter.in_flight.is_empty());

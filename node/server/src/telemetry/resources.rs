@@ -30,16 +30,33 @@ impl ResourceCollector {
     /// Creates the collector of a node that starts now.
     pub(crate) fn new(config: &ServerConfig, certificates: Arc<CurrentCertificates>) -> Self {
         let reserve_bytes = config.limits.disk.reserve_bytes as u64;
-        Self { data_dir: config.data_dir.clone(), reserve_bytes, started_at: wall_time(), certificates }
+        Self {
+            data_dir: config.data_dir.clone(),
+            reserve_bytes,
+            started_at: wall_time(),
+            certificates,
+        }
     }
 }
 
 impl Collector for ResourceCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for (name, help, value) in [
-            ("disk_free_bytes", "Free space of the data directory's filesystem", disk::free_bytes(&self.data_dir).ok()),
-            ("disk_size_bytes", "Size of the data directory's filesystem", disk::total_bytes(&self.data_dir)),
-            ("disk_reserve_bytes", "Free space that the node keeps for itself", Some(self.reserve_bytes)),
+            (
+                "disk_free_bytes",
+                "Free space of the data directory's filesystem",
+                disk::free_bytes(&self.data_dir).ok(),
+            ),
+            (
+                "disk_size_bytes",
+                "Size of the data directory's filesystem",
+                disk::total_bytes(&self.data_dir),
+            ),
+            (
+                "disk_reserve_bytes",
+                "Free space that the node keeps for itself",
+                Some(self.reserve_bytes),
+            ),
             ("memory_resident_bytes", "Resident memory of the process", memory::resident_bytes()),
             ("memory_limit_bytes", "Memory of the machine or container", memory::available_bytes()),
             ("start_time_seconds", "When the node started", Some(self.started_at.0 / 1_000)),

@@ -92,14 +92,30 @@ enum SpanKind {
 
 impl Tracer {
     /// Starts recording, if a collector is configured. `node` and `name` are those of this node.
-    pub(crate) fn start(config: &TraceConfig, node: NodeId, name: &str, now: Now, ids: ChaCha8Rng) -> Self {
+    pub(crate) fn start(
+        config: &TraceConfig,
+        node: NodeId,
+        name: &str,
+        now: Now,
+        ids: ChaCha8Rng,
+    ) -> Self {
         let start = |collector| {
             let (finished, export) = export::start(collector, name, now);
             let requests = BTreeMap::new();
             let outgoing = BTreeMap::new();
             let incoming = BTreeMap::new();
             let one_in = config.one_in;
-            Recorder { node, one_in, passed_over: one_in, ids, requests, outgoing, incoming, finished, export }
+            Recorder {
+                node,
+                one_in,
+                passed_over: one_in,
+                ids,
+                requests,
+                outgoing,
+                incoming,
+                finished,
+                export,
+            }
         };
         Self(config.collector.clone().map(start))
     }
@@ -123,7 +139,12 @@ impl Tracer {
     }
 
     /// Ends the span of a request that was served. `failure` is the code of an error.
-    pub(crate) fn on_response(&mut self, of: (ConnectionId, RequestId), failure: Option<&'static str>, now: Instant) {
+    pub(crate) fn on_response(
+        &mut self,
+        of: (ConnectionId, RequestId),
+        failure: Option<&'static str>,
+        now: Instant,
+    ) {
         let Some(recorder) = &mut self.0 else { return };
         if let Some(span) = recorder.requests.remove(&of) {
             recorder.finish(span, failure, now);
@@ -167,7 +188,12 @@ impl Tracer {
     }
 
     /// Begins the span of another node's request, which it has announced as part of a trace.
-    pub(crate) fn on_peer_request(&mut self, of: (LinkId, RequestId), parent: TraceParent, now: Instant) {
+    pub(crate) fn on_peer_request(
+        &mut self,
+        of: (LinkId, RequestId),
+        parent: TraceParent,
+        now: Instant,
+    ) {
         let Some(recorder) = &mut self.0 else { return };
         if recorder.incoming.len() >= RESPONSES_COUNT_MAX {
             // Requests that were refused before they were decoded remain in the list until now.
@@ -181,7 +207,12 @@ impl Tracer {
 
     /// Ends the span of another node's request when its last response is sent. `Validated` is followed by
     /// another one.
-    pub(crate) fn on_peer_response(&mut self, of: (LinkId, RequestId), response: &PeerResponse, clock: &Clock) {
+    pub(crate) fn on_peer_response(
+        &mut self,
+        of: (LinkId, RequestId),
+        response: &PeerResponse,
+        clock: &Clock,
+    ) {
         let Some(recorder) = &mut self.0 else { return };
         if !matches!(response, PeerResponse::Validated)
             && let Some(span) = recorder.incoming.remove(&of)
@@ -229,12 +260,28 @@ impl Recorder {
         is_due
     }
 
-    fn span(&mut self, parent: Option<TraceParent>, kind: SpanKind, name: String, now: Instant) -> Span {
+    fn span(
+        &mut self,
+        parent: Option<TraceParent>,
+        kind: SpanKind,
+        name: String,
+        now: Instant,
+    ) -> Span {
         let mut id = || self.ids.next_u64().max(1);
-        let trace = parent.map_or_else(|| u128::from(id()) << 64 | u128::from(id()), |parent| parent.trace);
+        let trace =
+            parent.map_or_else(|| u128::from(id()) << 64 | u128::from(id()), |parent| parent.trace);
         let own = TraceParent { trace, span: id(), is_sampled: true };
         let parent = parent.map(|parent| parent.span);
-        Span { own, parent, kind, name, attributes: Vec::new(), began: now, ended: now, failure: None }
+        Span {
+            own,
+            parent,
+            kind,
+            name,
+            attributes: Vec::new(),
+            began: now,
+            ended: now,
+            failure: None,
+        }
     }
 
     fn finish(&self, span: Span, failure: Option<&'static str>, now: Instant) {

@@ -16,9 +16,11 @@ pub(crate) struct WarningLog(BTreeMap<String, String>);
 impl WarningLog {
     pub(crate) fn follow(&mut self, status: &Status) {
         let mut warnings = status.warnings.clone();
-        let unready = status.ready.as_ref().err().filter(|reason| !status.warnings.contains(reason));
+        let unready =
+            status.ready.as_ref().err().filter(|reason| !status.warnings.contains(reason));
         warnings.extend(unready.map(|reason| format!("not ready: {reason}")));
-        warnings.extend(limitation(status).map(|limitation| format!("this node serves {limitation}")));
+        warnings
+            .extend(limitation(status).map(|limitation| format!("this node serves {limitation}")));
 
         let [ended, begun] = self.replace(warnings);
         for warning in ended {
@@ -31,10 +33,14 @@ impl WarningLog {
 
     /// Returns the warnings that have ended, and those that have begun.
     fn replace(&mut self, warnings: Vec<String>) -> [Vec<String>; 2] {
-        let current = warnings.into_iter().map(|warning| (without_figures(&warning), warning)).collect();
+        let current =
+            warnings.into_iter().map(|warning| (without_figures(&warning), warning)).collect();
         let earlier = std::mem::replace(&mut self.0, current);
         [(&earlier, &self.0), (&self.0, &earlier)].map(|(one, other)| {
-            one.iter().filter(|(key, _)| !other.contains_key(*key)).map(|(_, text)| text.clone()).collect()
+            one.iter()
+                .filter(|(key, _)| !other.contains_key(*key))
+                .map(|(_, text)| text.clone())
+                .collect()
         })
     }
 }
@@ -52,7 +58,8 @@ mod tests {
     #[test]
     fn a_warning_begins_and_ends_once_although_its_figures_change() {
         let mut log = WarningLog::default();
-        let mut counts = |text: &str| log.replace(vec![text.to_owned()]).map(|changed| changed.len());
+        let mut counts =
+            |text: &str| log.replace(vec![text.to_owned()]).map(|changed| changed.len());
         assert_eq!(counts("stalled for 1 day, by n2"), [0, 1]);
         assert_eq!(counts("stalled for 2 days, by n2"), [0, 0]);
         assert_eq!(counts("stalled for 2 days, by n3"), [1, 1]);

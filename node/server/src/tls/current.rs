@@ -35,9 +35,11 @@ impl CurrentCertificates {
 
     /// Returns the name of each chain, with the earliest expiry in it.
     pub(crate) fn expiries(&self) -> impl Iterator<Item = (&'static str, i64)> {
-        let chains = [("node", self.node()), ("https", self.https.get().map(|files| files.shown()))];
+        let chains =
+            [("node", self.node()), ("https", self.https.get().map(|files| files.shown()))];
         chains.into_iter().filter_map(|(name, chain)| {
-            let earliest = chain?.cert.iter().filter_map(|certificate| not_after(certificate)).min()?;
+            let earliest =
+                chain?.cert.iter().filter_map(|certificate| not_after(certificate)).min()?;
             Some((name, earliest))
         })
     }
@@ -47,12 +49,18 @@ impl CurrentCertificates {
 fn not_after(certificate: &[u8]) -> Option<i64> {
     let signed = elements(elements(certificate)?.first()?)?;
     // The validity follows the serial number, the algorithm and the issuer. Old CAs have no version before these.
-    let version = parse_der(signed.first()?, |field| field.read_tagged(Tag::context(0), |inner| inner.read_der()));
+    let version = parse_der(signed.first()?, |field| {
+        field.read_tagged(Tag::context(0), |inner| inner.read_der())
+    });
     let end = elements(signed.get(3 + usize::from(version.is_ok()))?)?.pop()?;
 
     // Dates from 2050 on have another type.
     let early = decode_der::<UTCTime>(&end).map(|time| time.datetime().unix_timestamp());
-    early.or_else(|_| decode_der::<GeneralizedTime>(&end).map(|time| time.datetime().unix_timestamp())).ok()
+    early
+        .or_else(|_| {
+            decode_der::<GeneralizedTime>(&end).map(|time| time.datetime().unix_timestamp())
+        })
+        .ok()
 }
 
 /// Splits a DER sequence into its encoded elements.
@@ -79,7 +87,8 @@ mod tests {
         };
         for (years, expiry) in [([2040, 2030], 1_893_456_000), ([2050, 4096], 2_524_608_000)] {
             let private = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
-            let chain = CertifiedKey::from_der(years.map(until).into(), private, &provider()).unwrap();
+            let chain =
+                CertifiedKey::from_der(years.map(until).into(), private, &provider()).unwrap();
             current.set_node(Arc::new(chain));
             assert_eq!(current.expiries().collect::<Vec<_>>(), [("node", expiry)]);
         }

@@ -41,15 +41,19 @@ impl CertificateFiles {
     /// node's.
     pub(super) fn read(&self, node: NodeId) -> Result<CertificateBundle, TlsError> {
         let mut chain = certificates(&self.certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| wrong(&self.key, error))?;
-        CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()).map_err(|error| wrong(&self.key, error))?;
+        let key =
+            PrivateKeyDer::from_pem_file(&self.key).map_err(|error| wrong(&self.key, error))?;
+        CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider())
+            .map_err(|error| wrong(&self.key, error))?;
 
         let mut roots = RootCertStore::empty();
         let mut issuer = None;
         let mut unfit = Error::NoCertificatesPresented;
         for ca in certificates(&self.ca)? {
             let mut only = RootCertStore::empty();
-            only.add(ca.clone()).and_then(|()| roots.add(ca.clone())).map_err(|error| wrong(&self.ca, error))?;
+            only.add(ca.clone())
+                .and_then(|()| roots.add(ca.clone()))
+                .map_err(|error| wrong(&self.ca, error))?;
             match verify(&chain, Arc::new(only), node) {
                 Ok(()) => issuer = issuer.or(Some(ca)),
                 Err(error) => unfit = error,
@@ -74,12 +78,17 @@ pub fn pins(ca: &Path) -> Result<Vec<String>, TlsError> {
 }
 
 /// Checks that a certificate is this node's, for incoming and for outgoing connections.
-fn verify(chain: &[CertificateDer<'static>], roots: Arc<RootCertStore>, node: NodeId) -> Result<(), Error> {
+fn verify(
+    chain: &[CertificateDer<'static>],
+    roots: Arc<RootCertStore>,
+    node: NodeId,
+) -> Result<(), Error> {
     let (own, between) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let now = UnixTime::since_unix_epoch(Duration::from_millis(wall_time().0));
     let fault = |error: rustls::server::VerifierBuilderError| Error::General(error.to_string());
-    let by_dialers =
-        WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build().map_err(fault)?;
+    let by_dialers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider())
+        .build()
+        .map_err(fault)?;
     for name in names(node) {
         let name = ServerName::try_from(name).expect("hex digits and a constant suffix");
         by_dialers.verify_server_cert(own, between, &name, &[], now)?;
@@ -88,9 +97,14 @@ fn verify(chain: &[CertificateDer<'static>], roots: Arc<RootCertStore>, node: No
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let found =
+        CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let found = found.map_err(|error| wrong(path, error))?;
-    if found.is_empty() { Err(wrong(path, "no certificate in it; expected PEM")) } else { Ok(found) }
+    if found.is_empty() {
+        Err(wrong(path, "no certificate in it; expected PEM"))
+    } else {
+        Ok(found)
+    }
 }
 
 /// Creates the error for a file.
@@ -101,7 +115,8 @@ pub(crate) fn wrong(path: &Path, reason: impl ToString) -> TlsError {
 #[cfg(test)]
 mod tests {
     use rcgen::{
-        BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
+        BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa,
+        KeyPair, date_time_ymd,
     };
 
     use super::super::NODE_SERVER_NAME;
@@ -118,8 +133,10 @@ mod tests {
 
     fn params(names: &[&str]) -> CertificateParams {
         let mut params =
-            CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
+                .unwrap();
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params
     }
 

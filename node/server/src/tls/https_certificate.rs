@@ -77,9 +77,15 @@ impl fmt::Debug for SelfIssued {
 /// Returns all hosts that the certificate names. `known` are `host[:port]`.
 fn hosts<'a>(known: impl Iterator<Item = &'a str>, listen: IpAddr) -> BTreeSet<String> {
     let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
-    let addresses = loopback.into_iter().chain(Some(listen).filter(|listen| !listen.is_unspecified()));
-    let known = known.map(|address| host(address).trim_matches(['[', ']']).trim_end_matches('.').to_lowercase());
-    addresses.map(|address| address.to_string()).chain(["localhost".to_owned()]).chain(known).collect()
+    let addresses =
+        loopback.into_iter().chain(Some(listen).filter(|listen| !listen.is_unspecified()));
+    let known = known
+        .map(|address| host(address).trim_matches(['[', ']']).trim_end_matches('.').to_lowercase());
+    addresses
+        .map(|address| address.to_string())
+        .chain(["localhost".to_owned()])
+        .chain(known)
+        .collect()
 }
 
 /// A third of a certificate's validity. So clients with wrong clocks accept it, too.
@@ -93,7 +99,14 @@ mod tests {
     #[test]
     fn a_certificate_names_known_hosts_and_loopback() {
         let hosts = hosts(
-            ["DB.example.:7400", "[2001:db8::1]:7400", "192.0.2.1:7400", "localhost:*", "db.example"].into_iter(),
+            [
+                "DB.example.:7400",
+                "[2001:db8::1]:7400",
+                "192.0.2.1:7400",
+                "localhost:*",
+                "db.example",
+            ]
+            .into_iter(),
             Ipv4Addr::UNSPECIFIED.into(),
         );
         let expected = ["127.0.0.1", "192.0.2.1", "2001:db8::1", "::1", "db.example", "localhost"];
@@ -103,8 +116,13 @@ mod tests {
     #[test]
     fn a_certificate_is_replaced_after_a_month_and_when_the_clock_is_set_back() {
         let authority = HttpsAuthority::derive(&ClusterSecret::new([1; 32])).unwrap();
-        let issued = SelfIssued { authority, hosts: BTreeSet::from(["localhost".to_owned()]), last: Mutex::new(None) };
-        let at = |day: u64| issued.at(WallTime(day * 24 * 60 * 60 * 1_000)).unwrap().cert[0].clone();
+        let issued = SelfIssued {
+            authority,
+            hosts: BTreeSet::from(["localhost".to_owned()]),
+            last: Mutex::new(None),
+        };
+        let at =
+            |day: u64| issued.at(WallTime(day * 24 * 60 * 60 * 1_000)).unwrap().cert[0].clone();
         let first = at(20_000);
         assert_eq!(first, at(20_029));
         let second = at(20_030);

@@ -24,7 +24,10 @@ pub(super) struct ShortChains {
 impl ShortChains {
     pub(super) fn new(roots: Arc<RootCertStore>) -> Result<Self, Error> {
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
-        let verifier = builder.allow_unauthenticated().build().map_err(|error| Error::General(error.to_string()))?;
+        let verifier = builder
+            .allow_unauthenticated()
+            .build()
+            .map_err(|error| Error::General(error.to_string()))?;
         Ok(Self { verifier, roots })
     }
 
@@ -32,7 +35,10 @@ impl ShortChains {
     ///
     /// # Errors
     /// Two of the others have the same subject. Each such pair multiplies the paths.
-    fn intermediates<'a>(&self, issuers: &[CertificateDer<'a>]) -> Result<Vec<CertificateDer<'a>>, Error> {
+    fn intermediates<'a>(
+        &self,
+        issuers: &[CertificateDer<'a>],
+    ) -> Result<Vec<CertificateDer<'a>>, Error> {
         let mut intermediates = Vec::new();
         let mut subjects = BTreeSet::new();
         for issuer in issuers {
@@ -40,7 +46,9 @@ impl ShortChains {
             parsed.add(issuer.clone())?;
             for unknown in parsed.roots.iter().filter(|one| !self.roots.roots.contains(one)) {
                 if !subjects.insert(unknown.subject.to_vec()) {
-                    return Err(Error::General("two intermediate certificates have the same subject".into()));
+                    return Err(Error::General(
+                        "two intermediate certificates have the same subject".into(),
+                    ));
                 }
                 intermediates.push(issuer.clone());
             }
@@ -56,7 +64,8 @@ impl ClientCertVerifier for ShortChains {
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if issuers.len() > ISSUERS_COUNT_MAX || issuers.iter().chain([own]).any(|one| one.len() > CERTIFICATE_BYTES_MAX)
+        if issuers.len() > ISSUERS_COUNT_MAX
+            || issuers.iter().chain([own]).any(|one| one.len() > CERTIFICATE_BYTES_MAX)
         {
             return Err(Error::General(format!(
                 "a chain can have {ISSUERS_COUNT_MAX} certificates after the node's own, and each {CERTIFICATE_BYTES_MAX} bytes"

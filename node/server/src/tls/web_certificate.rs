@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use p256::SecretKey;
 use p256::elliptic_curve::sec1::ToSec1Point;
-use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256, date_time_ymd};
+use rcgen::{
+    CertificateParams, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256, date_time_ymd,
+};
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -83,7 +85,9 @@ impl WebCertificates {
         for secret in self.secrets.iter() {
             for number in [number, number + 1, number.saturating_sub(1)] {
                 let digest = Sha256::digest(issue(secret, number)?.0);
-                hashes.push(digest.iter().fold(String::new(), |hex, byte| format!("{hex}{byte:02x}")));
+                hashes.push(
+                    digest.iter().fold(String::new(), |hex, byte| format!("{hex}{byte:02x}")),
+                );
             }
         }
         Ok(Period { number, shown: Arc::new(CertifiedKey::new(vec![certificate], key)), hashes })
@@ -103,13 +107,15 @@ fn issue(
 ) -> Result<(CertificateDer<'static>, PrivatePkcs8KeyDer<'static>), TlsError> {
     let key = pkcs8(&derived_key(secret, "web certificate key", &period.to_be_bytes()));
     let mut params = named("Shoal for browsers");
-    let names = CertificateParams::new(vec!["web.shoal.internal".to_owned()]).map_err(TlsError::new)?;
+    let names =
+        CertificateParams::new(vec!["web.shoal.internal".to_owned()]).map_err(TlsError::new)?;
     params.subject_alt_names = names.subject_alt_names;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let begin = (period * PERIOD_MS).saturating_sub(MARGIN_MS);
     params.not_before = date_time_ymd(1970, 1, 1) + Duration::from_millis(begin);
     params.not_after = params.not_before + Duration::from_millis(PERIOD_MS + 2 * MARGIN_MS);
-    let pair = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256).map_err(TlsError::new)?;
+    let pair = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256)
+        .map_err(TlsError::new)?;
     Ok((ClusterCa::derive(secret)?.sign(&params, &pair)?, key))
 }
 
@@ -127,7 +133,9 @@ pub(crate) fn derived_key(secret: &ClusterSecret, purpose: &str, of: &[u8]) -> S
 pub(crate) fn pkcs8(key: &SecretKey) -> PrivatePkcs8KeyDer<'static> {
     let private = key.to_bytes();
     let public = key.public_key().to_sec1_point(false);
-    PrivatePkcs8KeyDer::from([P256_PKCS8_PREFIX, &private[..], P256_PKCS8_MIDDLE, public.as_bytes()].concat())
+    PrivatePkcs8KeyDer::from(
+        [P256_PKCS8_PREFIX, &private[..], P256_PKCS8_MIDDLE, public.as_bytes()].concat(),
+    )
 }
 
 /// Length of a period: six days. The first one began in 1970.
@@ -137,8 +145,9 @@ const PERIOD_MS: u64 = 6 * 24 * 60 * 60 * 1_000;
 const MARGIN_MS: u64 = 84 * 60 * 60 * 1_000;
 /// PKCS#8 v1 of a P-256 key (RFC 5208, RFC 5915) up to its 32 private bytes...
 const P256_PKCS8_PREFIX: &[u8] = &[
-    0x30, 0x81, 0x87, 0x02, 0x01, 0x00, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08,
-    0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x04, 0x6d, 0x30, 0x6b, 0x02, 0x01, 0x01, 0x04, 0x20,
+    0x30, 0x81, 0x87, 0x02, 0x01, 0x00, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02,
+    0x01, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x04, 0x6d, 0x30, 0x6b, 0x02,
+    0x01, 0x01, 0x04, 0x20,
 ];
 /// ... and from there to its 65 public ones.
 const P256_PKCS8_MIDDLE: &[u8] = &[0xa1, 0x44, 0x03, 0x42, 0x00];
@@ -169,7 +178,10 @@ mod tests {
             let hash = shown_hash(&one, now);
             for known_since in 0..6 {
                 let earlier = other.of(WallTime(now.0 - known_since * DAY_MS)).unwrap();
-                assert!(earlier.hashes.contains(&hash), "day {day}, from {known_since} days before");
+                assert!(
+                    earlier.hashes.contains(&hash),
+                    "day {day}, from {known_since} days before"
+                );
             }
             assert!(other.of(WallTime(now.0 + 5 * DAY_MS)).unwrap().hashes.contains(&hash));
             shown.insert(hash);

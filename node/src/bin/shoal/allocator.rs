@@ -12,6 +12,7 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 pub(crate) fn allocations_count() -> u64 {
     // Arena 4096 stands for all arenas.
     let names = ["stats.arenas.4096.small.nrequests\0", "stats.arenas.4096.large.nrequests\0"];
-    let count = |name: &str| epoch::advance().and_then(|_| Access::<u64>::read(name.name())).unwrap_or(0);
+    let count =
+        |name: &str| epoch::advance().and_then(|_| Access::<u64>::read(name.name())).unwrap_or(0);
     names.into_iter().map(count).sum()
 }

@@ -50,7 +50,10 @@ pub(super) struct KeyspaceSummary {
 
 impl Catalog {
     /// Reads the manifests of all backups, or of one and those that it builds on. Checks the sizes of their parts.
-    pub(super) async fn read(repository: &Repository, only: Option<&BackupId>) -> Result<Self, Failure> {
+    pub(super) async fn read(
+        repository: &Repository,
+        only: Option<&BackupId>,
+    ) -> Result<Self, Failure> {
         let mut unread = match only {
             Some(id) => vec![id.clone()],
             None => repository.ids().await?,
@@ -60,10 +63,18 @@ impl Catalog {
         while let Some(id) = unread.pop() {
             let backup = match repository.manifest(&id).await {
                 Ok(manifest) => {
-                    let damage = catalog.check_sizes(repository, &manifest).err().map(damage_of).transpose()?;
+                    let damage = catalog
+                        .check_sizes(repository, &manifest)
+                        .err()
+                        .map(damage_of)
+                        .transpose()?;
                     BackupSummary { damage, ..BackupSummary::of(&manifest) }
                 }
-                Err(failure) => BackupSummary { id, damage: Some(damage_of(failure)?), ..BackupSummary::default() },
+                Err(failure) => BackupSummary {
+                    id,
+                    damage: Some(damage_of(failure)?),
+                    ..BackupSummary::default()
+                },
             };
             unread.extend(backup.parent.clone().filter(|_| only.is_some()));
             catalog.backups.push(backup);
@@ -75,7 +86,12 @@ impl Catalog {
 
     /// Lists the parts, and reads no manifest.
     pub(super) async fn of_files(repository: &Repository) -> Result<Self, Failure> {
-        let files = repository.list(PARTS).await?.into_iter().map(|file| (file.location.into(), file.size)).collect();
+        let files = repository
+            .list(PARTS)
+            .await?
+            .into_iter()
+            .map(|file| (file.location.into(), file.size))
+            .collect();
         Ok(Self { backups: Vec::new(), files })
     }
 
@@ -85,10 +101,17 @@ impl Catalog {
     }
 
     /// Checks that the parts of a manifest are present with their sizes, and have no damage markers.
-    pub(super) fn check_sizes(&self, repository: &Repository, manifest: &Manifest) -> Result<(), Failure> {
+    pub(super) fn check_sizes(
+        &self,
+        repository: &Repository,
+        manifest: &Manifest,
+    ) -> Result<(), Failure> {
         manifest.parts().try_for_each(|part| match self.files.get(&part.path) {
             None => Err(repository.missing(&part.path)),
-            Some(bytes) if *bytes != part.stored_bytes || self.files.contains_key(&marker_path(&part.path)) => {
+            Some(bytes)
+                if *bytes != part.stored_bytes
+                    || self.files.contains_key(&marker_path(&part.path)) =>
+            {
                 Err(repository.altered(&part.path))
             }
             Some(_) => Ok(()),
@@ -97,15 +120,20 @@ impl Catalog {
 
     /// Reads all parts, and notes the damage that their digests show. Removes the markers of repaired backups.
     pub(super) async fn verify(&mut self, repository: &Repository) -> Result<(), Failure> {
-        let bar = progress::bytes(Some(self.backups.iter().map(|backup| backup.stored_bytes).sum()));
+        let bar =
+            progress::bytes(Some(self.backups.iter().map(|backup| backup.stored_bytes).sum()));
         for backup in self.backups.iter_mut().filter(|backup| backup.cluster.is_some()) {
-            backup.damage = repository.verify(&backup.parts, &bar).await.err().map(damage_of).transpose()?;
+            backup.damage =
+                repository.verify(&backup.parts, &bar).await.err().map(damage_of).transpose()?;
             for marker in backup.parts.iter().map(|part| marker_path(&part.path)) {
                 if backup.damage.is_none()
                     && self.files.contains_key(&marker)
                     && let Err(failure) = repository.delete(&marker).await
                 {
-                    note(format_args!("warning: cannot remove an outdated damage marker: {}", failure.message()));
+                    note(format_args!(
+                        "warning: cannot remove an outdated damage marker: {}",
+                        failure.message()
+                    ));
                 }
             }
         }
@@ -117,10 +145,11 @@ impl Catalog {
     fn inherit_damage(&mut self, repository: &Repository) {
         for index in 0..self.backups.len() {
             let Some(parent) = &self.backups[index].parent else { continue };
-            let inherited = match self.backups[..index].iter().rfind(|earlier| earlier.id == *parent) {
-                Some(parent) => parent.damage.clone(),
-                None => Some(repository.missing(&manifest_path(parent)).message().to_owned()),
-            };
+            let inherited =
+                match self.backups[..index].iter().rfind(|earlier| earlier.id == *parent) {
+                    Some(parent) => parent.damage.clone(),
+                    None => Some(repository.missing(&manifest_path(parent)).message().to_owned()),
+                };
             let own = &mut self.backups[index].damage;
             *own = own.take().or(inherited);
         }
@@ -133,7 +162,11 @@ impl BackupSummary {
             keyspace: saved.name.clone(),
             counts: saved.counts(),
             stored_bytes: saved.parts.iter().map(|part| part.stored_bytes).sum(),
-            whole_partitions: saved.partitions.iter().filter(|partition| partition.is_whole).count(),
+            whole_partitions: saved
+                .partitions
+                .iter()
+                .filter(|partition| partition.is_whole)
+                .count(),
         };
         Self {
             id: manifest.id.clone(),
@@ -143,7 +176,8 @@ impl BackupSummary {
             ended_at: manifest.ended_at,
             keyspaces: manifest.keyspaces.iter().map(summary).collect(),
             parts: manifest.parts().cloned().collect(),
-            stored_bytes: manifest.stored_bytes + manifest.parts().map(|part| part.stored_bytes).sum::<u64>(),
+            stored_bytes: manifest.stored_bytes
+                + manifest.parts().map(|part| part.stored_bytes).sum::<u64>(),
             left_out: manifest.keyspaces.iter().flat_map(Saved::left_out).collect(),
             is_unfinished: false,
             damage: None,

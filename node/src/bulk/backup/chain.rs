@@ -49,9 +49,15 @@ pub(super) type StoredRun = Vec<(Arc<Part>, Range<u64>)>;
 
 impl Chain {
     /// Finds the runs of these keyspaces, or of all if none is named.
-    pub(super) async fn read(repository: &Repository, id: &BackupId, names: &[KeyspaceName]) -> Result<Self, Failure> {
+    pub(super) async fn read(
+        repository: &Repository,
+        id: &BackupId,
+        names: &[KeyspaceName],
+    ) -> Result<Self, Failure> {
         let mut manifest = repository.manifest(id).await?;
-        if let Some(name) = names.iter().find(|name| !manifest.keyspaces.iter().any(|saved| saved.name == **name)) {
+        if let Some(name) =
+            names.iter().find(|name| !manifest.keyspaces.iter().any(|saved| saved.name == **name))
+        {
             return Err(Failure::new(BACKUP, format!("backup {id} does not contain `{name}`")));
         }
         if manifest.allows_partial_transactions {
@@ -65,7 +71,12 @@ impl Chain {
             left_out: manifest.keyspaces.iter().flat_map(Saved::left_out).collect(),
         };
 
-        let broken = || Failure::new(DAMAGED, format!("the backups before {id} lack a partition that it builds on"));
+        let broken = || {
+            Failure::new(
+                DAMAGED,
+                format!("the backups before {id} lack a partition that it builds on"),
+            )
+        };
         loop {
             for content in chain.keyspaces.iter_mut().filter(|content| !content.open.is_empty()) {
                 content.add(manifest.keyspace(&content.id).ok_or_else(broken)?);
@@ -79,9 +90,11 @@ impl Chain {
 
     /// Reads the parts that have any of the runs, and compares them with their digests.
     pub(super) async fn verify(&self, repository: &Repository) -> Result<(), Failure> {
-        let runs = self.keyspaces.iter().flat_map(|content| content.bases.iter().chain(&content.changes));
+        let runs =
+            self.keyspaces.iter().flat_map(|content| content.bases.iter().chain(&content.changes));
         let parts: BTreeSet<&Part> = runs.flatten().map(|(part, _)| &**part).collect();
-        let bar = progress::bytes(Some(parts.iter().map(|part| part.stored_bytes).sum())).with_message("checking");
+        let bar = progress::bytes(Some(parts.iter().map(|part| part.stored_bytes).sum()))
+            .with_message("checking");
         let verified = repository.verify(parts, &bar).await;
         bar.finish_and_clear();
         verified
@@ -96,7 +109,18 @@ impl KeyspaceContent {
         let settings = saved.settings.clone();
         let indexes = saved.indexes.clone();
         let quotas = saved.quotas.clone();
-        Self { name, settings, indexes, quotas, bases: Vec::new(), changes: Vec::new(), bytes: 0, records: 0, id, open }
+        Self {
+            name,
+            settings,
+            indexes,
+            quotas,
+            bases: Vec::new(),
+            changes: Vec::new(),
+            bytes: 0,
+            records: 0,
+            id,
+            open,
+        }
     }
 
     /// Returns a digest of the runs.
@@ -111,15 +135,17 @@ impl KeyspaceContent {
     /// Adds the runs of the next older backup.
     fn add(&mut self, saved: &Saved) {
         let parts: Vec<_> = saved.parts.iter().cloned().map(Arc::new).collect();
-        let range_of =
-            |frame: &RecordFrame| (Arc::clone(&parts[frame.part]), frame.offset..frame.offset + frame.stored_bytes);
+        let range_of = |frame: &RecordFrame| {
+            (Arc::clone(&parts[frame.part]), frame.offset..frame.offset + frame.stored_bytes)
+        };
 
         for partition in self.open.iter().map(|index| &saved.partitions[*index]) {
             for frame in partition.runs.iter().flatten() {
                 self.bytes += frame.counts.bytes;
                 self.records += frame.counts.records;
             }
-            let mut runs = partition.runs.iter().map(|run| run.iter().map(range_of).collect::<StoredRun>());
+            let mut runs =
+                partition.runs.iter().map(|run| run.iter().map(range_of).collect::<StoredRun>());
             if partition.is_whole {
                 self.bases.extend(runs.next());
             }

@@ -80,7 +80,9 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let client = connect.open().await?;
     let repository = args.location.open().await?;
     let lock = RepositoryLock::take(&repository, STALE_AFTER).await?;
-    let created = match select(pin!(args.create(&client, &repository, &lock)), pin!(stop_ordered())).await {
+    let created = match select(pin!(args.create(&client, &repository, &lock)), pin!(stop_ordered()))
+        .await
+    {
         Either::Left((created, _)) => created,
         Either::Right(_) => Err(Failure::new(BACKUP, "the backup was interrupted").hint(GOES_ON)),
     };
@@ -88,7 +90,11 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
     let backup = BackupSummary::of(&created?);
     print(slice::from_ref(&backup), out)?;
-    for saved in backup.keyspaces.iter().filter(|saved| backup.parent.is_some() && saved.whole_partitions > 0) {
+    for saved in backup
+        .keyspaces
+        .iter()
+        .filter(|saved| backup.parent.is_some() && saved.whole_partitions > 0)
+    {
         let partitions = plural(saved.whole_partitions, "partition");
         let keyspace = &saved.keyspace;
         note(format_args!("note: saved {partitions} of `{keyspace}` whole; {WHY_WHOLE}"));
@@ -100,7 +106,9 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         && let Err(error) = client.record_backup(WallTime(backup.began_at)).await
         && error.code() != "forbidden"
     {
-        note(format_args!("warning: the backup is complete, but the cluster's metrics may not show it: {error}"));
+        note(format_args!(
+            "warning: the backup is complete, but the cluster's metrics may not show it: {error}"
+        ));
     }
     Ok(())
 }
@@ -115,7 +123,8 @@ impl Args {
         let began_at = client.time();
         let status = client.status().await?;
         let chosen = self.chosen(client).await?;
-        let mut manifest = self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
+        let mut manifest =
+            self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
         check_selection(client, repository, &chosen).await?;
         manifest.allows_partial_transactions = self.allow_partial_transactions;
         manifest.policy = policy::read(client).await?;
@@ -126,10 +135,14 @@ impl Args {
             );
         }
         if chosen.iter().any(|info| is_weak(self.r, info.spec.class)) {
-            note("note: --r is lower than the keyspaces require; the newest records may be missing");
+            note(
+                "note: --r is lower than the keyspaces require; the newest records may be missing",
+            );
         }
 
-        let writer = Mutex::new(BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?);
+        let writer = Mutex::new(
+            BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?,
+        );
         let backup = RunningBackup { args: self, client, writer, absences: Absences::default() };
         for info in &chosen {
             backup.save(info, &Vec::from_iter(0..PARTITIONS_COUNT), self.jobs.into()).await?;
@@ -151,7 +164,9 @@ impl Args {
             chosen = client.list_keyspaces().await?;
             // The layouts need the same grant as a list of all keyspaces.
             if client.layouts().await.is_err_and(|error| error.code() == "forbidden") {
-                note("note: the token lacks `read:*`, so the backup has only the keyspaces that its grants name");
+                note(
+                    "note: the token lacks `read:*`, so the backup has only the keyspaces that its grants name",
+                );
             }
         }
         chosen.sort_by(|a, b| a.name.cmp(&b.name));
@@ -162,14 +177,20 @@ impl Args {
 
 impl RunningBackup<'_> {
     /// Brings partitions of a keyspace up to date, `jobs` at a time.
-    async fn save(&self, info: &KeyspaceInfo, partitions: &[u16], jobs: usize) -> Result<(), Failure> {
+    async fn save(
+        &self,
+        info: &KeyspaceInfo,
+        partitions: &[u16],
+        jobs: usize,
+    ) -> Result<(), Failure> {
         let Self { args, writer, absences, .. } = self;
         let r = args.r.filter(|_| !info.spec.kind.has_votes());
         let frame_bytes = FRAME_BYTES.min(args.part_bytes as usize);
         self.in_keyspace(info, async |keyspace| {
             let bar = progress::bytes(None).with_message(format!("of {}", info.name));
             let limits = ReadLimits::new(args.jobs.into());
-            let backup = KeyspaceBackup { keyspace, r, frame_bytes, limits, writer, absences, bar: &bar };
+            let backup =
+                KeyspaceBackup { keyspace, r, frame_bytes, limits, writer, absences, bar: &bar };
             let saves = stream::iter(partitions.iter().copied()).map(|index| backup.save(index));
             let saved = saves.buffer_unordered(jobs).try_collect::<()>().await;
             bar.finish_and_clear();
@@ -189,12 +210,17 @@ impl RunningBackup<'_> {
         }
         let result = match self.client.keyspace(info.name.as_str()).await {
             Ok(keyspace) if keyspace.info().id == info.id => work(keyspace).await,
-            Ok(_) => Err(shoal_client::Error::Request(RequestError::KeyspaceGone { id: info.id }).into()),
+            Ok(_) => {
+                Err(shoal_client::Error::Request(RequestError::KeyspaceGone { id: info.id }).into())
+            }
             Err(error) => Err(error.into()),
         };
         match result {
             Err(_) if self.args.keyspaces.is_empty() && is_dropped(self.client, info).await => {
-                note(format_args!("note: `{}` was dropped during the backup, and is left out", info.name));
+                note(format_args!(
+                    "note: `{}` was dropped during the backup, and is left out",
+                    info.name
+                ));
                 self.writer.lock().await.leave_out_keyspace();
                 Ok(T::default())
             }
@@ -217,28 +243,44 @@ impl FullSchedule {
         let mut manifest = Manifest::new(cluster, latest.as_ref(), keyspaces, now);
         let chain = Catalog::read(repository, latest.as_ref()).await?;
         let unfinished = repository.unfinished(latest.as_ref()).await?;
-        let unfinished =
-            unfinished.filter(|it| it.cluster == manifest.cluster && chain.check_sizes(repository, it).is_ok());
+        let unfinished = unfinished.filter(|it| {
+            it.cluster == manifest.cluster && chain.check_sizes(repository, it).is_ok()
+        });
 
-        let is_full = self.full || unfinished.as_ref().is_some_and(|unfinished| unfinished.parent.is_none());
+        let is_full =
+            self.full || unfinished.as_ref().is_some_and(|unfinished| unfinished.parent.is_none());
         let parent = repository.latest_manifest().await?.filter(|_| !is_full);
         // A scheduled job would otherwise bury the backups of a lost cluster under those of its empty successor.
         if parent.as_ref().is_some_and(|parent| parent.cluster != manifest.cluster) {
-            let failure = Failure::new(BACKUP, format!("{repository} contains the backups of another cluster"));
-            return Err(failure.hint("choose another repository, or begin a new chain in this one with --full"));
+            let failure = Failure::new(
+                BACKUP,
+                format!("{repository} contains the backups of another cluster"),
+            );
+            return Err(failure
+                .hint("choose another repository, or begin a new chain in this one with --full"));
         }
-        if chain.backups.iter().filter_map(|it| it.cluster.as_ref()).any(|other| *other != manifest.cluster) {
-            note("note: the earlier backups are of another cluster; `prune` deletes them only with --other-clusters");
+        if chain
+            .backups
+            .iter()
+            .filter_map(|it| it.cluster.as_ref())
+            .any(|other| *other != manifest.cluster)
+        {
+            note(
+                "note: the earlier backups are of another cluster; `prune` deletes them only with --other-clusters",
+            );
         }
         if let Some(damage) = chain.damage() {
             note(format_args!("warning: {damage}, so this backup is a full one"));
         } else if let Some((parent, full)) = parent.zip(chain.backups.first())
-            && now.0.abs_diff(full.began_at) + EARLY_MS < u64::from(self.full_every) * WallTime::DAY_MS
+            && now.0.abs_diff(full.began_at) + EARLY_MS
+                < u64::from(self.full_every) * WallTime::DAY_MS
         {
             manifest.build_on(&parent);
         }
 
-        if let Some(unfinished) = unfinished.filter(|unfinished| unfinished.parent == manifest.parent) {
+        if let Some(unfinished) =
+            unfinished.filter(|unfinished| unfinished.parent == manifest.parent)
+        {
             manifest.resume(&unfinished);
             let records: u64 = manifest.keyspaces.iter().map(|saved| saved.counts().records).sum();
             note(format_args!("note: continuing after {}", plural(records, "record")));
@@ -258,15 +300,26 @@ async fn read_settings(client: &Client, keyspaces: &mut [Saved]) -> Result<(), F
 }
 
 /// Checks that each keyspace of the latest backup is chosen or was dropped. Otherwise pruning would delete its last backup.
-async fn check_selection(client: &Client, repository: &Repository, chosen: &[KeyspaceInfo]) -> Result<(), Failure> {
-    let earlier = repository.latest_manifest().await?.into_iter().flat_map(|manifest| manifest.keyspaces);
-    for name in earlier.map(|saved| saved.name).filter(|name| chosen.iter().all(|info| info.name != *name)) {
+async fn check_selection(
+    client: &Client,
+    repository: &Repository,
+    chosen: &[KeyspaceInfo],
+) -> Result<(), Failure> {
+    let earlier =
+        repository.latest_manifest().await?.into_iter().flat_map(|manifest| manifest.keyspaces);
+    for name in
+        earlier.map(|saved| saved.name).filter(|name| chosen.iter().all(|info| info.name != *name))
+    {
         match client.show_keyspace(name.as_str()).await {
-            Err(error) if error.code() == "unknown_keyspace" => note(format_args!("note: `{name}` no longer exists")),
+            Err(error) if error.code() == "unknown_keyspace" => {
+                note(format_args!("note: `{name}` no longer exists"))
+            }
             Err(error) => return Err(error.into()),
             Ok(_) => {
-                let failure =
-                    Failure::new(BACKUP, format!("{repository} has backups of `{name}`, which this one would lack"));
+                let failure = Failure::new(
+                    BACKUP,
+                    format!("{repository} has backups of `{name}`, which this one would lack"),
+                );
                 return Err(failure.hint("use another repository for fewer keyspaces"));
             }
         }
@@ -279,7 +332,8 @@ async fn is_dropped(client: &Client, keyspace: &KeyspaceInfo) -> bool {
     client.list_keyspaces().await.is_ok_and(|all| all.iter().all(|info| info.id != keyspace.id))
 }
 
-const WHY_WHOLE: &str = "usual causes: replicas were moved, replaced or down, heavy writes, or a new keyspace";
+const WHY_WHOLE: &str =
+    "usual causes: replicas were moved, replaced or down, heavy writes, or a new keyspace";
 const GOES_ON: &str = "nothing is lost; run the same command again to continue";
 /// A part is written and verified in memory, and uploaded with one request.
 const PART_BYTES: u32 = 64 << 20;

@@ -21,11 +21,20 @@ pub(super) struct SavedIndex {
 }
 
 /// Returns the indexes of a keyspace; none if it was just dropped.
-pub(super) async fn read(client: &Client, keyspace: &KeyspaceName) -> Result<Vec<SavedIndex>, Failure> {
+pub(super) async fn read(
+    client: &Client,
+    keyspace: &KeyspaceName,
+) -> Result<Vec<SavedIndex>, Failure> {
     let saved = |info: IndexInfo| {
         let IndexSpec { collection, paths, across } = info.index.spec;
         let paths = paths.iter().map(ToString::to_string).collect();
-        SavedIndex { name: info.index.name, collection: encode_part(&collection), paths, path: None, across }
+        SavedIndex {
+            name: info.index.name,
+            collection: encode_part(&collection),
+            paths,
+            path: None,
+            across,
+        }
     };
     match async { client.keyspace(keyspace.as_str()).await?.indexes().await }.await {
         Err(error) if error.code() == "unknown_keyspace" => Ok(Vec::new()),
@@ -35,20 +44,28 @@ pub(super) async fn read(client: &Client, keyspace: &KeyspaceName) -> Result<Vec
 
 /// Creates indexes. Those that the keyspace has already take precedence.
 pub(super) async fn restore(indexes: &[SavedIndex], keyspace: &Keyspace) -> Result<(), Failure> {
-    let parse = |path: &String| FieldPath::parse(path).or_else(|_| FieldPath::parse(&path.replace(',', r"\,")));
+    let parse = |path: &String| {
+        FieldPath::parse(path).or_else(|_| FieldPath::parse(&path.replace(',', r"\,")))
+    };
     for SavedIndex { name, collection, paths, path, across } in indexes {
-        let paths: Vec<FieldPath> = match paths.iter().chain(path).map(parse).collect::<Result<_, _>>() {
-            Ok(paths) => paths,
-            Err(error) => {
-                note(format_args!("warning: the index {name} was not restored: `{}` is not a valid path", error.place));
-                continue;
-            }
-        };
+        let paths: Vec<FieldPath> =
+            match paths.iter().chain(path).map(parse).collect::<Result<_, _>>() {
+                Ok(paths) => paths,
+                Err(error) => {
+                    note(format_args!(
+                        "warning: the index {name} was not restored: `{}` is not a valid path",
+                        error.place
+                    ));
+                    continue;
+                }
+            };
         let fields = FieldPath::join(&paths);
         let spec = IndexSpec { collection: decode_part(collection).into(), paths, across: *across };
         match keyspace.create_index(name, spec).await {
             Err(error) if matches!(error.code(), "bad_request" | "limit") => {
-                note(format_args!("warning: the index {name} of `{fields}` was not restored: {error}"));
+                note(format_args!(
+                    "warning: the index {name} of `{fields}` was not restored: {error}"
+                ));
             }
             created => drop(created?),
         }

@@ -21,8 +21,12 @@ pub(super) enum RepositoryLock {
 
 impl RepositoryLock {
     /// Takes the lock, and removes lock files that were not renewed for `stale_after`.
-    pub(super) async fn take(repository: &Repository, stale_after: Duration) -> Result<Self, Failure> {
-        let taken = || Failure::new(BACKUP, format!("another process is writing a backup to {repository}"));
+    pub(super) async fn take(
+        repository: &Repository,
+        stale_after: Duration,
+    ) -> Result<Self, Failure> {
+        let taken =
+            || Failure::new(BACKUP, format!("another process is writing a backup to {repository}"));
         if let Some(directory) = &repository.directory {
             return lock_directory(directory)?.map(Self::Directory).ok_or_else(taken);
         }
@@ -34,7 +38,8 @@ impl RepositoryLock {
         for other in files.iter().filter(|file| file.location.as_ref() != path) {
             if (now - other.last_modified).to_std().unwrap_or_default() < stale_after {
                 repository.delete(&path).await?;
-                return Err(taken().hint("if it was killed, wait five minutes or run `shoal backup unlock`"));
+                return Err(taken()
+                    .hint("if it was killed, wait five minutes or run `shoal backup unlock`"));
             }
             repository.delete(other.location.as_ref()).await?;
         }
@@ -44,7 +49,8 @@ impl RepositoryLock {
     /// Fails if another process has removed the lock.
     pub(super) async fn check(&self, repository: &Repository) -> Result<(), Failure> {
         let Self::Remote { path, .. } = self else { return Ok(()) };
-        let lost = || Failure::new(BACKUP, format!("another process has taken the lock of {repository}"));
+        let lost =
+            || Failure::new(BACKUP, format!("another process has taken the lock of {repository}"));
         repository.get(path).await?.map(drop).ok_or_else(lost)
     }
 

@@ -118,7 +118,10 @@ pub(super) enum Unreadable {
     #[error("the file does not match its digest")]
     Damaged,
     /// A newer program wrote the manifest.
-    #[error("the format has version {version}, but this program supports at most {}; use a newer one", VERSION)]
+    #[error(
+        "the format has version {version}, but this program supports at most {}; use a newer one",
+        VERSION
+    )]
     Newer {
         /// Version of the format.
         version: u32,
@@ -127,7 +130,12 @@ pub(super) enum Unreadable {
 
 impl Manifest {
     /// Creates the manifest of a full backup that follows `latest`, and has saved nothing yet.
-    pub(super) fn new(cluster: String, latest: Option<&BackupId>, keyspaces: &[KeyspaceInfo], now: WallTime) -> Self {
+    pub(super) fn new(
+        cluster: String,
+        latest: Option<&BackupId>,
+        keyspaces: &[KeyspaceInfo],
+        now: WallTime,
+    ) -> Self {
         Self {
             shoal_backup: VERSION,
             software: env!("CARGO_PKG_VERSION").to_owned(),
@@ -192,22 +200,31 @@ impl Manifest {
             return Err(Unreadable::Damaged);
         }
 
-        let manifest = match serde_json::from_slice::<Versioned>(line).map_err(|_| Unreadable::Damaged)?.shoal_backup {
+        let manifest = match serde_json::from_slice::<Versioned>(line)
+            .map_err(|_| Unreadable::Damaged)?
+            .shoal_backup
+        {
             VERSION => serde_json::from_slice(line).ok().filter(Self::is_sound),
             version => return Err(Unreadable::Newer { version }),
         };
-        manifest.map(|manifest| Self { stored_bytes: stored.len() as u64, ..manifest }).ok_or(Unreadable::Damaged)
+        manifest
+            .map(|manifest| Self { stored_bytes: stored.len() as u64, ..manifest })
+            .ok_or(Unreadable::Damaged)
     }
 
     /// Returns whether the chain cannot be a cycle, and all frames lie within their parts.
     fn is_sound(&self) -> bool {
         let is_sound = |saved: &Saved| {
-            let fits =
-                |frame: &RecordFrame, part: &Part| frame.offset.saturating_add(frame.stored_bytes) <= part.stored_bytes;
+            let fits = |frame: &RecordFrame, part: &Part| {
+                frame.offset.saturating_add(frame.stored_bytes) <= part.stored_bytes
+            };
             saved.partitions.len() == usize::from(PARTITIONS_COUNT)
-                && saved.frames().all(|frame| saved.parts.get(frame.part).is_some_and(|part| fits(frame, part)))
+                && saved
+                    .frames()
+                    .all(|frame| saved.parts.get(frame.part).is_some_and(|part| fits(frame, part)))
         };
-        self.parent.as_ref().is_none_or(|parent| parent.number < self.id.number) && self.keyspaces.iter().all(is_sound)
+        self.parent.as_ref().is_none_or(|parent| parent.number < self.id.number)
+            && self.keyspaces.iter().all(is_sound)
     }
 }
 
@@ -231,7 +248,10 @@ impl Saved {
 
     /// Returns the addresses of the keys that are missing.
     pub(super) fn left_out(&self) -> impl Iterator<Item = String> {
-        self.partitions.iter().flat_map(|partition| &partition.left_out).map(|key| format!("{}/{key}", self.name))
+        self.partitions
+            .iter()
+            .flat_map(|partition| &partition.left_out)
+            .map(|key| format!("{}/{key}", self.name))
     }
 
     fn frames(&self) -> impl Iterator<Item = &RecordFrame> {
@@ -263,8 +283,12 @@ impl TryFrom<String> for BackupId {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let id = text
             .split_once('-')
-            .filter(|(_, date)| date.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z")
-            .and_then(|(number, date)| Some(Self { number: number.parse().ok()?, date: date.into() }));
+            .filter(|(_, date)| {
+                date.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z"
+            })
+            .and_then(|(number, date)| {
+                Some(Self { number: number.parse().ok()?, date: date.into() })
+            });
         id.filter(|id| id.number > 0 && id.to_string() == text).ok_or("invalid id of a backup")
     }
 }
@@ -290,7 +314,8 @@ fn saved_settings<'de, D: Deserializer<'de>>(from: D) -> Result<KeyspaceSettings
 }
 
 fn date_of(now: WallTime) -> String {
-    let at = OffsetDateTime::from_unix_timestamp((now.0 / 1_000).cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let at = OffsetDateTime::from_unix_timestamp((now.0 / 1_000).cast_signed())
+        .unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let (year, month, day) = at.to_calendar_date();
     let (hour, minute, second) = at.to_hms();
     format!("{year}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month))
@@ -317,7 +342,10 @@ mod tests {
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
-            assert!([&intact, &Err(Unreadable::Damaged)].contains(&&Manifest::decode(&damaged)), "byte {at}");
+            assert!(
+                [&intact, &Err(Unreadable::Damaged)].contains(&&Manifest::decode(&damaged)),
+                "byte {at}"
+            );
             assert_eq!(Manifest::decode(&bytes[..at]), Err(Unreadable::Damaged), "{at} bytes");
         }
         let newer = Manifest { shoal_backup: 3, ..manifest }.encode().unwrap();

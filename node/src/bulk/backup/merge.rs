@@ -33,7 +33,11 @@ pub(super) struct MergedRecords {
 
 impl MergedRecords {
     /// Starts the merge. Its temporary files go into the directory `scratch`, and vanish with this process.
-    pub(super) fn start(repository: &Repository, content: &KeyspaceContent, scratch: PathBuf) -> Self {
+    pub(super) fn start(
+        repository: &Repository,
+        content: &KeyspaceContent,
+        scratch: PathBuf,
+    ) -> Self {
         let bases = content.bases.clone();
         let changes = content.changes.clone();
         let all_bytes = bases.iter().chain(&changes).map(stored_bytes).sum();
@@ -63,7 +67,9 @@ impl MergedRecords {
             return Ok(Some(batch));
         }
         let ended = (&mut self.merging).await.unwrap_or_else(|panic| Err(panic.into()));
-        ended.map(|()| None).map_err(|error| Failure::new(IO, format!("cannot merge the backup: {error}")))
+        ended
+            .map(|()| None)
+            .map_err(|error| Failure::new(IO, format!("cannot merge the backup: {error}")))
     }
 }
 
@@ -176,7 +182,8 @@ impl Download {
             self.ranges.push_front((Arc::clone(&part), end..range.end));
         }
         let repository = self.repository.clone();
-        self.ahead = Some(tokio::spawn(async move { repository.range(&part.path, range.start..end).await }));
+        self.ahead =
+            Some(tokio::spawn(async move { repository.range(&part.path, range.start..end).await }));
     }
 }
 
@@ -185,7 +192,9 @@ impl Read for Download {
         while self.chunk.is_empty()
             && let Some(ahead) = self.ahead.take()
         {
-            self.chunk = Handle::current().block_on(ahead)?.map_err(|failure| io::Error::other(failure.message()))?;
+            self.chunk = Handle::current()
+                .block_on(ahead)?
+                .map_err(|failure| io::Error::other(failure.message()))?;
             self.read_ahead();
         }
         (&mut self.chunk).reader().read(buffer)

@@ -13,7 +13,9 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
-use shoal_client::{BackupPosition, Cursor, Error, Keyspace, PartitionChanges, PartitionReader, Row, View};
+use shoal_client::{
+    BackupPosition, Cursor, Error, Keyspace, PartitionChanges, PartitionReader, Row, View,
+};
 use shoal_protocol::id::NodeId;
 use shoal_server::json::record;
 use tokio::sync::{Mutex, Semaphore};
@@ -46,7 +48,10 @@ pub(super) struct ReadLimits {
 
 impl ReadLimits {
     pub(super) fn new(jobs: usize) -> Self {
-        Self { scans: Semaphore::new(jobs), keys: Semaphore::new(SHARED_READS_MIN.max(jobs * READS_MAX)) }
+        Self {
+            scans: Semaphore::new(jobs),
+            keys: Semaphore::new(SHARED_READS_MIN.max(jobs * READS_MAX)),
+        }
     }
 }
 
@@ -124,7 +129,9 @@ impl PartitionBackup<'_, '_> {
             retries = Retries::default();
             pages_count = pages_count + 1;
             rows_count = rows_count + page.rows.len() as u64;
-            self.progress.left_out.extend(page.left_out.map(|(collection, key)| name_of(&collection, &key)));
+            self.progress
+                .left_out
+                .extend(page.left_out.map(|(collection, key)| name_of(&collection, &key)));
             for row in scan.saved(page.rows) {
                 self.add(lines_of(row?)?);
             }
@@ -138,7 +145,9 @@ impl PartitionBackup<'_, '_> {
             }
 
             // A listing makes the replicas read all rows twice, so it is only for writers that could outrun the scan.
-            if pages_count.is_multiple_of(COMPARED_PAGES) && !self.shared.keyspace.info().spec.kind.has_votes() {
+            if pages_count.is_multiple_of(COMPARED_PAGES)
+                && !self.shared.keyspace.info().spec.kind.has_votes()
+            {
                 let present = insist(async || self.reader.position().await).await?;
                 scan.can_list = present.writes_since(&compared_at) > take(&mut rows_count) / 2;
                 compared_at = present;
@@ -147,7 +156,9 @@ impl PartitionBackup<'_, '_> {
     }
 
     fn scan_from(&self, cursor: Option<Cursor>) -> WholeScan {
-        let page_rows = u32::try_from(self.shared.frame_bytes / ROW_BYTES_MIN).unwrap_or(u32::MAX).min(PAGE_ROWS_MAX);
+        let page_rows = u32::try_from(self.shared.frame_bytes / ROW_BYTES_MIN)
+            .unwrap_or(u32::MAX)
+            .min(PAGE_ROWS_MAX);
         WholeScan::new(self.reader.scan(&self.position).page_rows(page_rows), cursor)
     }
 
@@ -182,7 +193,11 @@ impl PartitionBackup<'_, '_> {
     }
 
     /// Lists changed keys. A replica that restarts is awaited, if the partition would be saved whole without it.
-    async fn changes(&self, since: &BackupPosition, bytes_max: usize) -> Result<Option<PartitionChanges>, Failure> {
+    async fn changes(
+        &self,
+        since: &BackupPosition,
+        bytes_max: usize,
+    ) -> Result<Option<PartitionChanges>, Failure> {
         let list = async || self.reader.changes(since, bytes_max).await;
         if since.is_empty() {
             return Ok(None);
@@ -198,16 +213,23 @@ impl PartitionBackup<'_, '_> {
     async fn await_replicas(&self, followed: &BackupPosition) -> Result<BackupPosition, Error> {
         let begin_waiting = |node: &NodeId| {
             let seconds = RESTART_WITHIN.as_secs();
-            self.shared
-                .bar
-                .suspend(|| note(format_args!("note: waiting up to {seconds} s for a replica on node {node}")));
+            self.shared.bar.suspend(|| {
+                note(format_args!("note: waiting up to {seconds} s for a replica on node {node}"))
+            });
             Instant::now()
         };
         let is_awaited = |node| {
-            self.shared.absences.borrow_mut().entry(node).or_insert_with_key(begin_waiting).elapsed() < RESTART_WITHIN
+            self.shared
+                .absences
+                .borrow_mut()
+                .entry(node)
+                .or_insert_with_key(begin_waiting)
+                .elapsed()
+                < RESTART_WITHIN
         };
         let info = self.shared.keyspace.info();
-        let listed_count = if info.spec.level.is_local() { info.spec.class.n.into() } else { replicas_max(info) };
+        let listed_count =
+            if info.spec.level.is_local() { info.spec.class.n.into() } else { replicas_max(info) };
         loop {
             let present = self.reader.position().await?;
             // If all replicas respond, the partition has moved away from a missing node, which will not return.
@@ -223,12 +245,14 @@ impl PartitionBackup<'_, '_> {
     /// Reads keys at the same time, and saves each value or its absence.
     async fn save_keys(&mut self, keys: &[(Bytes, Bytes)]) -> Result<(), Failure> {
         let shared = self.shared;
-        let _permits = shared.limits.keys.acquire_many(u32::try_from(keys.len()).unwrap_or(1)).await;
+        let _permits =
+            shared.limits.keys.acquire_many(u32::try_from(keys.len()).unwrap_or(1)).await;
         let mut rows = vec![None; keys.len()];
         let mut unread = Vec::from_iter(0..keys.len());
         let mut retries = Retries::default();
         while !unread.is_empty() {
-            let get = |at: usize| self.reader.get(&self.position, keys[at].0.clone(), keys[at].1.clone());
+            let get =
+                |at: usize| self.reader.get(&self.position, keys[at].0.clone(), keys[at].1.clone());
             // Lines take less memory than decoded rows.
             let read = |at: &usize| get(*at).map_ok(|row| row.filter(is_saved).map(lines_of));
             let results = join_all(unread.iter().map(read)).await;
@@ -267,7 +291,11 @@ impl PartitionBackup<'_, '_> {
             // A replica can report its position and still refuse a row. Any quorum then finishes this backup.
             let is_hopeless = retries.pinned_count >= PINNED_FAILURES_MAX
                 && retries.since.is_some_and(|since| since.elapsed() >= RETRY_FOR / 2);
-            self.position = if is_hopeless { BackupPosition::default() } else { self.position.within(&present) };
+            self.position = if is_hopeless {
+                BackupPosition::default()
+            } else {
+                self.position.within(&present)
+            };
         }
         Ok(())
     }
@@ -315,7 +343,12 @@ impl Retries {
 }
 
 fn lines_of(row: Row) -> Result<Vec<String>, Failure> {
-    Ok(record::saved_lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent), row.lifetime)?)
+    Ok(record::saved_lines(
+        &row.collection,
+        &row.key,
+        &row.view.unwrap_or(View::Absent),
+        row.lifetime,
+    )?)
 }
 
 /// Repeats a request that is not pinned.

@@ -16,7 +16,9 @@ pub(super) async fn read(client: &Client) -> Result<Option<String>, Failure> {
             note("note: without the grant `read:*`, the policy is not saved");
             Ok(None)
         }
-        policy => Ok(Some(policy?).filter(|policy| *policy != Policy::default()).map(|policy| policy.to_json().into())),
+        policy => Ok(Some(policy?)
+            .filter(|policy| *policy != Policy::default())
+            .map(|policy| policy.to_json().into())),
     }
 }
 
@@ -25,7 +27,9 @@ pub(super) async fn note_difference(saved: Option<&str>, client: &Client) {
     if let Some(saved) = saved
         && !client.policy().await.is_ok_and(|policy| policy.to_json() == saved)
     {
-        note("warning: the backup's policy is not restored; `shoal backup policy` prints it for `shoal policy apply`");
+        note(
+            "warning: the backup's policy is not restored; `shoal backup policy` prints it for `shoal policy apply`",
+        );
     }
 }
 
@@ -33,6 +37,7 @@ pub(super) async fn show(choice: &BackupChoice, out: &mut Output) -> Result<(), 
     let repository = choice.location.open().await?;
     let id = repository.choose(choice.backup.as_deref()).await?;
     let saved = repository.manifest(&id).await?.policy;
-    let saved = saved.ok_or_else(|| Failure::new(BACKUP, format!("backup {id} contains no policy")))?;
+    let saved =
+        saved.ok_or_else(|| Failure::new(BACKUP, format!("backup {id} contains no policy")))?;
     print(&Policy::from_json(&saved).map_err(|error| Failure::new(BACKUP, error))?, out)
 }

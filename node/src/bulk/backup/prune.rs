@@ -59,19 +59,33 @@ pub(super) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
 
     let bytes = pruning.parts.iter().map(|(_, bytes)| bytes).sum();
     if out.is_json() {
-        return out.document(&json!({ "backups": pruning.backups, "stored_bytes": bytes, "dry_run": args.dry_run }));
+        return out.document(
+            &json!({ "backups": pruning.backups, "stored_bytes": bytes, "dry_run": args.dry_run }),
+        );
     }
     pruning.backups.iter().try_for_each(|id| out.line(id))?;
     out.flush()?;
     let verb = if args.dry_run { "would delete" } else { "deleted" };
-    note(format_args!("{verb} {} and {}", plural(pruning.backups.len(), "backup"), HumanBytes(bytes)));
+    note(format_args!(
+        "{verb} {} and {}",
+        plural(pruning.backups.len(), "backup"),
+        HumanBytes(bytes)
+    ));
     Ok(())
 }
 
 impl Retention {
-    pub(super) async fn plan(self, repository: &Repository, now: WallTime) -> Result<Pruning, Failure> {
+    pub(super) async fn plan(
+        self,
+        repository: &Repository,
+        now: WallTime,
+    ) -> Result<Pruning, Failure> {
         let mut catalog = Catalog::read(repository, None).await?;
-        let spared = if self.other_clusters { BTreeSet::new() } else { take_other_clusters(&mut catalog.backups) };
+        let spared = if self.other_clusters {
+            BTreeSet::new()
+        } else {
+            take_other_clusters(&mut catalog.backups)
+        };
         // Only a backup that matches its digests can replace another one.
         if self.first_kept(&catalog.backups, now) > 0 {
             catalog.verify(repository).await?;
@@ -82,13 +96,18 @@ impl Retention {
 
         let Catalog { backups, files } = catalog;
         let (old, kept) = backups.split_at(self.first_kept(&backups, now));
-        let named: BTreeSet<&str> = kept.iter().flat_map(|backup| &backup.parts).map(|part| &*part.path).collect();
+        let named: BTreeSet<&str> =
+            kept.iter().flat_map(|backup| &backup.parts).map(|part| &*part.path).collect();
 
         // The parts of a manifest that is damaged or missing can still be of use, until their chain is old.
-        let intact: BTreeSet<u64> = kept.iter().filter(|it| it.damage.is_none()).map(|it| it.id.number).collect();
-        let first = kept.first().filter(|first| first.damage.is_none()).map_or(0, |first| first.id.number);
+        let intact: BTreeSet<u64> =
+            kept.iter().filter(|it| it.damage.is_none()).map(|it| it.id.number).collect();
+        let first =
+            kept.first().filter(|first| first.damage.is_none()).map_or(0, |first| first.id.number);
         let is_garbage = |path: &str| {
-            let is_settled = |number: u64| (number < first || intact.contains(&number)) && !spared.contains(&number);
+            let is_settled = |number: u64| {
+                (number < first || intact.contains(&number)) && !spared.contains(&number)
+            };
             number_of_part(path).is_some_and(is_settled) && !named.contains(path)
         };
         Ok(Pruning {
@@ -99,13 +118,27 @@ impl Retention {
 
     /// Returns the index of the oldest backup that stays. All later ones stay, too.
     fn first_kept(self, backups: &[BackupSummary], now: WallTime) -> usize {
-        let is_intact_full = |index: &usize| backups[*index].parent.is_none() && backups[*index].damage.is_none();
-        let by_count = (0..backups.len()).rev().filter(is_intact_full).nth(self.keep_full as usize - 1).unwrap_or(0);
+        let is_intact_full =
+            |index: &usize| backups[*index].parent.is_none() && backups[*index].damage.is_none();
+        let by_count = (0..backups.len())
+            .rev()
+            .filter(is_intact_full)
+            .nth(self.keep_full as usize - 1)
+            .unwrap_or(0);
 
         // Neither a clock that is ahead nor a time without backups makes a backup old.
-        let until = backups.iter().rfind(|backup| backup.damage.is_none()).map_or(0, |it| it.ended_at).min(now.0);
-        let since = self.keep_days.map_or(u64::MAX, |days| until.saturating_sub(u64::from(days) * WallTime::DAY_MS));
-        let mut first = backups[..by_count].iter().position(|backup| backup.ended_at >= since).unwrap_or(by_count);
+        let until = backups
+            .iter()
+            .rfind(|backup| backup.damage.is_none())
+            .map_or(0, |it| it.ended_at)
+            .min(now.0);
+        let since = self
+            .keep_days
+            .map_or(u64::MAX, |days| until.saturating_sub(u64::from(days) * WallTime::DAY_MS));
+        let mut first = backups[..by_count]
+            .iter()
+            .position(|backup| backup.ended_at >= since)
+            .unwrap_or(by_count);
 
         for (index, backup) in backups.iter().enumerate().rev() {
             if let Some(parent) = backup.parent.as_ref().filter(|_| index >= first) {
@@ -138,8 +171,11 @@ fn take_other_clusters(backups: &mut Vec<BackupSummary>) -> BTreeSet<u64> {
     }
 
     // A damaged manifest can be of any of the clusters.
-    let others: BTreeSet<u64> = backups.extract_if(.., |it| it.cluster != latest).map(|it| it.id.number).collect();
+    let others: BTreeSet<u64> =
+        backups.extract_if(.., |it| it.cluster != latest).map(|it| it.id.number).collect();
     let count = plural(others.len(), "backup");
-    note(format_args!("note: keeping {count} of other clusters; prune those with --other-clusters"));
+    note(format_args!(
+        "note: keeping {count} of other clusters; prune those with --other-clusters"
+    ));
     others
 }

@@ -23,7 +23,11 @@ pub(super) async fn read(client: &Client) -> Result<SavedQuotas, Failure> {
 }
 
 /// Sets quotas in the keyspace `into`. Those that it has already take precedence.
-pub(super) async fn restore(quotas: &SavedQuotas, client: &Client, into: &KeyspaceName) -> Result<(), Failure> {
+pub(super) async fn restore(
+    quotas: &SavedQuotas,
+    client: &Client,
+    into: &KeyspaceName,
+) -> Result<(), Failure> {
     if quotas.is_empty() {
         return Ok(());
     }

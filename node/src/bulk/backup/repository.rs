@@ -52,7 +52,9 @@ impl Location {
         if !self.repository.starts_with(S3_SCHEME) {
             let path = Path::new(&self.repository);
             let directory = std::path::absolute(path)?;
-            if let Some(parent) = directory.parent().filter(|parent| matches!(parent.try_exists(), Ok(false))) {
+            if let Some(parent) =
+                directory.parent().filter(|parent| matches!(parent.try_exists(), Ok(false)))
+            {
                 let failure = Failure::new(BACKUP, format!("{} does not exist", parent.display()));
                 return Err(failure.hint("mount its disk, or create the directory"));
             }
@@ -61,7 +63,10 @@ impl Location {
 
         let repository = self.storage()?;
         if repository.exists().await? {
-            return Err(Failure::new(BACKUP, format!("{repository} is a backup repository already")));
+            return Err(Failure::new(
+                BACKUP,
+                format!("{repository} is a backup repository already"),
+            ));
         }
         repository.put(LABEL, b"This directory holds backups of Shoal.\n".to_vec()).await?;
         Ok(repository)
@@ -83,7 +88,8 @@ impl Location {
         let unusable = |error| Failure::new(CONFIG, format!("{name}: {}", with_cause(&error)));
         if let Some(address) = name.strip_prefix(S3_SCHEME) {
             let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
-            let prefix = object_store::path::Path::parse(prefix).map_err(|error| unusable(error.into()))?;
+            let prefix =
+                object_store::path::Path::parse(prefix).map_err(|error| unusable(error.into()))?;
             let filter = ListingFilter { segments_count: prefix.parts().count() };
             let store = open_bucket(bucket, filter).map_err(|error| {
                 unusable(error)
@@ -96,7 +102,9 @@ impl Location {
         if !directory.try_exists().map_err(|error| Failure::file(&directory, &error))? {
             return Err(self.no_repository());
         }
-        let store = LocalFileSystem::new_with_prefix(&directory).map_err(unusable)?.with_automatic_cleanup(true);
+        let store = LocalFileSystem::new_with_prefix(&directory)
+            .map_err(unusable)?
+            .with_automatic_cleanup(true);
         Ok(Repository { directory: Some(directory), ..Repository::new(store, name) })
     }
 }
@@ -122,11 +130,14 @@ impl Repository {
 
     /// Finds the backup with this id or number, or else the latest one.
     pub(super) async fn choose(&self, wanted: Option<&str>) -> Result<BackupId, Failure> {
-        let is_wanted =
-            |id: &BackupId| wanted.is_none_or(|text| text == id.to_string() || text.parse() == Ok(id.number));
+        let is_wanted = |id: &BackupId| {
+            wanted.is_none_or(|text| text == id.to_string() || text.parse() == Ok(id.number))
+        };
         self.ids().await?.into_iter().rfind(is_wanted).ok_or_else(|| {
-            let message = format!("{self} contains no finished backup {}", wanted.unwrap_or_default());
-            Failure::new(BACKUP, message.trim_end()).hint(format_args!("see `shoal backup list {self}`"))
+            let message =
+                format!("{self} contains no finished backup {}", wanted.unwrap_or_default());
+            Failure::new(BACKUP, message.trim_end())
+                .hint(format_args!("see `shoal backup list {self}`"))
         })
     }
 
@@ -135,7 +146,9 @@ impl Repository {
         match Manifest::decode(&self.get(&path).await?.ok_or_else(|| self.missing(&path))?) {
             Ok(manifest) if manifest.id == *id => Ok(manifest),
             Ok(_) | Err(Unreadable::Damaged) => Err(self.altered(&path)),
-            Err(newer @ Unreadable::Newer { .. }) => Err(Failure::new(BACKUP, format!("{self}/{path}: {newer}"))),
+            Err(newer @ Unreadable::Newer { .. }) => {
+                Err(Failure::new(BACKUP, format!("{self}/{path}: {newer}")))
+            }
         }
     }
 
@@ -151,7 +164,10 @@ impl Repository {
     }
 
     /// Returns the last checkpoint of the backup that is to follow `latest`, if it has a readable one.
-    pub(super) async fn unfinished(&self, latest: Option<&BackupId>) -> Result<Option<Manifest>, Failure> {
+    pub(super) async fn unfinished(
+        &self,
+        latest: Option<&BackupId>,
+    ) -> Result<Option<Manifest>, Failure> {
         let manifest = self.get(CHECKPOINT).await?.and_then(|bytes| Manifest::decode(&bytes).ok());
         Ok(manifest.filter(|manifest| manifest.id.number == BackupId::number_after(latest)))
     }
@@ -182,7 +198,11 @@ impl Repository {
             let listed = in_thread(move || listing::of_directory(&root, &path)).await;
             return listed.map_err(|error| self.failure(folder, &error));
         }
-        self.store.list(Some(&folder.into())).try_collect().await.map_err(|error| self.failure(folder, &error))
+        self.store
+            .list(Some(&folder.into()))
+            .try_collect()
+            .await
+            .map_err(|error| self.failure(folder, &error))
     }
 
     /// Reads a file; `None` if it is missing.
@@ -192,8 +212,9 @@ impl Repository {
 
     pub(super) async fn range(&self, path: &str, range: Range<u64>) -> Result<Bytes, Failure> {
         let length = range.end - range.start;
-        let bytes =
-            self.if_found(path, self.store.get_range(&path.into(), range).await)?.ok_or_else(|| self.missing(path))?;
+        let bytes = self
+            .if_found(path, self.store.get_range(&path.into(), range).await)?
+            .ok_or_else(|| self.missing(path))?;
         if bytes.len() as u64 == length { Ok(bytes) } else { Err(self.altered(path)) }
     }
 
@@ -206,7 +227,9 @@ impl Repository {
                 .map(drop)
                 .map_err(|error| self.failure(path, &error));
         };
-        in_thread(move || write_durably(&file, &bytes)).await.map_err(|error| self.failure(path, &error))
+        in_thread(move || write_durably(&file, &bytes))
+            .await
+            .map_err(|error| self.failure(path, &error))
     }
 
     /// Deletes a file, unless it is missing.
@@ -227,11 +250,18 @@ impl Repository {
         if Path::new(part).starts_with(PARTS)
             && let Err(failure) = self.put(&marker_path(part), Vec::new()).await
         {
-            note(format_args!("warning: cannot record the damage for `list` and `create`: {}", failure.message()));
+            note(format_args!(
+                "warning: cannot record the damage for `list` and `create`: {}",
+                failure.message()
+            ));
         }
     }
 
-    fn if_found<T>(&self, path: &str, result: object_store::Result<T>) -> Result<Option<T>, Failure> {
+    fn if_found<T>(
+        &self,
+        path: &str,
+        result: object_store::Result<T>,
+    ) -> Result<Option<T>, Failure> {
         match result {
             Ok(found) => Ok(Some(found)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
@@ -241,7 +271,8 @@ impl Repository {
 
     fn failure(&self, path: &str, error: &dyn Error) -> Failure {
         let failure = Failure::new(IO, format!("{self}/{path}: {}", with_cause(error)));
-        let variables = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL";
+        let variables =
+            "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL";
         if self.directory.is_some() { failure } else { failure.hint(variables) }
     }
 }
@@ -293,7 +324,11 @@ fn directory_or_s3(text: &str) -> Result<String, &'static str> {
     let is_valid = match text.strip_prefix(S3_SCHEME) {
         Some(address) => address.starts_with(|first: char| first.is_ascii_alphanumeric()),
         // Other programs write `s3:bucket`, which must not become a directory either.
-        None => !text.is_empty() && !text.starts_with("s3:") && private_files::refuse_url(Path::new(text)).is_ok(),
+        None => {
+            !text.is_empty()
+                && !text.starts_with("s3:")
+                && private_files::refuse_url(Path::new(text)).is_ok()
+        }
     };
     if is_valid {
         Ok(text.to_owned())
@@ -305,12 +340,14 @@ fn directory_or_s3(text: &str) -> Result<String, &'static str> {
 fn open_bucket(bucket: &str, filter: ListingFilter) -> object_store::Result<AmazonS3> {
     // An error only says that a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_http_connector(filter);
+    let mut builder =
+        AmazonS3Builder::from_env().with_bucket_name(bucket).with_http_connector(filter);
     let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]
         .iter()
         .find_map(|key| builder.get_config_value(key));
     if std::env::var_os("AWS_TIMEOUT").is_none() {
-        builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
+        builder = builder
+            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
     }
     if !endpoint.is_some_and(|url| url.starts_with("http://")) {
         return builder.build();
@@ -324,7 +361,9 @@ fn open_bucket(bucket: &str, filter: ListingFilter) -> object_store::Result<Amaz
 
 /// Adds the first cause to a message. The errors of HTTP name a refused connection or certificate only there.
 fn with_cause(error: &dyn Error) -> String {
-    let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().map(ToString::to_string);
+    let cause = std::iter::successors(error.source(), |cause| (*cause).source())
+        .last()
+        .map(ToString::to_string);
     let message = error.to_string();
     cause
         .filter(|cause| !message.contains(cause))

@@ -24,7 +24,9 @@ use super::chain::{Chain, KeyspaceContent};
 use super::manifest::BackupId;
 use super::merge::{BATCH_BYTES, MergedRecords};
 use super::repository::Repository;
-use super::{BackupChoice, check_nothing_left_out, hint_at_intact, indexes, policy, quotas, scratch_dir};
+use super::{
+    BackupChoice, check_nothing_left_out, hint_at_intact, indexes, policy, quotas, scratch_dir,
+};
 use crate::bulk::import::{Import, LineCounts};
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
@@ -110,7 +112,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     // Check all files and all target keyspaces before anything is written.
     chain.verify(&repository).await.map_err(hint_at_intact)?;
     let memory = args.memory(connect, &id)?;
-    let restore = Restore { args: &args, connect, client, repository, saved_at: chain.began_at, memory };
+    let restore =
+        Restore { args: &args, connect, client, repository, saved_at: chain.began_at, memory };
     let mut targets = Vec::new();
     for saved in &chain.keyspaces {
         let into = args.into.as_ref().unwrap_or(&saved.name);
@@ -121,7 +124,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
                  as do deleted profiles, and used invitations work again; keep users away until you have repeated the later changes",
             );
         }
-        let (records, differing) = if args.dry_run { restore.count(saved, into).await? } else { (0, None) };
+        let (records, differing) =
+            if args.dry_run { restore.count(saved, into).await? } else { (0, None) };
         targets.push(RestoreTarget { saved, into, there, records, differing });
     }
     if args.dry_run {
@@ -139,10 +143,16 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
                 "superseded": superseded, "expired": expired, "failed": failed,
             }))?;
         } else {
-            note(format_args!("restored {} of {} into {into}", plural(imported, "record"), saved.name));
+            note(format_args!(
+                "restored {} of {} into {into}",
+                plural(imported, "record"),
+                saved.name
+            ));
             if superseded > 0 {
                 let records = plural(superseded, "superseded record");
-                note(format_args!("note: left out {records}; the backup also has a later state of each such key"));
+                note(format_args!(
+                    "note: left out {records}; the backup also has a later state of each such key"
+                ));
             }
             counts.note_left_out();
         }
@@ -167,13 +177,21 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     if failed == 0 {
         is_whole
     } else {
-        Err(Failure::new(IMPORT, format!("{failed} of {} could not be restored", plural(lines, "record"))))
+        Err(Failure::new(
+            IMPORT,
+            format!("{failed} of {} could not be restored", plural(lines, "record")),
+        ))
     }
 }
 
 impl Args {
     /// Returns the backup to restore. An interrupted restore keeps its backup, even if the repository has a later one now.
-    async fn choose(&self, connect: &Connect, client: &Client, repository: &Repository) -> Result<BackupId, Failure> {
+    async fn choose(
+        &self,
+        connect: &Connect,
+        client: &Client,
+        repository: &Repository,
+    ) -> Result<BackupId, Failure> {
         if self.choice.backup.is_none() {
             let keyspaces = client.list_keyspaces().await?;
             for (age, id) in repository.ids().await?.into_iter().rev().enumerate() {
@@ -181,8 +199,10 @@ impl Args {
                 if keyspaces.iter().any(|info| memory.join(info.id.to_string()).exists()) {
                     // That restore may have been given up long ago, and the latest backup may have what it was to undo.
                     if self.as_new && age > 0 {
-                        return Err(Failure::usage(format!("a restore of backup {id} was interrupted"))
-                            .hint("choose a backup with --backup"));
+                        return Err(Failure::usage(format!(
+                            "a restore of backup {id} was interrupted"
+                        ))
+                        .hint("choose a backup with --backup"));
                     }
                     return Ok(id);
                 }
@@ -196,7 +216,9 @@ impl Args {
         let mut hash = blake3::Hasher::new();
         hash.update(format!("{} {id} {BATCH_BYTES}", connect.url()?.ca).as_bytes());
         let names: BTreeSet<&KeyspaceName> = self.keyspaces.iter().collect();
-        hash.update(format!("{names:?} {:?} {} {}", self.into, self.as_new, self.without_expiry).as_bytes());
+        hash.update(
+            format!("{names:?} {:?} {} {}", self.into, self.as_new, self.without_expiry).as_bytes(),
+        );
         let name: String = hash.finalize().to_hex().chars().take(NAME_DIGITS).collect();
         Ok(std::path::absolute(state_dir()?)?.join("restores").join(name))
     }
@@ -204,10 +226,16 @@ impl Args {
 
 impl Restore<'_> {
     /// Determines the state of the keyspace to restore into, and fails if the restore must not write to it.
-    async fn look(&self, saved: &KeyspaceContent, into: &KeyspaceName) -> Result<TargetState, Failure> {
+    async fn look(
+        &self,
+        saved: &KeyspaceContent,
+        into: &KeyspaceName,
+    ) -> Result<TargetState, Failure> {
         let info = match self.client.show_keyspace(into.as_str()).await {
             Err(error) if error.code() == "unknown_keyspace" && !self.args.as_new => {
-                return placement::check_new(&self.client, saved, into).await.map(|()| TargetState::Nothing);
+                return placement::check_new(&self.client, saved, into)
+                    .await
+                    .map(|()| TargetState::Nothing);
             }
             found => found?,
         };
@@ -218,25 +246,35 @@ impl Restore<'_> {
 
         if self.args.as_new {
             if info.spec.ttl_s().is_some() && info.spec.ttl_max_s().is_none() {
-                let failure = format!("`{into}` has a default ttl, so restored values without an expiry would get one");
-                let hint = format!("`shoal keyspace set {into} --ttl none` removes it; set it again after the restore");
+                let failure = format!(
+                    "`{into}` has a default ttl, so restored values without an expiry would get one"
+                );
+                let hint = format!(
+                    "`shoal keyspace set {into} --ttl none` removes it; set it again after the restore"
+                );
                 return Err(Failure::new(CONFIG, failure).hint(hint));
             }
             let is_same = info.spec.layout == saved.settings.spec.layout;
-            let failure =
-                || Failure::new(CONFIG, format!("`{into}` and the saved `{}` have different layouts", saved.name));
+            let failure = || {
+                Failure::new(
+                    CONFIG,
+                    format!("`{into}` and the saved `{}` have different layouts", saved.name),
+                )
+            };
             return if is_same { Ok(TargetState::Living) } else { Err(failure()) };
         }
 
         // An existing keyspace must be empty, and have matching settings.
-        let elsewhere =
-            "`--keyspace NAME --into OTHER` restores it under another name; `--as-new` writes over the existing data";
+        let elsewhere = "`--keyspace NAME --into OTHER` restores it under another name; `--as-new` writes over the existing data";
         let count = self.client.keyspace(into.as_str()).await?.scan().limit(1).count().await?;
         if count.rows > 0 {
             return Err(Failure::new(NOT_EMPTY, format!("`{into}` is not empty")).hint(elsewhere));
         }
         if !count.complete {
-            return Err(Failure::new(INCOMPLETE, format!("`{into}` has an object that is too large to be read")));
+            return Err(Failure::new(
+                INCOMPLETE,
+                format!("`{into}` has an object that is too large to be read"),
+            ));
         }
 
         let here = info.spec;
@@ -251,9 +289,8 @@ impl Restore<'_> {
             let failure = format!(
                 "`{into}` is empty, but its kind, layout, conflict mode, ttl or dictionary differs from the backup"
             );
-            return Err(
-                Failure::new(CONFIG, failure).hint("drop it; the restore then creates it with the saved settings")
-            );
+            return Err(Failure::new(CONFIG, failure)
+                .hint("drop it; the restore then creates it with the saved settings"));
         }
         Ok(TargetState::Empty)
     }
@@ -270,10 +307,14 @@ impl Restore<'_> {
             TargetState::Nothing => {
                 let ttl_s = settings.ttl_max_s().and(settings.ttl_s());
                 let area = placement::area(saved, into);
-                self.client.create_keyspace_in(into.as_str(), settings.with_ttl(ttl_s), area).await?;
+                self.client
+                    .create_keyspace_in(into.as_str(), settings.with_ttl(ttl_s), area)
+                    .await?;
             }
             TargetState::Empty | TargetState::Living => {}
-            TargetState::Begun => note(format_args!("note: continuing the interrupted restore into {into}")),
+            TargetState::Begun => {
+                note(format_args!("note: continuing the interrupted restore into {into}"))
+            }
         }
 
         let keyspace = self.client.keyspace(into.as_str()).await?;
@@ -303,18 +344,29 @@ impl Restore<'_> {
             // Quotas come after the records, because the saved data can exceed them.
             quotas::restore(&saved.quotas, &self.client, into).await?;
             let level = Some(settings.level).filter(|level| !level.is_local());
-            let change = KeyspaceChange { quorum: Some(settings.quorum()), ttl_s: Some(settings.ttl_s()), level };
+            let change = KeyspaceChange {
+                quorum: Some(settings.quorum()),
+                ttl_s: Some(settings.ttl_s()),
+                level,
+            };
             self.client.set_keyspace(into.as_str(), change).await?;
         }
         Ok(finished.lines)
     }
 
     /// Counts the records, and with `--as-new` those that differ from the current data.
-    async fn count(&self, saved: &KeyspaceContent, into: &KeyspaceName) -> Result<(usize, Option<u64>), Failure> {
+    async fn count(
+        &self,
+        saved: &KeyspaceContent,
+        into: &KeyspaceName,
+    ) -> Result<(usize, Option<u64>), Failure> {
         let scratch = tempfile::tempdir_in(scratch_dir()?)?;
         let mut import = None;
         if self.args.as_new {
-            import = Some(self.import(&self.client.keyspace(into.as_str()).await?, &scratch.path().join("ledger"))?);
+            import = Some(self.import(
+                &self.client.keyspace(into.as_str()).await?,
+                &scratch.path().join("ledger"),
+            )?);
         }
 
         let mut records = MergedRecords::start(&self.repository, saved, scratch.path().to_owned());
@@ -372,8 +424,9 @@ fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure>
 
     let head = ["KEYSPACE", "RECORDS", "INTO", "STATE"].map(str::to_owned).to_vec();
     let rows = targets.iter().map(|RestoreTarget { saved, into, there, records, differing }| {
-        let differing = differing
-            .map_or_else(String::new, |count| format!(", {}", plural_as(count, "record differs", "records differ")));
+        let differing = differing.map_or_else(String::new, |count| {
+            format!(", {}", plural_as(count, "record differs", "records differ"))
+        });
         let state = format!("{}{differing}", word(*there));
         vec![saved.name.to_string(), records.to_string(), into.to_string(), state]
     });

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use object_store::memory::InMemory;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use shoal_client::{Conflict, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Value, View};
+use shoal_client::{
+    Conflict, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Value, View,
+};
 use shoal_protocol::id::{KeyspaceId, PARTITIONS_COUNT};
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record;
@@ -45,16 +47,26 @@ impl Rig {
 
     async fn plan(&self, cluster: &str, full: bool) -> Result<Manifest, Failure> {
         let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww));
-        let info =
-            KeyspaceInfo { id: KeyspaceId(self.keyspace), name: KeyspaceName::new("app").unwrap(), spec, area: None };
-        FullSchedule { full, full_every: 7 }.plan(&self.repository, cluster.into(), &[info], self.now()).await
+        let info = KeyspaceInfo {
+            id: KeyspaceId(self.keyspace),
+            name: KeyspaceName::new("app").unwrap(),
+            spec,
+            area: None,
+        };
+        FullSchedule { full, full_every: 7 }
+            .plan(&self.repository, cluster.into(), &[info], self.now())
+            .await
     }
 
     /// Begins a backup in which each partition without a position is empty.
     async fn begin(&self, part_bytes: u64) -> BackupWriter<'_> {
         let latest = self.repository.latest_manifest().await.unwrap();
-        let manifest = self.plan(self.cluster, latest.is_some_and(|it| it.cluster != self.cluster)).await.unwrap();
-        let mut writer = BackupWriter::begin(&self.repository, &self.lock, manifest, part_bytes).await.unwrap();
+        let manifest = self
+            .plan(self.cluster, latest.is_some_and(|it| it.cluster != self.cluster))
+            .await
+            .unwrap();
+        let mut writer =
+            BackupWriter::begin(&self.repository, &self.lock, manifest, part_bytes).await.unwrap();
         for index in 0..PARTITIONS_COUNT {
             if writer.partition(index).position.is_empty() {
                 writer.add(index, progress(RunKind::Whole, "")).await.unwrap();
@@ -77,7 +89,8 @@ impl Rig {
     async fn restored(&self, id: Option<&str>) -> Result<String, Failure> {
         let chain = Chain::read(&self.repository, &self.repository.choose(id).await?, &[]).await?;
         chain.verify(&self.repository).await?;
-        let mut records = MergedRecords::start(&self.repository, &chain.keyspaces[0], std::env::temp_dir());
+        let mut records =
+            MergedRecords::start(&self.repository, &chain.keyspaces[0], std::env::temp_dir());
         let mut lines = String::new();
         while let Some(batch) = records.next().await? {
             lines += str::from_utf8(&batch).unwrap();
@@ -106,7 +119,13 @@ impl Rig {
 fn progress(run: RunKind, lines: &str) -> PartitionProgress {
     let frame = if lines.is_empty() { Vec::new() } else { compress(lines.as_bytes()).unwrap() };
     let counts = RecordCounts { bytes: lines.len() as u64, ..RecordCounts::default() };
-    PartitionProgress { run, frame, counts, position: "some".into(), ..PartitionProgress::default() }
+    PartitionProgress {
+        run,
+        frame,
+        counts,
+        position: "some".into(),
+        ..PartitionProgress::default()
+    }
 }
 
 /// Returns the lines of a key. The names are text that needs escapes, or no text.
@@ -139,7 +158,10 @@ async fn each_backup_of_a_chain_yields_the_newest_records_in_key_order() {
                 present.retain(|key, _| key % 3 != partition);
             }
             for key in (partition..40).step_by(3) {
-                let long = Value::json(format!(r#"{{"n":"{}","deleted":true}}"#, number.to_string().repeat(9_000)));
+                let long = Value::json(format!(
+                    r#"{{"n":"{}","deleted":true}}"#,
+                    number.to_string().repeat(9_000)
+                ));
                 let view = match rng.next_u32() % 12 {
                     0 => View::Register { values: vec![long] },
                     1 => View::Conflict(vec![View::Flag(true), View::Counter(number)]),
@@ -147,7 +169,13 @@ async fn each_backup_of_a_chain_yields_the_newest_records_in_key_order() {
                     _ if run != RunKind::Continued => View::Counter(number),
                     _ => continue,
                 };
-                writer.add(partition as u16, progress(std::mem::take(&mut run), &lines_of(key, &view))).await.unwrap();
+                writer
+                    .add(
+                        partition as u16,
+                        progress(std::mem::take(&mut run), &lines_of(key, &view)),
+                    )
+                    .await
+                    .unwrap();
                 present.insert(key, view);
             }
         }
@@ -169,7 +197,11 @@ async fn an_interrupted_backup_is_not_offered_and_the_next_one_continues_it() {
     rig.back_up(2).await;
     drop(rig.begin_with(3).await);
     assert_eq!(rig.restored(None).await.unwrap(), flags(&[1, 2]));
-    assert_eq!(rig.plan("here", true).await.unwrap().parts().count(), 0, "a full backup continues no incremental one");
+    assert_eq!(
+        rig.plan("here", true).await.unwrap().parts().count(),
+        0,
+        "a full backup continues no incremental one"
+    );
     rig.back_up(4).await;
     assert_eq!(rig.restored(None).await.unwrap(), flags(&[1, 2, 3, 4]));
 }
@@ -190,7 +222,10 @@ async fn a_missing_or_altered_file_breaks_its_backup_and_the_later_ones_of_its_c
                 None => rig.repository.delete(path).await.unwrap(),
             }
             assert!(
-                matches!(rig.verified().await[..], ["complete", "broken"] | ["complete", "broken", "broken"]),
+                matches!(
+                    rig.verified().await[..],
+                    ["complete", "broken"] | ["complete", "broken", "broken"]
+                ),
                 "{path}"
             );
             assert_eq!(rig.restored(None).await.unwrap_err().code(), "damaged");
@@ -249,11 +284,15 @@ async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
     let folders = ["", "backups", "locks", "parts", "parts/000001"].map(|folder| root.join(folder));
     for folder in &folders {
         fs::create_dir_all(folder).unwrap();
-        for name in [&b"Icon\r"[..], b"caf\xe9.txt", b"manifest.json", b"000009", b"000009-notes.json.zst"] {
+        for name in
+            [&b"Icon\r"[..], b"caf\xe9.txt", b"manifest.json", b"000009", b"000009-notes.json.zst"]
+        {
             strays.push(folder.join(OsStr::from_bytes(name)));
             fs::write(strays.last().unwrap(), "{}").unwrap();
         }
-        for (link, target) in [("cycle", "."), ("itself", "itself"), ("dangling", "nowhere"), ("1", "000002")] {
+        for (link, target) in
+            [("cycle", "."), ("itself", "itself"), ("dangling", "nowhere"), ("1", "000002")]
+        {
             symlink(target, folder.join(link)).unwrap();
         }
         fs::DirBuilder::new().mode(0o000).create(folder.join("lost+found")).unwrap();
@@ -265,9 +304,13 @@ async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
         rig.day = day;
         let backup = rig.back_up(key).await;
         for path in [&manifest_path(&backup.id), &backup.keyspaces[0].parts[0].path] {
-            for (from, to) in
-                [(".", " copy."), (".zst", ".zst.bak"), ("/", "/old/"), ("/app", " (1)/app"), ("/", "/._")]
-            {
+            for (from, to) in [
+                (".", " copy."),
+                (".zst", ".zst.bak"),
+                ("/", "/old/"),
+                ("/app", " (1)/app"),
+                ("/", "/._"),
+            ] {
                 let copy = root.join(path.replacen(from, to, 1));
                 if !copy.exists() {
                     fs::create_dir_all(copy.parent().unwrap()).unwrap();
@@ -303,7 +346,8 @@ async fn a_backup_that_has_lost_a_part_or_its_parent_is_not_published() {
 }
 
 #[tokio::test]
-async fn a_new_keyspace_of_the_same_name_inherits_nothing_and_another_cluster_needs_a_full_backup() {
+async fn a_new_keyspace_of_the_same_name_inherits_nothing_and_another_cluster_needs_a_full_backup()
+{
     let mut rig = Rig::new().await;
     rig.back_up(1).await;
     rig.keyspace += 1;
@@ -317,7 +361,13 @@ async fn a_new_keyspace_of_the_same_name_inherits_nothing_and_another_cluster_ne
 async fn a_key_that_was_left_out_is_reported_and_the_next_backup_looks_for_it() {
     let rig = Rig::new().await;
     let mut writer = rig.begin(1).await;
-    writer.add(0, PartitionProgress { left_out: vec!["large".into()], ..progress(RunKind::Whole, "") }).await.unwrap();
+    writer
+        .add(
+            0,
+            PartitionProgress { left_out: vec!["large".into()], ..progress(RunKind::Whole, "") },
+        )
+        .await
+        .unwrap();
     writer.add(0, progress(RunKind::Continued, &flags(&[1]))).await.unwrap();
     let id = writer.publish(rig.now()).await.unwrap().id;
 
@@ -345,7 +395,11 @@ async fn pruning_deletes_whole_chains_and_spares_a_running_backup() {
     assert_eq!(rig.prune(1, None).await, [3, 4]);
     running.publish(rig.now()).await.unwrap();
     assert_eq!(rig.restored(None).await.unwrap(), flags(&[5, 6, 7]));
-    assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 4, "three parts and the user's file");
+    assert_eq!(
+        rig.repository.list(PARTS).await.unwrap().len(),
+        4,
+        "three parts and the user's file"
+    );
 }
 
 #[tokio::test]
@@ -371,7 +425,10 @@ async fn backups_of_another_cluster_are_pruned_only_on_request() {
     }
     assert_eq!(rig.prune(2, None).await, [2]);
     assert_eq!(rig.verified().await, ["complete"; 4]);
-    assert_eq!(rig.prune_by(Retention { keep_full: 1, keep_days: None, other_clusters: true }).await, [1, 3, 4]);
+    assert_eq!(
+        rig.prune_by(Retention { keep_full: 1, keep_days: None, other_clusters: true }).await,
+        [1, 3, 4]
+    );
     assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 1);
 }
 
@@ -381,7 +438,10 @@ async fn a_broken_full_backup_does_not_replace_an_intact_one() {
     rig.back_up(1).await;
     rig.day = 7;
     rig.repository.put(&manifest_path(&rig.back_up(2).await.id), Vec::new()).await.unwrap();
-    assert_eq!((rig.prune(1, None).await.len(), rig.repository.list(PARTS).await.unwrap().len()), (0, 2));
+    assert_eq!(
+        (rig.prune(1, None).await.len(), rig.repository.list(PARTS).await.unwrap().len()),
+        (0, 2)
+    );
     assert_eq!(rig.plan("there", false).await.unwrap_err().code(), "backup");
 
     let part = rig.back_up(3).await.keyspaces[0].parts.remove(0);

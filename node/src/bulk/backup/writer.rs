@@ -82,7 +82,9 @@ impl<'a> BackupWriter<'a> {
     /// Makes a keyspace the current one. Returns false if it was left out.
     pub(super) fn select(&mut self, id: KeyspaceId) -> bool {
         let id = id.to_string();
-        let Some(index) = self.manifest.keyspaces.iter().position(|saved| saved.id == id) else { return false };
+        let Some(index) = self.manifest.keyspaces.iter().position(|saved| saved.id == id) else {
+            return false;
+        };
         self.keyspace = index;
         true
     }
@@ -92,7 +94,11 @@ impl<'a> BackupWriter<'a> {
         &self.manifest.keyspaces[self.keyspace].partitions[usize::from(index)]
     }
 
-    pub(super) async fn add(&mut self, index: u16, progress: PartitionProgress) -> Result<(), Failure> {
+    pub(super) async fn add(
+        &mut self,
+        index: u16,
+        progress: PartitionProgress,
+    ) -> Result<(), Failure> {
         let PartitionProgress { run, frame, counts, position, cursor, left_out } = progress;
         let saved = &mut self.manifest.keyspaces[self.keyspace];
         let partition = &mut saved.partitions[usize::from(index)];
@@ -126,7 +132,8 @@ impl<'a> BackupWriter<'a> {
     /// Adds a keyspace as the current one. It replaces a dropped one of the same name.
     pub(super) fn add_keyspace(&mut self, saved: Saved) {
         self.keyspace = self.manifest.keyspaces.partition_point(|other| other.name < saved.name);
-        if self.manifest.keyspaces.get(self.keyspace).is_some_and(|other| other.name == saved.name) {
+        if self.manifest.keyspaces.get(self.keyspace).is_some_and(|other| other.name == saved.name)
+        {
             self.leave_out_keyspace();
         }
         self.manifest.keyspaces.insert(self.keyspace, saved);
@@ -164,8 +171,17 @@ impl<'a> BackupWriter<'a> {
         }
         let keyspaces = self.manifest.keyspaces.iter_mut().zip(&mut self.parts);
         for (saved, bytes) in keyspaces.filter(|(_, bytes)| !bytes.is_empty()) {
-            let path = format!("{PARTS}/{:06}/{}.{}.ndjson.zst", self.manifest.id.number, saved.name, unique_name()?);
-            let part = Part { path, stored_bytes: bytes.len() as u64, blake3: blake3::hash(bytes).to_string() };
+            let path = format!(
+                "{PARTS}/{:06}/{}.{}.ndjson.zst",
+                self.manifest.id.number,
+                saved.name,
+                unique_name()?
+            );
+            let part = Part {
+                path,
+                stored_bytes: bytes.len() as u64,
+                blake3: blake3::hash(bytes).to_string(),
+            };
             // The bytes stay until they are stored: the backup goes on if a dropped keyspace cancels this call.
             self.repository.put(&part.path, bytes.clone()).await?;
             *bytes = Vec::new();

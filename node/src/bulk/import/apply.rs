@@ -74,7 +74,12 @@ struct PendingLine {
 }
 
 impl<'a> Applier<'a> {
-    pub(super) fn new(connect: &'a Connect, client: Client, keyspace: Keyspace, ledger: Ledger) -> Self {
+    pub(super) fn new(
+        connect: &'a Connect,
+        client: Client,
+        keyspace: Keyspace,
+        ledger: Ledger,
+    ) -> Self {
         Self {
             connect,
             client,
@@ -109,7 +114,10 @@ impl<'a> Applier<'a> {
     ///
     /// # Errors
     /// The cluster did not respond for `RETRY_FOR`, or an error would affect other lines as well.
-    pub(super) async fn apply(&self, chunk: LineChunk) -> Result<(ImportProgress, Vec<LineOutcome>), Failure> {
+    pub(super) async fn apply(
+        &self,
+        chunk: LineChunk,
+    ) -> Result<(ImportProgress, Vec<LineOutcome>), Failure> {
         let mut outcomes = chunk.outcomes;
         let open = self.open(chunk.lines, &mut outcomes);
         let (mut unchecked, open): (Vec<_>, Vec<_>) =
@@ -181,7 +189,9 @@ impl<'a> Applier<'a> {
                 match tried {
                     Tried::Done(effect) => outcomes.extend(open.line.outcomes(Ok(effect))),
                     Tried::Bad(why) => refused.push((open, why)),
-                    Tried::Beyond(why) => refused.push((PendingLine { is_beyond: true, ..open }, why)),
+                    Tried::Beyond(why) => {
+                        refused.push((PendingLine { is_beyond: true, ..open }, why))
+                    }
                     Tried::Again(error) => {
                         reason = Some(error);
                         left.push(open);
@@ -208,7 +218,9 @@ impl<'a> Applier<'a> {
         let now = if self.without_expiry { self.saved_at } else { self.client.time() };
         let conflict = self.keyspace.info().spec.conflict();
         let without_expiry = self.without_expiry;
-        for expired in open.extract_if(.., |one| !expiry::prune(&mut one.line.record, conflict, now, without_expiry)) {
+        for expired in open.extract_if(.., |one| {
+            !expiry::prune(&mut one.line.record, conflict, now, without_expiry)
+        }) {
             outcomes.extend(expired.line.outcomes(Ok(LineEffect::Expired)));
         }
     }
@@ -225,8 +237,12 @@ impl<'a> Applier<'a> {
         }
         for (open, response) in open.iter().zip(send(batch).await?) {
             let BatchResponse::Read(there) = response? else { continue };
-            let steps =
-                steps(&open.line.record.view, there.view(), self.keyspace.info().spec.conflict(), self.counters);
+            let steps = steps(
+                &open.line.record.view,
+                there.view(),
+                self.keyspace.info().spec.conflict(),
+                self.counters,
+            );
             count += u64::from(steps.is_ok_and(|steps| steps.is_empty()).not());
         }
         Ok(count)
@@ -237,16 +253,22 @@ impl<'a> Applier<'a> {
         let mut open = Vec::new();
         for mut line in lines {
             if self.values == ValuesAs::Documents
-                && let Err(why) = documents::of(&line.record.view).map(|document| line.record.view = document)
+                && let Err(why) =
+                    documents::of(&line.record.view).map(|document| line.record.view = document)
             {
                 refused.extend(line.outcomes(Err(why)));
                 continue;
             }
             let is_blind = is_blind(&line.record.view, self.keyspace.info().spec.conflict());
             match self.key(&line.record) {
-                Ok((key, place)) => {
-                    open.push(PendingLine { line, key, place, is_blind, is_beyond: false, omits_hidden: false })
-                }
+                Ok((key, place)) => open.push(PendingLine {
+                    line,
+                    key,
+                    place,
+                    is_blind,
+                    is_beyond: false,
+                    omits_hidden: false,
+                }),
                 Err(error) => refused.extend(line.outcomes(Err(coded(&error)))),
             }
         }
@@ -255,7 +277,9 @@ impl<'a> Applier<'a> {
 
     fn key(&self, record: &JsonRecord) -> Result<(Key, Place), Error> {
         let key = match &record.collection {
-            Some(collection) => self.keyspace.collection(collection.clone())?.key(record.key.clone())?,
+            Some(collection) => {
+                self.keyspace.collection(collection.clone())?.key(record.key.clone())?
+            }
             None => self.keyspace.key(record.key.clone())?,
         };
         let place = key.address().place(self.keyspace.info().id);
@@ -267,7 +291,8 @@ impl<'a> Applier<'a> {
         let conflict = match self.keyspace.info().spec.kind {
             KeyspaceKind::Merging { conflict, .. } => conflict,
             KeyspaceKind::Consistent => {
-                let puts = lines.iter().map(|open| put_versioned(open, self.condition, self.is_restore));
+                let puts =
+                    lines.iter().map(|open| put_versioned(open, self.condition, self.is_restore));
                 return join_all(puts).await.into_iter().collect();
             }
         };
@@ -277,8 +302,15 @@ impl<'a> Applier<'a> {
         let there = |at: usize| snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
 
         let mut stages = BTreeMap::<u32, Vec<(usize, ImportStep<'_>)>>::new();
-        for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
-            let mut steps = self.values.record_steps(&open.line.record, there(at), conflict, open.line.counters);
+        for (at, open) in
+            lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>()
+        {
+            let mut steps = self.values.record_steps(
+                &open.line.record,
+                there(at),
+                conflict,
+                open.line.counters,
+            );
             if self.values == ValuesAs::Siblings {
                 let read = snapshots[at].as_ref().filter(|_| !conflict.is_lww());
                 let has_edits = |path: &[String]| read.is_some_and(|read| read.has_edits(path));
@@ -287,7 +319,9 @@ impl<'a> Applier<'a> {
             match steps {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
                 Ok(steps) => {
-                    for step in steps.into_iter().filter(|step| !(step.is_hidden && open.omits_hidden)) {
+                    for step in
+                        steps.into_iter().filter(|step| !(step.is_hidden && open.omits_hidden))
+                    {
                         stages.entry(step.stage).or_default().push((at, step));
                     }
                 }
@@ -301,14 +335,18 @@ impl<'a> Applier<'a> {
             for (at, step) in steps {
                 match step.count_index {
                     None => batched.push((at, step)),
-                    Some(index) => counts.push(CountStep { at, id: lines[at].line.count_id(index), step }),
+                    Some(index) => {
+                        counts.push(CountStep { at, id: lines[at].line.count_id(index), step })
+                    }
                 }
             }
 
             // The operations of a line can be far larger than the line, so only those of one request are built at a time.
             for some in batched.chunks(BATCH_COUNT_MAX) {
-                let some: Vec<_> =
-                    some.iter().filter(|(at, _)| !tried[*at].as_ref().is_some_and(Tried::is_refused)).collect();
+                let some: Vec<_> = some
+                    .iter()
+                    .filter(|(at, _)| !tried[*at].as_ref().is_some_and(Tried::is_refused))
+                    .collect();
                 let mut batch = client.batch();
                 for (at, step) in &some {
                     add(&mut batch, &lines[*at].key, snapshots[*at].as_ref(), step.operation());
@@ -320,7 +358,8 @@ impl<'a> Applier<'a> {
             self.count(client, lines, counts, &mut tried).await?;
         }
 
-        let may_exceed = |at: usize| self.has_records && exceeds_alone(&lines[at].line.record.view, there(at));
+        let may_exceed =
+            |at: usize| self.has_records && exceeds_alone(&lines[at].line.record.view, there(at));
         let results = tried.into_iter().enumerate().map(|(at, tried)| match tried {
             Some(Tried::Beyond(why)) if !may_exceed(at) => Tried::Bad(why),
             Some(tried) => tried,
@@ -331,7 +370,11 @@ impl<'a> Applier<'a> {
     }
 
     /// Reads the keys of the lines that are not blind. Without a quorum, a weak import takes what one replica has.
-    async fn read(&self, lines: &[PendingLine], tried: &mut [Option<Tried>]) -> Result<Vec<Option<Snapshot>>, Failure> {
+    async fn read(
+        &self,
+        lines: &[PendingLine],
+        tried: &mut [Option<Tried>],
+    ) -> Result<Vec<Option<Snapshot>>, Failure> {
         let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
         let to_read: Vec<usize> = (0..lines.len()).filter(|at| !lines[*at].is_blind).collect();
         let mut batch = self.client.batch();
@@ -341,7 +384,10 @@ impl<'a> Applier<'a> {
         let is_weak = self.w.is_some() && self.keyspace.info().spec.is_relaxed_write(self.w, None);
         let (failed, mut responses): (Vec<_>, Vec<_>) =
             to_read.into_iter().zip(send(batch).await?).partition(|(_, response)| {
-                is_weak && response.as_ref().is_err_and(|error| matches!(error.code(), "unavailable" | "timeout"))
+                is_weak
+                    && response
+                        .as_ref()
+                        .is_err_and(|error| matches!(error.code(), "unavailable" | "timeout"))
             });
 
         let mut batch = self.client.batch();
@@ -373,7 +419,11 @@ pub(super) fn versioned_value(record: &JsonRecord) -> Result<&shoal_client::Valu
 }
 
 /// Writes the value of a line into a consistent keyspace.
-async fn put_versioned(open: &PendingLine, condition: Condition, is_restore: bool) -> Result<Tried, Failure> {
+async fn put_versioned(
+    open: &PendingLine,
+    condition: Condition,
+    is_restore: bool,
+) -> Result<Tried, Failure> {
     let value = match versioned_value(&open.line.record) {
         Ok(value) => value,
         Err(reason) => return Ok(Tried::Bad(reason)),
@@ -408,9 +458,7 @@ async fn send(batch: Batch) -> Result<Vec<Result<BatchResponse, Error>>, Failure
     }
 }
 
-const SEVERAL_TYPES: &str =
-    "error[forbidden]: only the last of several types was written; the others need the grant `admin:*`";
-const BEYOND_LIMITS: &str =
-    "error[limit]: the record exceeds the limits of a key; writing all of it needs the grant `admin:*`";
+const SEVERAL_TYPES: &str = "error[forbidden]: only the last of several types was written; the others need the grant `admin:*`";
+const BEYOND_LIMITS: &str = "error[limit]: the record exceeds the limits of a key; writing all of it needs the grant `admin:*`";
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_LONGEST: Duration = Duration::from_secs(5);

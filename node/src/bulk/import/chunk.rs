@@ -36,7 +36,12 @@ pub(super) struct ValidLine {
 
 impl ValidLine {
     pub(super) fn count_id(&self, index: u32) -> CountId {
-        CountId { line: *self.numbers.start(), hash: self.hash, index, sets: self.counters == Counters::Set }
+        CountId {
+            line: *self.numbers.start(),
+            hash: self.hash,
+            index,
+            sets: self.counters == Counters::Set,
+        }
     }
 
     /// Returns whether a line follows this one directly, and has another type of the same key.
@@ -60,7 +65,10 @@ impl ValidLine {
         self.record.view = View::Conflict(views);
     }
 
-    pub(super) fn outcomes(&self, outcome: Result<LineEffect, String>) -> impl Iterator<Item = LineOutcome> {
+    pub(super) fn outcomes(
+        &self,
+        outcome: Result<LineEffect, String>,
+    ) -> impl Iterator<Item = LineOutcome> {
         self.numbers.clone().map(move |number| (number, outcome.clone()))
     }
 }
@@ -101,7 +109,8 @@ mod tests {
 
     #[test]
     fn the_counters_of_a_key_share_rounds_of_a_bounded_size() {
-        let sizes = |lines: Vec<usize>| Vec::from_iter(rounds(&lines, |line| *line).iter().map(Vec::len));
+        let sizes =
+            |lines: Vec<usize>| Vec::from_iter(rounds(&lines, |line| *line).iter().map(Vec::len));
         assert_eq!(sizes([&[0; 70][..], &[1; 3]].concat()), [35, 32, 6]);
         assert_eq!(sizes((0..1_500).map(|count| count / 3).collect()), [1_000, 500]);
     }

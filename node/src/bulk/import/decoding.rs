@@ -12,7 +12,9 @@ pub(super) fn text(input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     let (head, input) = peek(input)?;
     let input: Box<dyn Read> = match head[..] {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(input)),
-        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Box::new(zstd::Decoder::new(input)?),
+        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
+            Box::new(zstd::Decoder::new(input)?)
+        }
         _ => input,
     };
 
@@ -22,10 +24,14 @@ pub(super) fn text(input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
         [0xff, 0xfe, ..] => (2, Some(u16::from_le_bytes)),
         [0xfe, 0xff, ..] => (2, Some(u16::from_be_bytes)),
         [b'P', b'K', 3, 4] => {
-            return Err(invalid("this is a zip archive or a spreadsheet; unpack it, or save it as CSV"));
+            return Err(invalid(
+                "this is a zip archive or a spreadsheet; unpack it, or save it as CSV",
+            ));
         }
         [0, ..] | [_, 0, ..] => {
-            return Err(invalid("this is not text, or UTF-16 without a byte order mark; convert it to UTF-8"));
+            return Err(invalid(
+                "this is not text, or UTF-16 without a byte order mark; convert it to UTF-8",
+            ));
         }
         _ => (0, None),
     };
@@ -77,15 +83,20 @@ fn utf16(mut input: impl Read, unit: Utf16Unit) -> impl FnMut() -> io::Result<Op
     move || {
         let read = input.read(&mut buffer)?;
         if read == 0 {
-            return if bytes.is_empty() { Ok(None) } else { Err(invalid("the UTF-16 text ends inside a character")) };
+            return if bytes.is_empty() {
+                Ok(None)
+            } else {
+                Err(invalid("the UTF-16 text ends inside a character"))
+            };
         }
         bytes.extend_from_slice(&buffer[..read]);
         let mut units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
         // The first half of a surrogate pair waits for the second.
         units.pop_if(|last| (0xd800..0xdc00).contains(last));
         bytes.drain(..2 * units.len());
-        let text = String::from_utf16(&units)
-            .map_err(|_| invalid("invalid UTF-16 after a byte order mark; convert the file to UTF-8"))?;
+        let text = String::from_utf16(&units).map_err(|_| {
+            invalid("invalid UTF-16 after a byte order mark; convert the file to UTF-8")
+        })?;
         Ok(Some(text.into_bytes()))
     }
 }
@@ -100,7 +111,9 @@ mod tests {
     /// Decodes bytes that arrive one by one.
     fn decoded(bytes: &[u8]) -> io::Result<String> {
         let mut bytes = std::collections::VecDeque::from(bytes.to_vec());
-        io::read_to_string(text(Box::new(pieces(move || Ok(bytes.pop_front().map(|byte| vec![byte])))))?)
+        io::read_to_string(text(Box::new(pieces(move || {
+            Ok(bytes.pop_front().map(|byte| vec![byte]))
+        })))?)
     }
 
     #[test]

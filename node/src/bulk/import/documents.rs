@@ -20,9 +20,10 @@ pub(super) fn of(record: &View) -> Result<View, String> {
 pub(super) fn plain_fields_count(view: &View) -> Option<usize> {
     match view {
         View::Register { values } => (values.len() == 1).then_some(1),
-        View::Map(fields) => {
-            fields.iter().map(|(_, views)| if let [one] = &views[..] { plain_fields_count(one) } else { None }).sum()
-        }
+        View::Map(fields) => fields
+            .iter()
+            .map(|(_, views)| if let [one] = &views[..] { plain_fields_count(one) } else { None })
+            .sum(),
         View::Absent | View::Flag(_) | View::Set(_) | View::Counter(_) | View::Conflict(_) => None,
     }
 }
@@ -30,7 +31,9 @@ pub(super) fn plain_fields_count(view: &View) -> Option<usize> {
 /// Converts a view inside of `depth` maps. A field with several types stays as it is, because it cannot have two maps.
 fn split(view: &View, depth: usize) -> View {
     if let View::Map(fields) = view {
-        let each = |views: &[View]| if let [one] = views { vec![split(one, depth + 1)] } else { views.to_vec() };
+        let each = |views: &[View]| {
+            if let [one] = views { vec![split(one, depth + 1)] } else { views.to_vec() }
+        };
         return View::Map(fields.iter().map(|(name, views)| (name.clone(), each(views))).collect());
     }
     if let View::Register { values } = view
@@ -40,7 +43,8 @@ fn split(view: &View, depth: usize) -> View {
         && (depth == 0 || !members.is_empty() && depth < DEPTH_MAX)
     {
         let fields = members.into_iter().map(|(name, json)| {
-            let values = vec![Value { expires_at: *expires_at, ..Value::json(json.get().to_owned()) }];
+            let values =
+                vec![Value { expires_at: *expires_at, ..Value::json(json.get().to_owned()) }];
             (name, vec![split(&View::Register { values }, depth + 1)])
         });
         return View::Map(fields.collect());

@@ -8,11 +8,19 @@ use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 
 /// Applies `keep_live` to a record. A live document outlasts its values, and under `delete_wins` they end with it.
-pub(super) fn prune(record: &mut JsonRecord, conflict: Conflict, now: WallTime, without_expiry: bool) -> bool {
+pub(super) fn prune(
+    record: &mut JsonRecord,
+    conflict: Conflict,
+    now: WallTime,
+    without_expiry: bool,
+) -> bool {
     if record.lifetime.is_none() {
         return keep_live(&mut record.view, now, without_expiry);
     }
-    let has_ended = record.lifetime.take_if(|lifetime| lifetime.expires_at.is_some_and(|at| at <= now)).is_some();
+    let has_ended = record
+        .lifetime
+        .take_if(|lifetime| lifetime.expires_at.is_some_and(|at| at <= now))
+        .is_some();
     if let Some(lifetime) = &mut record.lifetime {
         lifetime.expires_at.take_if(|_| without_expiry);
     }
@@ -26,7 +34,8 @@ pub(super) fn prune(record: &mut JsonRecord, conflict: Conflict, now: WallTime, 
     if !has_ended && !matches!(views.last(), Some(View::Map(_))) {
         views.push(View::Map(SortedMap::new()));
     }
-    record.view = if views.len() > 1 { View::Conflict(views) } else { views.pop().unwrap_or(View::Absent) };
+    record.view =
+        if views.len() > 1 { View::Conflict(views) } else { views.pop().unwrap_or(View::Absent) };
     record.view != View::Absent
 }
 
@@ -76,10 +85,15 @@ mod tests {
     #[test]
     fn expired_siblings_and_fields_are_left_out_and_the_others_can_lose_their_expiry() {
         let map = |ends: &[Option<u64>]| {
-            let values = ends.iter().map(|end| Value { expires_at: end.map(WallTime), ..Value::json("1") }).collect();
+            let values = ends
+                .iter()
+                .map(|end| Value { expires_at: end.map(WallTime), ..Value::json("1") })
+                .collect();
             View::Map([("f".to_owned(), vec![View::Register { values }])].into())
         };
-        let live = |mut view, without_expiry| keep_live(&mut view, WallTime(5), without_expiry).then_some(view);
+        let live = |mut view, without_expiry| {
+            keep_live(&mut view, WallTime(5), without_expiry).then_some(view)
+        };
         assert_eq!(live(map(&[Some(5), Some(6), None]), false), Some(map(&[Some(6), None])));
         assert_eq!(live(map(&[Some(5)]), false), None);
         assert_eq!(live(map(&[Some(5), Some(6)]), true), Some(map(&[None])));
@@ -102,7 +116,13 @@ mod tests {
         };
         assert_eq!(live(record(Some(5), None), Conflict::DeleteWins, false), None);
         assert_eq!(live(record(Some(5), None), Conflict::Lww, false).unwrap().lifetime, None);
-        assert_eq!(live(record(None, Some(5)), Conflict::Lww, false).unwrap().view, View::Map(SortedMap::new()));
-        assert_eq!(live(record(Some(6), Some(6)), Conflict::DeleteWins, true), Some(record(None, None)));
+        assert_eq!(
+            live(record(None, Some(5)), Conflict::Lww, false).unwrap().view,
+            View::Map(SortedMap::new())
+        );
+        assert_eq!(
+            live(record(Some(6), Some(6)), Conflict::DeleteWins, true),
+            Some(record(None, None))
+        );
     }
 }

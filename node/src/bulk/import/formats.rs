@@ -73,7 +73,8 @@ pub(super) struct LineForm {
 
 impl LineForm {
     /// Lines as `shoal export` prints them.
-    pub(super) const RECORDS: Self = Self { parse: |line| JsonRecord::parse(line).map(Some), unit: "line" };
+    pub(super) const RECORDS: Self =
+        Self { parse: |line| JsonRecord::parse(line).map(Some), unit: "line" };
 
     const fn converted(unit: &'static str) -> Self {
         let parse = |line: &str| match line.strip_prefix(REFUSED) {
@@ -91,13 +92,17 @@ type InputRow = (u64, Result<Option<String>, String>);
 type RowSource = Box<dyn FnMut() -> io::Result<Option<InputRow>>>;
 
 /// Returns the lines for a text.
-pub(super) fn lines(text: Box<dyn Read>, options: &FormatOptions) -> io::Result<(Box<dyn Read>, LineForm)> {
+pub(super) fn lines(
+    text: Box<dyn Read>,
+    options: &FormatOptions,
+) -> io::Result<(Box<dyn Read>, LineForm)> {
     let mut text = BufReader::new(text);
     (0..options.skip_lines).try_for_each(|_| text.skip_until(b'\n').map(drop))?;
     let mut head = vec![b'\n'; options.skip_lines.into()];
     while head.trim_ascii().is_empty()
         && text.by_ref().take(HEAD_BYTES - head.len() as u64).read_until(b'\n', &mut head)? > 0
-    {}
+    {
+    }
     let first = String::from_utf8_lossy(head.trim_ascii()).into_owned();
     let format = options.format.unwrap_or_else(|| guess(&first, options));
     let is_table = matches!(format, InputFormat::Csv | InputFormat::Tsv);
@@ -121,7 +126,11 @@ fn guess(first: &str, options: &FormatOptions) -> InputFormat {
     if options.table != TableOptions::default() {
         InputFormat::Csv
     } else if first.starts_with('{') {
-        if first == "{" || (has_keys && is_unfinished(first)) { InputFormat::Json } else { InputFormat::Ndjson }
+        if first == "{" || (has_keys && is_unfinished(first)) {
+            InputFormat::Json
+        } else {
+            InputFormat::Ndjson
+        }
     } else if first.starts_with('[') || options.rows.is_some() {
         InputFormat::Json
     } else if first.contains(table::DELIMITERS) || has_keys {
@@ -151,7 +160,8 @@ fn json_lines(
         check_is_record(&first_row(head, &path).unwrap_or_default())?;
         return Ok((Box::new(text), LineForm::RECORDS));
     }
-    let mut rows = if is_by_line { objects_by_line(text) } else { JsonRows::new(text, path).into_source() };
+    let mut rows =
+        if is_by_line { objects_by_line(text) } else { JsonRows::new(text, path).into_source() };
     if format == InputFormat::Couchdb {
         rows = couchdb::documents(rows);
     }
@@ -189,13 +199,19 @@ fn recognize_dump(head: &[u8], options: &FormatOptions) -> (Option<InputFormat>,
     let may_be_typed = options.format.is_none_or(|format| format == InputFormat::Dynamodb);
     let names = json_rows::first_names(head);
     let has_rows = |name: &&str| json_rows::is_nested(head, name);
-    let is_plain = |path: &str| first_row(head, &path_steps(path)).is_some_and(|row| dynamodb::plain(&row).is_err());
-    let items = dynamodb::rows_member(&names).filter(has_rows).filter(|path| may_be_typed && !is_plain(path));
+    let is_plain = |path: &str| {
+        first_row(head, &path_steps(path)).is_some_and(|row| dynamodb::plain(&row).is_err())
+    };
+    let items = dynamodb::rows_member(&names)
+        .filter(has_rows)
+        .filter(|path| may_be_typed && !is_plain(path));
     let documents = couchdb::rows_member(&names).filter(has_rows);
     let path = path_steps(options.rows.as_deref().or(items).or(documents).unwrap_or_default());
 
     let (is_typed, is_couchdb) = match first_row(head, &path) {
-        Some(row) => (dynamodb::plain(&row).is_ok_and(|row| row != "{}"), couchdb::recognizes(&row)),
+        Some(row) => {
+            (dynamodb::plain(&row).is_ok_and(|row| row != "{}"), couchdb::recognizes(&row))
+        }
         None => (items.is_some(), documents.is_some()),
     };
     // Even with `--format json`, a deleted document must not become a key.
@@ -212,7 +228,17 @@ fn first_row(head: &[u8], path: &[String]) -> Option<String> {
 fn check_is_record(first: &str) -> io::Result<()> {
     let Ok(ObjectMembers(members)) = serde_json::from_str(first) else { return Ok(()) };
     let names = || members.iter().map(|(name, _)| name.as_str());
-    let known = ["collection", "key", "type", "value", "values", "document", "context", "version", "lifetime"];
+    let known = [
+        "collection",
+        "key",
+        "type",
+        "value",
+        "values",
+        "document",
+        "context",
+        "version",
+        "lifetime",
+    ];
     if names().all(|name| known.contains(&name)) {
         return Ok(());
     }
@@ -232,7 +258,8 @@ fn numbered(mut next: RowSource) -> Box<dyn Read> {
     Box::new(pieces(move || {
         let Some((number, record)) = next()? else { return Ok(None) };
         let record = record.map(|record| record.unwrap_or_else(|| OBSOLETE.to_owned()));
-        let line = record.unwrap_or_else(|reason| format!("{REFUSED}{}", reason.replace('\n', " ")));
+        let line =
+            record.unwrap_or_else(|reason| format!("{REFUSED}{}", reason.replace('\n', " ")));
         let gap = "\n".repeat(number.saturating_sub(lines_count + 1) as usize);
         lines_count = number.max(lines_count + 1);
         Ok(Some(format!("{gap}{line}\n").into_bytes()))

@@ -27,7 +27,11 @@ pub(super) struct Input {
 impl Input {
     /// Opens the input, to read it once as it arrives.
     pub(super) fn stream(args: &Args) -> Result<Self, Failure> {
-        Self::of(open_file(args)?.map_or_else(|| Box::new(io::stdin()) as Box<dyn Read>, |file| Box::new(file)), args)
+        Self::of(
+            open_file(args)?
+                .map_or_else(|| Box::new(io::stdin()) as Box<dyn Read>, |file| Box::new(file)),
+            args,
+        )
     }
 
     /// Opens the input, and returns the file for its progress. A stream is first copied to its end, because that file is
@@ -38,10 +42,13 @@ impl Input {
         }
 
         let elsewhere = |failure: Failure| {
-            failure.hint("the import keeps its progress there; set XDG_STATE_HOME, or use --resume FILE")
+            failure.hint(
+                "the import keeps its progress there; set XDG_STATE_HOME, or use --resume FILE",
+            )
         };
         let imports = state_dir().map_err(elsewhere)?.join("imports");
-        private_files::make_directory(&imports).map_err(|error| elsewhere(Failure::file(&imports, &error)))?;
+        private_files::make_directory(&imports)
+            .map_err(|error| elsewhere(Failure::file(&imports, &error)))?;
         let mut file = match open_file(args)? {
             Some(file) if file.metadata()?.is_file() => file,
             Some(mut stream) => kept(&mut stream, &imports)?,
@@ -78,7 +85,11 @@ fn open_file(args: &Args) -> Result<Option<File>, Failure> {
 }
 
 fn unreadable(args: &Args, error: &io::Error) -> Failure {
-    if error.raw_os_error().is_some() { Failure::file(&args.file, error) } else { Failure::new(INPUT, error) }
+    if error.raw_os_error().is_some() {
+        Failure::file(&args.file, error)
+    } else {
+        Failure::new(INPUT, error)
+    }
 }
 
 /// Copies a stream into an unnamed file that disappears with this process.

@@ -100,7 +100,9 @@ impl Ledger {
             Err(TryLockError::WouldBlock) => {
                 return Err(Failure::file(
                     path,
-                    &io::Error::other("another process is running the same import; wait for it, or stop it"),
+                    &io::Error::other(
+                        "another process is running the same import; wait for it, or stop it",
+                    ),
                 ));
             }
             Err(TryLockError::Error(error)) => return Err(Failure::file(path, &error)),
@@ -109,7 +111,8 @@ impl Ledger {
         // Replay the complete entries.
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(|error| Failure::file(path, &error))?;
-        let mut ledger = Self { path: path.to_owned(), file, counted: BTreeMap::new(), progress: None };
+        let mut ledger =
+            Self { path: path.to_owned(), file, counted: BTreeMap::new(), progress: None };
         let mut valid = 0;
         while let Some((entry, length)) = entry_at(&bytes[valid..]) {
             ledger.learn(entry, (valid == 0).then_some(scope)).ok_or_else(|| another(path))?;
@@ -120,7 +123,8 @@ impl Ledger {
         }
 
         // Cut off an incomplete last entry.
-        let cut = ledger.file.set_len(valid as u64).and_then(|()| ledger.file.seek(SeekFrom::End(0)));
+        let cut =
+            ledger.file.set_len(valid as u64).and_then(|()| ledger.file.seek(SeekFrom::End(0)));
         cut.map_err(|error| Failure::file(path, &error))?;
         if valid == 0 {
             ledger.write(&[LedgerEntry::Head { version: VERSION, scope: scope.to_owned() }])?;
@@ -143,9 +147,14 @@ impl Ledger {
     }
 
     /// Stores operations before they are sent.
-    pub(super) fn bind(&mut self, operations: Vec<(CountId, BoundOperation)>) -> Result<(), Failure> {
-        let entries: Vec<_> =
-            operations.into_iter().map(|(id, bound)| LedgerEntry::Bound(id, Box::new(bound))).collect();
+    pub(super) fn bind(
+        &mut self,
+        operations: Vec<(CountId, BoundOperation)>,
+    ) -> Result<(), Failure> {
+        let entries: Vec<_> = operations
+            .into_iter()
+            .map(|(id, bound)| LedgerEntry::Bound(id, Box::new(bound)))
+            .collect();
         self.write(&entries)?;
         for entry in entries {
             self.learn(entry, None);
@@ -198,7 +207,9 @@ impl Ledger {
             (LedgerEntry::Refused(id), None) => _ = self.counted.remove(&id),
             (LedgerEntry::Settled(progress), None) => self.progress = Some(progress),
             (LedgerEntry::Finished, None) => self.progress = None,
-            (LedgerEntry::Cleared, None) => self.counted.retain(|id, counted| !id.sets || *counted != Counted::Done),
+            (LedgerEntry::Cleared, None) => {
+                self.counted.retain(|id, counted| !id.sets || *counted != Counted::Done)
+            }
         }
         Some(())
     }
@@ -208,11 +219,16 @@ impl Ledger {
         let mut bytes = Vec::new();
         for entry in entries {
             let entry_bytes = codec::encode(entry);
-            bytes.extend_from_slice(&u32::try_from(entry_bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
+            bytes.extend_from_slice(
+                &u32::try_from(entry_bytes.len()).unwrap_or(u32::MAX).to_be_bytes(),
+            );
             bytes.extend_from_slice(&entry_bytes);
         }
-        let must_last = entries.iter().any(|entry| matches!(entry, LedgerEntry::Head { .. } | LedgerEntry::Bound(..)));
-        let written = file.write_all(&bytes).and_then(|()| if must_last { file.sync_data() } else { Ok(()) });
+        let must_last = entries
+            .iter()
+            .any(|entry| matches!(entry, LedgerEntry::Head { .. } | LedgerEntry::Bound(..)));
+        let written =
+            file.write_all(&bytes).and_then(|()| if must_last { file.sync_data() } else { Ok(()) });
         written.map_err(|error| Failure::file(path, &error))
     }
 }
@@ -251,7 +267,11 @@ mod tests {
         assert_eq!(ledger.progress(), Some(progress));
         assert_eq!(ledger.counted(&id(1)), Some(&Counted::Done));
         assert_eq!(ledger.counted(&id(2)), Some(&Counted::Bound(Box::new(bound(2)))));
-        assert_eq!(ledger.counted(&CountId { hash: [8; 16], ..id(2) }), None, "another line has the same number");
+        assert_eq!(
+            ledger.counted(&CountId { hash: [8; 16], ..id(2) }),
+            None,
+            "another line has the same number"
+        );
         ledger.finish().unwrap();
         drop(ledger);
 
@@ -289,7 +309,8 @@ mod tests {
     fn a_file_of_another_import_or_program_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ledger");
-        let open = |scope: &str| Ledger::open(&path, scope).map(drop).map_err(|failure| failure.code());
+        let open =
+            |scope: &str| Ledger::open(&path, scope).map(drop).map_err(|failure| failure.code());
         assert_eq!(open("here"), Ok(()));
         assert_eq!(open("there"), Err("config"));
         let ledger = Ledger::open(&path, "here").unwrap();

@@ -55,9 +55,16 @@ impl<R: Read> Lines<R> {
         let mut settled = (&mut self.input).take(progress.offset);
         let skipped = std::io::copy(&mut settled, &mut Hashing(&mut self.hasher))?;
         if skipped < progress.offset || *self.hasher.finalize().as_bytes() != progress.prefix {
-            return Err(Failure::new(CONFIG, "the input has changed since the import was interrupted"));
+            return Err(Failure::new(
+                CONFIG,
+                "the input has changed since the import was interrupted",
+            ));
         }
-        self.at = ImportProgress { offset: progress.offset, line: progress.line, ..ImportProgress::default() };
+        self.at = ImportProgress {
+            offset: progress.offset,
+            line: progress.line,
+            ..ImportProgress::default()
+        };
         Ok(())
     }
 
@@ -107,7 +114,8 @@ impl<R: Read> Lines<R> {
     fn skip_rest(&mut self) -> Result<(), Failure> {
         while self.last.last() != Some(&b'\n') {
             self.last.clear();
-            if (&mut self.input).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut self.last)? == 0 {
+            if (&mut self.input).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut self.last)? == 0
+            {
                 return Ok(());
             }
             self.hasher.update(&self.last);
@@ -151,7 +159,8 @@ mod tests {
     #[test]
     fn empty_lines_are_numbered_but_skipped_and_the_last_line_needs_no_newline() {
         let lines = all(b"\xef\xbb\xbfa\r\n\n  \nb\r\n\xff\nc");
-        let shown: Vec<_> = lines.iter().map(|(number, text)| (*number, text.as_deref().ok())).collect();
+        let shown: Vec<_> =
+            lines.iter().map(|(number, text)| (*number, text.as_deref().ok())).collect();
         assert_eq!(shown, [(1, Some("a")), (4, Some("b")), (5, None), (6, Some("c"))]);
     }
 

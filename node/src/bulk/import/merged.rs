@@ -21,7 +21,9 @@ pub(super) fn has_several_types(view: &View) -> bool {
 
 /// Returns whether content of one type has siblings at any depth.
 pub(super) fn has_siblings(view: &View) -> bool {
-    let View::Map(fields) = view else { return matches!(view, View::Register { values } if values.len() > 1) };
+    let View::Map(fields) = view else {
+        return matches!(view, View::Register { values } if values.len() > 1);
+    };
     fields.values().flatten().any(has_siblings)
 }
 

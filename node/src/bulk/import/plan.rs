@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use shoal_client::nested;
-use shoal_protocol::object::{Conflict, Operation, PATCH_PARTS_MAX, Patch, PatchError, Path, Value, View};
+use shoal_protocol::object::{
+    Conflict, Operation, PATCH_PARTS_MAX, Patch, PatchError, Path, Value, View,
+};
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 
@@ -76,13 +78,16 @@ impl ValuesAs {
         let Some(lifetime) = record.lifetime else { return Ok(steps) };
 
         let is_new = *there == View::Absent;
-        if is_new && !matches!(steps.first(), Some(ImportStep { innermost: Operation::Patch(_), .. })) {
+        if is_new
+            && !matches!(steps.first(), Some(ImportStep { innermost: Operation::Patch(_), .. }))
+        {
             // A single field joins the marker, so that the document never shows as empty.
             let rest = steps.split_off(usize::from(steps.len() == 1));
             steps = as_one_patch(&record.view, &steps, true).map_err(|error| error.to_string())?;
             steps.extend(rest);
         }
-        if let Some(ImportStep { innermost: Operation::Patch(patch), is_hidden, .. }) = steps.first_mut()
+        if let Some(ImportStep { innermost: Operation::Patch(patch), is_hidden, .. }) =
+            steps.first_mut()
             && (is_new || patch.is_whole())
         {
             patch.make_whole(lifetime);
@@ -104,7 +109,8 @@ impl ValuesAs {
             let mut fields = steps(record, &View::Absent, conflict, counters)?;
             fields.retain(|step| !step.path.is_empty());
             let rest = fields.split_off(fields.len().min(PATCH_PARTS_MAX));
-            let mut steps = as_one_patch(record, &fields, true).map_err(|error| error.to_string())?;
+            let mut steps =
+                as_one_patch(record, &fields, true).map_err(|error| error.to_string())?;
             steps.extend(rest.into_iter().map(|step| ImportStep { stage: 1, ..step }));
             return Ok(steps);
         }
@@ -112,9 +118,14 @@ impl ValuesAs {
         let steps = steps(record, there, conflict, counters)?;
         if let (View::Map(_), View::Absent, 2..=PATCH_PARTS_MAX) = (record, there, steps.len())
             && !has_several_types(record)
-            && steps.iter().map(|step| step.operation().bytes_count()).sum::<usize>() <= PATCH_BYTES_MAX
+            && steps.iter().map(|step| step.operation().bytes_count()).sum::<usize>()
+                <= PATCH_BYTES_MAX
             && steps.iter().any(|step| step.count_index.is_none())
-            && let Ok(steps) = as_one_patch(record, &steps, self == Self::Documents || conflict == Conflict::DeleteWins)
+            && let Ok(steps) = as_one_patch(
+                record,
+                &steps,
+                self == Self::Documents || conflict == Conflict::DeleteWins,
+            )
         {
             return Ok(steps);
         }
@@ -123,16 +134,26 @@ impl ValuesAs {
 }
 
 /// Combines the steps for the fields of a map. Those for counters follow the patch, because the ledger records each.
-fn as_one_patch<'a>(map: &View, steps: &[ImportStep<'a>], is_whole: bool) -> Result<Vec<ImportStep<'a>>, PatchError> {
+fn as_one_patch<'a>(
+    map: &View,
+    steps: &[ImportStep<'a>],
+    is_whole: bool,
+) -> Result<Vec<ImportStep<'a>>, PatchError> {
     let parts = steps.iter().filter(|step| step.count_index.is_none() && !step.path.is_empty());
     let parts = parts
-        .map(|step| (step.path.iter().map(|field| (*field).to_owned()).collect(), step.innermost.clone()))
+        .map(|step| {
+            (step.path.iter().map(|field| (*field).to_owned()).collect(), step.innermost.clone())
+        })
         .collect();
-    let mut innermost = Operation::Patch(if is_whole { Patch::whole(parts) } else { Patch::new(parts) }?);
+    let mut innermost =
+        Operation::Patch(if is_whole { Patch::whole(parts) } else { Patch::new(parts) }?);
     innermost.expire_by_default(last_expiry(map).filter(|at| *at < NEVER));
 
     let patch = ImportStep::new(Rc::default(), innermost);
-    Ok([patch].into_iter().chain(steps.iter().filter(|step| step.count_index.is_some()).cloned()).collect())
+    Ok([patch]
+        .into_iter()
+        .chain(steps.iter().filter(|step| step.count_index.is_some()).cloned())
+        .collect())
 }
 
 /// Whether the record can be written without reading its key first.
@@ -155,7 +176,8 @@ pub(super) fn steps<'a>(
         turn: TypeTurn::default(),
         steps: Vec::new(),
     };
-    let mut there = nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
+    let mut there =
+        nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
     let records = types_of(record);
 
     // Such a map shows only with a marker. The whole write that sets it also removes the hidden fields of a deleted document.
@@ -164,7 +186,8 @@ pub(super) fn steps<'a>(
         && !there.iter().any(is_map)
     {
         check_types(records, &there)?;
-        let mut creation = Operation::Patch(Patch::whole(Vec::new()).map_err(|error| error.to_string())?);
+        let mut creation =
+            Operation::Patch(Patch::whole(Vec::new()).map_err(|error| error.to_string())?);
         creation.expire_by_default(last_expiry(map).filter(|at| *at < NEVER));
         planner.operate(&Rc::default(), creation);
         there.clear();
@@ -195,11 +218,18 @@ struct TypeTurn {
 
 impl<'a> Planner<'a> {
     /// Plans all types of a key or field.
-    fn place(&mut self, records: &'a [View], path: &Rc<[&'a str]>, there: &[View]) -> Result<(), String> {
+    fn place(
+        &mut self,
+        records: &'a [View],
+        path: &Rc<[&'a str]>,
+        there: &[View],
+    ) -> Result<(), String> {
         check_types(records, there)?;
 
         // Replacing a value also removes the edits of its field. Outside of maps, `Replace` removes all other types.
-        let is_replaced = values_in(there).zip(values_in(records)).is_some_and(|(old, new)| !are_equal(old, new, path));
+        let is_replaced = values_in(there)
+            .zip(values_in(records))
+            .is_some_and(|(old, new)| !are_equal(old, new, path));
         let keeps_types = !path.is_empty() || self.conflict != Conflict::Siblings;
         let stays = |one: &View| match one {
             View::Register { .. } => true,
@@ -212,7 +242,8 @@ impl<'a> Planner<'a> {
             let start = self.steps.len();
             let is_last = at + 1 == records.len();
             self.turn.is_hidden = outer.is_hidden || !is_last;
-            self.turn.is_rewritten |= is_last && there.last().and_then(nested::tag) != nested::tag(record);
+            self.turn.is_rewritten |=
+                is_last && there.last().and_then(nested::tag) != nested::tag(record);
             let one = there.iter().find(|one| nested::tag(one) == nested::tag(record));
             self.plan(record, path, one.filter(|one| !is_replaced || stays(one)))?;
             for ImportStep { innermost, stage, .. } in &self.steps[start..] {
@@ -227,7 +258,12 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans a map field. A counter or a set edits the number or array that is there.
-    fn field(&mut self, records: &'a [View], path: &Rc<[&'a str]>, there: &[View]) -> Result<(), String> {
+    fn field(
+        &mut self,
+        records: &'a [View],
+        path: &Rc<[&'a str]>,
+        there: &[View],
+    ) -> Result<(), String> {
         if let ([record], [View::Register { values }]) = (records, there)
             && let [value] = &values[..]
             && let Some(base) = as_base_of(value, record)
@@ -256,19 +292,30 @@ impl<'a> Planner<'a> {
 
         let start = self.steps.len();
         self.place(records, path, &[])?;
-        let (counts, steps): (Vec<_>, Vec<_>) = self.steps.drain(start..).partition(|step| step.count_index.is_some());
-        let replaces = steps.iter().take(PATCH_PARTS_MAX).any(|step| step.innermost.value().is_some());
+        let (counts, steps): (Vec<_>, Vec<_>) =
+            self.steps.drain(start..).partition(|step| step.count_index.is_some());
+        let replaces =
+            steps.iter().take(PATCH_PARTS_MAX).any(|step| step.innermost.value().is_some());
         let removal = [ImportStep::new(Rc::clone(path), Operation::Delete)];
 
-        let refused = |error: PatchError| format!("error[wrong_type]: a field now has another type, and {error}");
-        for some in (!replaces).then_some(&removal[..]).into_iter().chain(steps.chunks(PATCH_PARTS_MAX)) {
+        let refused = |error: PatchError| {
+            format!("error[wrong_type]: a field now has another type, and {error}")
+        };
+        for some in
+            (!replaces).then_some(&removal[..]).into_iter().chain(steps.chunks(PATCH_PARTS_MAX))
+        {
             self.steps.extend(as_one_patch(&View::Absent, some, false).map_err(refused)?);
         }
         self.steps.extend(counts);
         Ok(())
     }
 
-    fn plan(&mut self, record: &'a View, path: &Rc<[&'a str]>, one: Option<&View>) -> Result<(), String> {
+    fn plan(
+        &mut self,
+        record: &'a View,
+        path: &Rc<[&'a str]>,
+        one: Option<&View>,
+    ) -> Result<(), String> {
         match (record, one) {
             (View::Register { values }, one) => self.register(values, path, one)?,
             (View::Flag(true), Some(View::Flag(true))) if !self.turn.is_rewritten => {}
@@ -286,7 +333,8 @@ impl<'a> Planner<'a> {
             (View::Map(fields), one) => {
                 for (field, views) in fields {
                     let path = path.iter().copied().chain([field.as_str()]).collect();
-                    let there = if let Some(View::Map(known)) = one { known.get(field) } else { None };
+                    let there =
+                        if let Some(View::Map(known)) = one { known.get(field) } else { None };
                     self.field(views, &path, there.map_or(&[], Vec::as_slice))?;
                 }
             }
@@ -295,14 +343,22 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    fn register(&mut self, values: &[Value], path: &Rc<[&'a str]>, there: Option<&View>) -> Result<(), String> {
+    fn register(
+        &mut self,
+        values: &[Value],
+        path: &Rc<[&'a str]>,
+        there: Option<&View>,
+    ) -> Result<(), String> {
         let shown = if let Some(View::Register { values }) = there { &values[..] } else { &[] };
         let is_equal = are_equal(values, shown, path);
         if is_equal && !self.turn.is_rewritten {
             return Ok(());
         }
         if self.conflict != Conflict::Siblings && values.len() != 1 {
-            return Err(format!("the record has {} values, but the keyspace keeps one", values.len()));
+            return Err(format!(
+                "the record has {} values, but the keyspace keeps one",
+                values.len()
+            ));
         }
 
         // A new date needs no replacement, unless the values may include edits, which would apply once more.
@@ -310,7 +366,9 @@ impl<'a> Planner<'a> {
         for (at, value) in values.iter().cloned().enumerate() {
             let operation = match self.conflict {
                 // This removes none of the types that an earlier attempt has written.
-                _ if at > 0 || is_repeated || (self.is_mixed && shown.is_empty()) => Operation::AddSibling { value },
+                _ if at > 0 || is_repeated || (self.is_mixed && shown.is_empty()) => {
+                    Operation::AddSibling { value }
+                }
                 Conflict::Siblings => Operation::Replace { value },
                 Conflict::Lww | Conflict::DeleteWins => Operation::Put { value },
             };
@@ -320,7 +378,11 @@ impl<'a> Planner<'a> {
     }
 
     fn counter(&mut self, value: i64, path: &Rc<[&'a str]>, there: Option<&View>) {
-        let known = if let (Counters::Set, Some(View::Counter(known))) = (self.counters, there) { *known } else { 0 };
+        let known = if let (Counters::Set, Some(View::Counter(known))) = (self.counters, there) {
+            *known
+        } else {
+            0
+        };
         let by = match (value.saturating_sub(known), there) {
             (0, Some(_)) if self.counters == Counters::Set => [0, 0],
             // A counter that exists with value 0 differs from an absent one, and adding 0 would not create
@@ -354,7 +416,9 @@ fn as_base_of(value: &Value, edits: &View) -> Option<View> {
     match edits {
         View::Counter(_) => value.integer().map(View::Counter),
         View::Set(_) => value.elements().map(View::Set),
-        View::Absent | View::Register { .. } | View::Flag(_) | View::Map(_) | View::Conflict(_) => None,
+        View::Absent | View::Register { .. } | View::Flag(_) | View::Map(_) | View::Conflict(_) => {
+            None
+        }
     }
 }
 
@@ -363,7 +427,9 @@ fn is_base(value: &Value) -> bool {
 }
 
 fn values_in(types: &[View]) -> Option<&[Value]> {
-    types.iter().find_map(|view| if let View::Register { values } = view { Some(&values[..]) } else { None })
+    types.iter().find_map(|view| {
+        if let View::Register { values } = view { Some(&values[..]) } else { None }
+    })
 }
 
 /// Compares siblings. Only those of a field have an order.
@@ -375,7 +441,12 @@ fn are_equal(some: &[Value], others: &[Value], path: &[&str]) -> bool {
 fn check_types(records: &[View], there: &[View]) -> Result<(), String> {
     let Some(wanted) = records.first().and_then(nested::tag) else { return Ok(()) };
     match there {
-        _ if there.iter().all(|one| records.iter().any(|record| nested::tag(record) == nested::tag(one))) => Ok(()),
+        _ if there
+            .iter()
+            .all(|one| records.iter().any(|record| nested::tag(record) == nested::tag(one))) =>
+        {
+            Ok(())
+        }
         [one] => Err(format!("error[wrong_type]: the key holds a {}, not a {wanted}", name(one))),
         several => {
             let names: Vec<_> = several.iter().map(name).collect();
@@ -387,7 +458,9 @@ fn check_types(records: &[View], there: &[View]) -> Result<(), String> {
 /// Returns when the last content of a view expires; `None` if it has none.
 fn last_expiry(view: &View) -> Option<WallTime> {
     match view {
-        View::Register { values } => values.iter().map(|value| value.expires_at.unwrap_or(NEVER)).max(),
+        View::Register { values } => {
+            values.iter().map(|value| value.expires_at.unwrap_or(NEVER)).max()
+        }
         View::Map(fields) => fields.values().flatten().filter_map(last_expiry).max(),
         View::Flag(_) | View::Set(_) | View::Counter(_) => Some(NEVER),
         View::Absent | View::Conflict(_) => None,
@@ -429,8 +502,10 @@ mod tests {
         let map = View::Map([("a".into(), vec![View::Register { values }])].into());
         let empty = View::Map(SortedMap::new());
         let marker = |record: &View, there: &View, conflict| {
-            let first = steps(record, there, conflict, Counters::Add).unwrap().remove(0).operation();
-            matches!(&first, Operation::Patch(patch) if patch.is_whole()).then(|| first.value().unwrap().expires_at)
+            let first =
+                steps(record, there, conflict, Counters::Add).unwrap().remove(0).operation();
+            matches!(&first, Operation::Patch(patch) if patch.is_whole())
+                .then(|| first.value().unwrap().expires_at)
         };
         assert_eq!(marker(&map, &View::Absent, Conflict::DeleteWins), Some(Some(WallTime(7))));
         assert_eq!(marker(&empty, &View::Absent, Conflict::Siblings), Some(None));
@@ -444,17 +519,24 @@ mod tests {
         for view in [register(&["1", "2"]), View::Flag(true), set, map] {
             assert_eq!(siblings(&view, &view), [], "{view:?}");
         }
-        assert_eq!(siblings(&register(&["2", "1"]), &register(&["1", "2"])), [], "siblings have no order");
+        assert_eq!(
+            siblings(&register(&["2", "1"]), &register(&["1", "2"])),
+            [],
+            "siblings have no order"
+        );
     }
 
     #[test]
     fn the_first_value_replaces_the_current_ones_and_the_others_become_siblings() {
         let operate = |operation| (None, operation);
         let value = Value::json;
-        let expected =
-            [operate(Operation::Replace { value: value("1") }), operate(Operation::AddSibling { value: value("2") })];
+        let expected = [
+            operate(Operation::Replace { value: value("1") }),
+            operate(Operation::AddSibling { value: value("2") }),
+        ];
         assert_eq!(siblings(&register(&["1", "2"]), &register(&["1"])), expected);
-        let refused = steps(&register(&["1", "2"]), &View::Absent, Conflict::Lww, Counters::Add).unwrap_err();
+        let refused =
+            steps(&register(&["1", "2"]), &View::Absent, Conflict::Lww, Counters::Add).unwrap_err();
         assert!(refused.contains("keeps one"), "{refused}");
     }
 
@@ -468,18 +550,31 @@ mod tests {
 
     #[test]
     fn a_new_map_is_one_patch_unless_it_has_siblings_and_an_equal_document_is_not_written() {
-        let map = |b| View::Map([("a".to_owned(), vec![register(&["1"])]), ("b".to_owned(), vec![b])].into());
+        let map = |b| {
+            View::Map([("a".to_owned(), vec![register(&["1"])]), ("b".to_owned(), vec![b])].into())
+        };
         let count = |values: ValuesAs, record: &View, there: &View, conflict| {
             values.steps(record, there, conflict, Counters::Add).unwrap().len()
         };
         let plain = map(register(&["2"]));
         for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
             assert_eq!(count(ValuesAs::Replacements, &plain, &View::Absent, conflict), 1);
-            assert_eq!(count(ValuesAs::Documents, &map(View::Counter(1)), &View::Absent, conflict), 2);
+            assert_eq!(
+                count(ValuesAs::Documents, &map(View::Counter(1)), &View::Absent, conflict),
+                2
+            );
             assert_eq!(count(ValuesAs::Documents, &plain, &register(&["1"]), conflict), 1);
             assert_eq!(count(ValuesAs::Documents, &plain, &plain, conflict), 0);
         }
-        assert_eq!(count(ValuesAs::Replacements, &map(register(&["2", "3"])), &View::Absent, Conflict::Siblings), 3);
+        assert_eq!(
+            count(
+                ValuesAs::Replacements,
+                &map(register(&["2", "3"])),
+                &View::Absent,
+                Conflict::Siblings
+            ),
+            3
+        );
     }
 
     #[test]
@@ -489,7 +584,11 @@ mod tests {
         let expected = nested::wrap(&path, Operation::CounterAdd { by: 3 });
         assert_eq!(siblings(&map, &map), [(Some(0), expected)]);
         let count = |number, by| (Some(number), Operation::CounterAdd { by });
-        assert_eq!(siblings(&View::Counter(0), &View::Absent), [count(0, 1), count(1, -1)], "zero is not absent");
+        assert_eq!(
+            siblings(&View::Counter(0), &View::Absent),
+            [count(0, 1), count(1, -1)],
+            "zero is not absent"
+        );
         assert_eq!(
             siblings(&View::Counter(0), &View::Counter(1)),
             [count(0, 1), count(1, -1)],
@@ -500,20 +599,23 @@ mod tests {
     #[test]
     fn a_field_is_restored_after_it_has_changed_between_a_base_and_a_counter_or_set() {
         let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
-        let restored = |record: View, there: View| planned(&map(record), &map(there), Counters::Set);
+        let restored =
+            |record: View, there: View| planned(&map(record), &map(there), Counters::Set);
         let path: Path = vec!["f".into()];
 
         let addition = nested::wrap(&path, Operation::CounterAdd { by: -2 });
         assert_eq!(restored(View::Counter(8), register(&["10"])), [(Some(0), addition)]);
         assert_eq!(restored(View::Set(vec![Element::Int(1)]), register(&["[2,1]"])), []);
-        let put = Patch::new(vec![(path, Operation::Replace { value: Value::json("10") })]).unwrap();
+        let put =
+            Patch::new(vec![(path, Operation::Replace { value: Value::json("10") })]).unwrap();
         assert_eq!(restored(register(&["10"]), View::Counter(8)), [(None, Operation::Patch(put))]);
     }
 
     #[test]
     fn a_restored_counter_or_set_replaces_a_base_that_expires() {
         let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
-        let removal = Operation::Patch(Patch::new(vec![(vec!["f".into()], Operation::Delete)]).unwrap());
+        let removal =
+            Operation::Patch(Patch::new(vec![(vec!["f".into()], Operation::Delete)]).unwrap());
         for (record, json) in [(View::Counter(1), "1"), (View::Set(vec![Element::Int(1)]), "[1]")] {
             let values = vec![Value { expires_at: Some(WallTime(7)), ..Value::json(json) }];
             let steps = planned(&map(record), &map(View::Register { values }), Counters::Set);
@@ -528,7 +630,11 @@ mod tests {
         assert_eq!(set(5, View::Counter(7)), [count(0, -2)]);
         assert_eq!(set(7, View::Counter(7)), []);
         assert_eq!(set(5, View::Absent), [count(0, 5)]);
-        assert_eq!(set(0, View::Counter(1)), [count(1, -1)], "a retry ends the pair that creates a zero");
+        assert_eq!(
+            set(0, View::Counter(1)),
+            [count(1, -1)],
+            "a retry ends the pair that creates a zero"
+        );
     }
 
     /// The ledger identifies a counter operation by its number, so a changed number would count twice or not
@@ -536,10 +642,13 @@ mod tests {
     #[test]
     fn a_counter_operation_keeps_its_number_when_earlier_ones_are_done() {
         let counters = |first, second| {
-            let fields = [("a", first), ("b", second)].map(|(name, n)| (name.to_owned(), vec![View::Counter(n)]));
+            let fields = [("a", first), ("b", second)]
+                .map(|(name, n)| (name.to_owned(), vec![View::Counter(n)]));
             View::Map(SortedMap::from(fields))
         };
-        let numbers = |steps: &[(Option<u32>, Operation)]| steps.iter().map(|(index, _)| index.unwrap()).collect();
+        let numbers = |steps: &[(Option<u32>, Operation)]| {
+            steps.iter().map(|(index, _)| index.unwrap()).collect()
+        };
         let before: Vec<u32> = numbers(&planned(&counters(0, 5), &View::Absent, Counters::Set));
         let after: Vec<u32> = numbers(&planned(&counters(0, 5), &counters(0, 0), Counters::Set));
         assert_eq!((&before[..], &after[..]), (&[0, 1, 2][..], &[2][..]));
@@ -547,8 +656,9 @@ mod tests {
 
     #[test]
     fn a_record_of_another_type_is_refused_with_its_error_code() {
-        let refused =
-            |record: &View, there: &View| steps(record, there, Conflict::Siblings, Counters::Add).unwrap_err();
+        let refused = |record: &View, there: &View| {
+            steps(record, there, Conflict::Siblings, Counters::Add).unwrap_err()
+        };
         assert!(refused(&View::Counter(1), &View::Flag(true)).contains("[wrong_type]"));
         let several = View::Conflict(vec![View::Flag(true), View::Counter(1)]);
         assert!(refused(&View::Counter(1), &several).contains("[type_conflict]"));
@@ -558,7 +668,8 @@ mod tests {
     fn the_types_of_a_field_are_written_in_stages_and_the_shown_one_last() {
         let map = |views: Vec<View>| View::Map([("f".to_owned(), views)].into());
         let stages = |record: &View, there: &View| -> Vec<(u32, bool)> {
-            let steps = ValuesAs::Replacements.steps(record, there, Conflict::Lww, Counters::Set).unwrap();
+            let steps =
+                ValuesAs::Replacements.steps(record, there, Conflict::Lww, Counters::Set).unwrap();
             steps.iter().map(|step| (step.stage, step.is_hidden)).collect()
         };
         let value = || register(&["true"]);
@@ -581,9 +692,14 @@ mod tests {
 
     #[test]
     fn writing_a_value_does_not_lose_the_counter_beside_it() {
-        let map = |sum, json| View::Map([("f".to_owned(), vec![View::Counter(sum), register(&[json])])].into());
+        let map = |sum, json| {
+            View::Map([("f".to_owned(), vec![View::Counter(sum), register(&[json])])].into())
+        };
         let additions = |there: View, counters| -> Vec<Option<i64>> {
-            planned(&map(3, "true"), &there, counters).iter().map(|(_, operation)| operation.counter_by()).collect()
+            planned(&map(3, "true"), &there, counters)
+                .iter()
+                .map(|(_, operation)| operation.counter_by())
+                .collect()
         };
         assert_eq!(additions(map(3, "true"), Counters::Add), [Some(3)]);
         assert_eq!(additions(map(2, "true"), Counters::Set), [Some(1)]);
@@ -606,7 +722,12 @@ mod tests {
             let lifetime = Some(DocumentLifetime { expires_at });
             let record = JsonRecord { collection: None, key: "k".into(), view, lifetime };
             for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
-                let steps = ValuesAs::Replacements.record_steps(&record, &View::Absent, conflict, Counters::Add);
+                let steps = ValuesAs::Replacements.record_steps(
+                    &record,
+                    &View::Absent,
+                    conflict,
+                    Counters::Add,
+                );
                 let first = steps.unwrap()[0].operation();
                 assert_eq!(first.value().unwrap().expires_at, expires_at);
                 let Operation::Patch(patch) = first else { panic!("not a patch") };
@@ -619,20 +740,27 @@ mod tests {
     fn a_field_is_restored_after_it_has_changed_between_a_number_and_an_object() {
         let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
         let patch = |depth: usize, part: Operation| {
-            (None::<u32>, Operation::Patch(Patch::new(vec![(vec!["f".to_owned(); depth], part)]).unwrap()))
+            (
+                None::<u32>,
+                Operation::Patch(Patch::new(vec![(vec!["f".to_owned(); depth], part)]).unwrap()),
+            )
         };
         let number = map(register(&["1"]));
         let object = map(map(register(&["1"])));
         let write = || Operation::Replace { value: Value::json("1") };
         assert_eq!(planned(&number, &object, Counters::Set), [patch(1, write())]);
         assert_eq!(planned(&object, &number, Counters::Set), [patch(2, write())]);
-        assert_eq!(planned(&map(View::Counter(1)), &object, Counters::Set)[0], patch(1, Operation::Delete));
+        assert_eq!(
+            planned(&map(View::Counter(1)), &object, Counters::Set)[0],
+            patch(1, Operation::Delete)
+        );
     }
 
     #[test]
     fn a_set_of_any_size_is_restored_after_the_removal_of_the_value_in_its_field() {
         let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
-        let removal = Operation::Patch(Patch::new(vec![(vec!["f".into()], Operation::Delete)]).unwrap());
+        let removal =
+            Operation::Patch(Patch::new(vec![(vec!["f".into()], Operation::Delete)]).unwrap());
         for (elements_count, steps_count) in [(1, 2), (300, 3)] {
             let set = View::Set((0..elements_count).map(Element::Int).collect());
             let steps = planned(&map(set), &map(register(&["true"])), Counters::Set);

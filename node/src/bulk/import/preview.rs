@@ -16,7 +16,12 @@ use super::{Args, LineCounts, documents, expiry};
 use crate::terminal::failure::{Failure, IMPORT, INPUT};
 use crate::terminal::output::{Output, note, plural};
 
-pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(
+    args: &Args,
+    keyspace: &Keyspace,
+    now: WallTime,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let conflict = keyspace.info().spec.conflict();
     let expired_by = if args.without_expiry { WallTime(0) } else { now };
     let Input { lines, form, .. } = Input::stream(args)?;
@@ -30,7 +35,10 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Out
             left_out.obsolete += 1;
             continue;
         };
-        if record.as_mut().is_ok_and(|record| !expiry::prune(record, conflict, expired_by, args.without_expiry)) {
+        if record
+            .as_mut()
+            .is_ok_and(|record| !expiry::prune(record, conflict, expired_by, args.without_expiry))
+        {
             left_out.expired += 1;
             continue;
         }
@@ -58,7 +66,11 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Out
     }
     left_out.note_left_out();
     let bound = if args.if_absent { "at most " } else { "" };
-    note(format_args!("would import {bound}{} into {}; nothing was written", plural(valid, "record"), args.keyspace));
+    note(format_args!(
+        "would import {bound}{} into {}; nothing was written",
+        plural(valid, "record"),
+        args.keyspace
+    ));
     if failed == 0 {
         Ok(())
     } else {
@@ -75,7 +87,9 @@ fn placed(record: JsonRecord, args: &Args, keyspace: &Keyspace) -> Result<JsonRe
     }
     let collection = record.collection.clone().or_else(|| args.collection.clone().map(Bytes::from));
     let key = match &collection {
-        Some(name) => keyspace.collection(name.clone()).and_then(|collection| collection.key(record.key.clone())),
+        Some(name) => keyspace
+            .collection(name.clone())
+            .and_then(|collection| collection.key(record.key.clone())),
         None => keyspace.key(record.key.clone()),
     };
     key.map(|_| JsonRecord { collection, ..record }).map_err(|error| error.to_string())

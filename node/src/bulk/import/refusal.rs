@@ -31,7 +31,11 @@ impl Tried {
 
 /// Records an error for a line. Errors of the line itself are final, temporary ones are retried, and any
 /// other ends the import.
-pub(super) fn note_error(tried: &mut Option<Tried>, error: Option<Error>, is_restore: bool) -> Result<(), Failure> {
+pub(super) fn note_error(
+    tried: &mut Option<Tried>,
+    error: Option<Error>,
+    is_restore: bool,
+) -> Result<(), Failure> {
     let Some(error) = error else { return Ok(()) };
     if is_the_lines(&error, is_restore) {
         if !matches!(tried, Some(Tried::Bad(_))) {
@@ -58,11 +62,15 @@ pub(super) fn is_forbidden(reason: &str) -> bool {
 
 /// Whether the error concerns only this line. It must not end the import: the writer of one key could then stop every restore.
 pub(super) fn is_the_lines(error: &Error, is_restore: bool) -> bool {
-    if let Error::Request(RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope, .. }) = error {
+    if let Error::Request(RequestError::QuotaExceeded {
+        quota: Quota::StoredBytes, scope, ..
+    }) = error
+    {
         // Only the scope of a collection has a slash.
         return is_restore && scope.contains('/');
     }
-    let of_the_record = ["wrong_type", "type_conflict", "limit", "value", "bad_request", "config", "forbidden"];
+    let of_the_record =
+        ["wrong_type", "type_conflict", "limit", "value", "bad_request", "config", "forbidden"];
     let of_the_key = [
         "context_lost",
         "context_invalid",
@@ -89,10 +97,19 @@ mod tests {
 
     #[test]
     fn a_restore_goes_on_beside_a_full_collection_but_not_in_a_full_keyspace() {
-        for (scope, is_restore, goes_on) in [("app/ada", true, true), ("app", true, false), ("app/ada", false, false)] {
-            let error = RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope: scope.into(), limit: 1 };
+        for (scope, is_restore, goes_on) in
+            [("app/ada", true, true), ("app", true, false), ("app/ada", false, false)]
+        {
+            let error = RequestError::QuotaExceeded {
+                quota: Quota::StoredBytes,
+                scope: scope.into(),
+                limit: 1,
+            };
             let mut tried = None;
-            assert_eq!(note_error(&mut tried, Some(Error::Request(error)), is_restore).is_ok(), goes_on);
+            assert_eq!(
+                note_error(&mut tried, Some(Error::Request(error)), is_restore).is_ok(),
+                goes_on
+            );
             assert_eq!(matches!(tried, Some(Tried::Bad(_))), goes_on);
         }
     }

@@ -87,7 +87,9 @@ impl InputSurvey {
             if kinds.iter().all(|(known, _)| *known != kind) {
                 kinds.push((kind, line));
             }
-        } else if self.types.len() < COLUMNS_COUNT_MAX && self.columns.types.iter().all(|(typed, _)| typed != name) {
+        } else if self.types.len() < COLUMNS_COUNT_MAX
+            && self.columns.types.iter().all(|(typed, _)| typed != name)
+        {
             self.types.insert(name.to_owned(), vec![(kind, line)]);
         }
     }
@@ -101,7 +103,8 @@ impl InputSurvey {
             format!("note: {bound}{repeat} an earlier key, first in {unit} {line}; {}", self.effect)
         });
         let mixed = self.types.iter().filter(|(_, kinds)| kinds.len() > 1).map(|(name, kinds)| {
-            let kinds: Vec<_> = kinds.iter().map(|(kind, line)| format!("{kind} ({unit} {line})")).collect();
+            let kinds: Vec<_> =
+                kinds.iter().map(|(kind, line)| format!("{kind} ({unit} {line})")).collect();
             let name = excerpt(name, NAME_CHARS);
             let kinds = kinds.join(", ");
             format!("note: column `{name}` has mixed types: {kinds}; --type gives it one")
@@ -116,7 +119,11 @@ impl InputSurvey {
 
 /// Returns the JSON of a register that was made from a row or from a cell.
 fn json_of(view: &View) -> Option<&[u8]> {
-    if let View::Register { values } = view { values.first().map(|value| &value.bytes[..]) } else { None }
+    if let View::Register { values } = view {
+        values.first().map(|value| &value.bytes[..])
+    } else {
+        None
+    }
 }
 
 const LITERAL: &str = "text in braces";

@@ -38,10 +38,13 @@ pub(super) fn run(
         stores.push(ManuallyDrop::new(StoppedStore::open(disk).map_err(&refused)?));
     }
     let Some(home) = stores.first() else { return Ok(()) };
-    let state = MetadataState::from_blobs(&home.blobs).map_err(|error| Failure::new(DAMAGED, error))?;
+    let state =
+        MetadataState::from_blobs(&home.blobs).map_err(|error| Failure::new(DAMAGED, error))?;
     let Some(info) = state.keyspace_by_name(&KeyspaceName::new(args.keyspace.as_str())?) else {
-        let names: Vec<String> = state.keyspaces().values().map(|info| info.name.to_string()).collect();
-        let unknown = Failure::new(NOT_FOUND, format!("these files have no keyspace `{}`", args.keyspace));
+        let names: Vec<String> =
+            state.keyspaces().values().map(|info| info.name.to_string()).collect();
+        let unknown =
+            Failure::new(NOT_FOUND, format!("these files have no keyspace `{}`", args.keyspace));
         return Err(unknown.hint(format!("their keyspaces are [{}]", names.join(", "))));
     };
 
@@ -58,18 +61,30 @@ pub(super) fn run(
     if is_whole {
         return Ok(());
     }
-    Err(Failure::new(DAMAGED, "the files are damaged; the rows that could be reached were exported")
-        .hint("`shoal store verify` shows the damage"))
+    Err(Failure::new(
+        DAMAGED,
+        "the files are damaged; the rows that could be reached were exported",
+    )
+    .hint("`shoal store verify` shows the damage"))
 }
 
-fn print(place: &Place, object: &Object, conflict: Conflict, out: &mut Output) -> Result<(), Failure> {
+fn print(
+    place: &Place,
+    object: &Object,
+    conflict: Conflict,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let wall = WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1_000);
     // A hint can have the fields of a patch without the marker of their document.
     let conflict = if conflict.is_lww() { Conflict::Lww } else { conflict };
     let view = object.client_view(conflict, wall);
     if view != View::Absent {
-        for line in record::saved_lines(&place.collection, &place.key, &view, object.document_lifetime(conflict, wall))?
-        {
+        for line in record::saved_lines(
+            &place.collection,
+            &place.key,
+            &view,
+            object.document_lifetime(conflict, wall),
+        )? {
             out.line(line)?;
         }
     }

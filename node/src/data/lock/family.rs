@@ -10,7 +10,8 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, test_kill_process_group, waitpid,
+    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, test_kill_process_group,
+    waitpid,
 };
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
@@ -61,7 +62,8 @@ impl ProcessFamily {
         let exits = unix::signal(SignalKind::child())?;
 
         // A command can ask for a password although its input is a pipe.
-        let has_terminal = io::stdin().is_terminal() || has_proc() && std::fs::File::open("/dev/tty").is_ok();
+        let has_terminal =
+            io::stdin().is_terminal() || has_proc() && std::fs::File::open("/dev/tty").is_ok();
         if !has_terminal {
             command.process_group(0);
         }
@@ -137,13 +139,16 @@ impl ProcessFamily {
         } else if let Some(command) = id_of(&self.command).filter(|_| !has_proc()) {
             let _ = kill_process(command, signal);
         }
-        for process in self.reap().iter().filter(|process| self.group.is_none() || process.group != self.group) {
+        for process in
+            self.reap().iter().filter(|process| self.group.is_none() || process.group != self.group)
+        {
             let _ = kill_process(process.id, signal);
         }
     }
 
     fn has_process(&self, counts: impl Fn(&ProcessEntry) -> bool) -> bool {
-        self.reap().iter().any(counts) || self.group.is_some_and(|group| test_kill_process_group(group).is_ok())
+        self.reap().iter().any(counts)
+            || self.group.is_some_and(|group| test_kill_process_group(group).is_ok())
     }
 
     /// Collects the orphans that have ended, and returns the processes that run.
@@ -160,7 +165,15 @@ impl ProcessFamily {
 
 impl Signals {
     pub(crate) fn listen() -> io::Result<Self> {
-        let all = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2, Signal::ALARM];
+        let all = [
+            Signal::HUP,
+            Signal::INT,
+            Signal::QUIT,
+            Signal::TERM,
+            Signal::USR1,
+            Signal::USR2,
+            Signal::ALARM,
+        ];
         let numbers = all.into_iter().map(Signal::as_raw).filter(|number| !is_ignored(*number));
         let mut origins = SignalsInfo::<WithOrigin>::new(numbers)?;
 
@@ -168,7 +181,8 @@ impl Signals {
         tokio::task::spawn_blocking(move || {
             origins.forever().try_for_each(|origin| {
                 let signal = Signal::from_named_raw(origin.signal)?;
-                let is_typed = [Signal::INT, Signal::QUIT].contains(&signal) && !matches!(origin.cause, Cause::Sent(_));
+                let is_typed = [Signal::INT, Signal::QUIT].contains(&signal)
+                    && !matches!(origin.cause, Cause::Sent(_));
                 sender.blocking_send(ReceivedSignal { signal, is_typed }).ok()
             })
         });
@@ -195,7 +209,8 @@ impl ProcessEntry {
     fn read(id: Pid) -> Option<Self> {
         // The file has the form `ID (NAME) STATE PARENT GROUP SESSION ...`, and a name can contain anything.
         let stat = std::fs::read(format!("/proc/{}/stat", id.as_raw_nonzero())).ok()?;
-        let mut fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace();
+        let mut fields =
+            str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace();
         let is_zombie = fields.next()? == "Z";
         let parent = fields.next().and_then(parse_id);
         let group = fields.next().and_then(parse_id);
@@ -221,7 +236,8 @@ fn has_proc() -> bool {
 fn descendants(excluded: &[Pid]) -> Vec<ProcessEntry> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let ids = entries.filter_map(|entry| parse_id(entry.file_name().to_str()?));
-    let mut others: Vec<_> = ids.filter(|id| !excluded.contains(id)).filter_map(ProcessEntry::read).collect();
+    let mut others: Vec<_> =
+        ids.filter(|id| !excluded.contains(id)).filter_map(ProcessEntry::read).collect();
 
     let mut found = Vec::new();
     let mut parent = Some(getpid());

@@ -85,15 +85,17 @@ impl Provider {
 
     pub(super) fn sign(&self, content: &Json) -> String {
         let header = json!({ "alg": "EdDSA", "kid": KID });
-        let message = [&header, content].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let message =
+            [&header, content].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
         format!("{message}.{}", self.signature(&message))
     }
 
     /// Returns the content of a result of `sign`.
     pub(super) fn verify<T: DeserializeOwned>(&self, token: &str) -> Option<T> {
         // Ed25519 gives the same signature each time.
-        let is_own =
-            |(message, given): &(&str, &str)| constant_time_eq(self.signature(message).as_bytes(), given.as_bytes());
+        let is_own = |(message, given): &(&str, &str)| {
+            constant_time_eq(self.signature(message).as_bytes(), given.as_bytes())
+        };
         let (message, _) = token.rsplit_once('.').filter(is_own)?;
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(message.split_once('.')?.1).ok()?).ok()
     }
@@ -105,8 +107,13 @@ impl Provider {
 
 /// Returns the `sub` of a name: `ada-lovelace` for "Ada Lovelace".
 fn subject(name: &str) -> Result<String, &'static str> {
-    let words: Vec<_> = name.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
-    if words.is_empty() { Err("a name needs a letter or a digit") } else { Ok(words.join("-").to_lowercase()) }
+    let words: Vec<_> =
+        name.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    if words.is_empty() {
+        Err("a name needs a letter or a digit")
+    } else {
+        Ok(words.join("-").to_lowercase())
+    }
 }
 
 pub(super) const UNKNOWN_ISSUER: &str = "the policy has no such issuer";

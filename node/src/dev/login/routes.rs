@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use axum::extract::{Path, Query, Request, State};
 use axum::http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, AUTHORIZATION, CACHE_CONTROL, HOST, ORIGIN,
-    X_FRAME_OPTIONS,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, AUTHORIZATION, CACHE_CONTROL, HOST,
+    ORIGIN, X_FRAME_OPTIONS,
 };
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::{Next, from_fn};
@@ -33,7 +33,8 @@ struct LoginRefusal(&'static str, &'static str);
 
 impl IntoResponse for LoginRefusal {
     fn into_response(self) -> Response {
-        (StatusCode::BAD_REQUEST, Json(json!({ "error": self.0, "error_description": self.1 }))).into_response()
+        (StatusCode::BAD_REQUEST, Json(json!({ "error": self.0, "error_description": self.1 })))
+            .into_response()
     }
 }
 
@@ -53,21 +54,30 @@ pub(super) fn routes(provider: Arc<Provider>) -> Router {
 async fn only_local(request: Request, next: Next) -> Response {
     let host = request.headers().get(HOST).cloned();
     let origin = request.headers().get(ORIGIN).cloned();
-    let is_local =
-        |scheme: &str, value: &HeaderValue| local(&format!("{scheme}{}", value.to_str().unwrap_or_default())).is_ok();
-    if !host.is_some_and(|host| is_local("http://", &host)) || origin.as_ref().is_some_and(|page| !is_local("", page)) {
+    let is_local = |scheme: &str, value: &HeaderValue| {
+        local(&format!("{scheme}{}", value.to_str().unwrap_or_default())).is_ok()
+    };
+    if !host.is_some_and(|host| is_local("http://", &host))
+        || origin.as_ref().is_some_and(|page| !is_local("", page))
+    {
         return (StatusCode::FORBIDDEN, ONLY_LOCAL).into_response();
     }
 
     let is_preflight = request.method() == Method::OPTIONS;
-    let mut response = if is_preflight { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
+    let mut response =
+        if is_preflight { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
     let fixed = [(ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"), (CACHE_CONTROL, "no-store")];
-    response.headers_mut().extend(fixed.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+        .headers_mut()
+        .extend(fixed.map(|(name, value)| (name, HeaderValue::from_static(value))));
     response.headers_mut().extend(origin.map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)));
     response
 }
 
-async fn discovery(State(provider): SharedProvider, Path(issuer): Path<String>) -> Result<Json<Value>, LoginRefusal> {
+async fn discovery(
+    State(provider): SharedProvider,
+    Path(issuer): Path<String>,
+) -> Result<Json<Value>, LoginRefusal> {
     if !provider.issuers().contains_key(&issuer) {
         return Err(invalid(UNKNOWN_ISSUER));
     }
@@ -115,7 +125,14 @@ async fn authorize(
 
     let nonce = query.get("nonce").cloned();
     let challenge = query.get("code_challenge").cloned();
-    let ticket = Ticket { issuer, name, client: given("client_id").into(), nonce, challenge, ..Ticket::default() };
+    let ticket = Ticket {
+        issuer,
+        name,
+        client: given("client_id").into(),
+        nonce,
+        challenge,
+        ..Ticket::default()
+    };
     Ok(redirect(target, &query, Some(("code", &provider.sign(&json!(ticket))))))
 }
 
@@ -123,31 +140,56 @@ async fn token(State(provider): SharedProvider, body: String) -> Result<Json<Val
     let form = form(&body);
     let given = |name: &str| form.get(name).map_or("", String::as_str);
     let redeem = |name: &str, challenge: Option<String>| {
-        let ticket = provider.verify::<Ticket>(given(name)).filter(|ticket| ticket.challenge == challenge);
-        ticket.ok_or(LoginRefusal("invalid_grant", "the code, its verifier or the refresh token is wrong"))
+        let ticket =
+            provider.verify::<Ticket>(given(name)).filter(|ticket| ticket.challenge == challenge);
+        ticket.ok_or(LoginRefusal(
+            "invalid_grant",
+            "the code, its verifier or the refresh token is wrong",
+        ))
     };
 
     let (ticket, lifetime_s) = match given("grant_type") {
         "authorization_code" => {
-            let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, given("code_verifier").as_bytes()));
+            let challenge =
+                URL_SAFE_NO_PAD.encode(digest(&SHA256, given("code_verifier").as_bytes()));
             (redeem("code", Some(challenge))?, PAGE_LIFETIME_S)
         }
         "refresh_token" => (redeem("refresh_token", None)?, PAGE_LIFETIME_S),
         "password" => {
-            let issuer = form.get("issuer").or(provider.issuers().keys().next()).cloned().unwrap_or_default();
+            let issuer = form
+                .get("issuer")
+                .or(provider.issuers().keys().next())
+                .cloned()
+                .unwrap_or_default();
             let claims = serde_json::from_str(form.get("claims").map_or("{}", String::as_str));
             let claims = claims.map_err(|_| invalid("`claims` is not a JSON object"))?;
-            (Ticket { issuer, name: given("username").into(), claims, ..Ticket::default() }, SCRIPT_LIFETIME_S)
+            (
+                Ticket { issuer, name: given("username").into(), claims, ..Ticket::default() },
+                SCRIPT_LIFETIME_S,
+            )
         }
         _ => return Err(LoginRefusal("unsupported_grant_type", "see `grant_types_supported`")),
     };
-    provider.tokens(ticket, lifetime_s).map(Json).map_err(|reason| LoginRefusal("invalid_grant", reason))
+    provider
+        .tokens(ticket, lifetime_s)
+        .map(Json)
+        .map_err(|reason| LoginRefusal("invalid_grant", reason))
 }
 
-async fn userinfo(State(provider): SharedProvider, headers: HeaderMap) -> Result<Json<Value>, StatusCode> {
-    let token = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-    let claims: Value = token.and_then(|token| provider.verify(token)).ok_or(StatusCode::UNAUTHORIZED)?;
-    Ok(Json(["sub", "name", "email", "email_verified"].map(|name| (name, claims[name].clone())).into_iter().collect()))
+async fn userinfo(
+    State(provider): SharedProvider,
+    headers: HeaderMap,
+) -> Result<Json<Value>, StatusCode> {
+    let token =
+        headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    let claims: Value =
+        token.and_then(|token| provider.verify(token)).ok_or(StatusCode::UNAUTHORIZED)?;
+    Ok(Json(
+        ["sub", "name", "email", "email_verified"]
+            .map(|name| (name, claims[name].clone()))
+            .into_iter()
+            .collect(),
+    ))
 }
 
 async fn logout(Query(query): Query<Parameters>) -> Result<Response, LoginRefusal> {
@@ -158,7 +200,9 @@ async fn logout(Query(query): Query<Parameters>) -> Result<Response, LoginRefusa
 }
 
 fn redirect(mut target: Url, query: &Parameters, result: Option<(&str, &str)>) -> Response {
-    for (name, value) in result.into_iter().chain(query.get("state").map(|state| ("state", state.as_str()))) {
+    for (name, value) in
+        result.into_iter().chain(query.get("state").map(|state| ("state", state.as_str())))
+    {
         target.query_pairs_mut().append_pair(name, value);
     }
     Redirect::to(target.as_str()).into_response()

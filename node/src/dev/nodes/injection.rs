@@ -28,7 +28,9 @@ impl DevNodes {
             Fault::Pause => self.children[index].pause()?,
             Fault::Wipe => {
                 if self.children.len() == 1 {
-                    return Err(Failure::usage(format!("there is no other node that could refill {name}")));
+                    return Err(Failure::usage(format!(
+                        "there is no other node that could refill {name}"
+                    )));
                 }
                 self.children[index].kill().await?;
                 self.directory.wipe(name)?;
@@ -50,7 +52,12 @@ impl DevNodes {
         Ok(())
     }
 
-    pub(super) fn delay(&mut self, name: &str, delay: Duration, to: &[String]) -> Result<(), Failure> {
+    pub(super) fn delay(
+        &mut self,
+        name: &str,
+        delay: Duration,
+        to: &[String],
+    ) -> Result<(), Failure> {
         if delay > DELAY_MAX {
             return Err(Failure::usage(format!("a delay is at most {} s", DELAY_MAX.as_secs())));
         }
@@ -83,15 +90,24 @@ impl DevNodes {
     fn addresses(&self, names: &[String]) -> Result<Vec<SocketAddr>, Failure> {
         let mut addresses = Vec::new();
         for name in names {
-            let inside = self.children.iter().filter(|child| child.region == *name && !name.is_empty());
+            let inside =
+                self.children.iter().filter(|child| child.region == *name && !name.is_empty());
             let inside: Vec<_> = inside.map(|child| child.address).collect();
-            addresses.extend(if inside.is_empty() { vec![self.children[self.find(name)?].address] } else { inside });
+            addresses.extend(if inside.is_empty() {
+                vec![self.children[self.find(name)?].address]
+            } else {
+                inside
+            });
         }
         Ok(addresses)
     }
 
     /// Returns the addresses of the named nodes, or without names of all nodes.
-    fn other_side(&self, group: &[SocketAddr], names: &[String]) -> Result<Vec<SocketAddr>, Failure> {
+    fn other_side(
+        &self,
+        group: &[SocketAddr],
+        names: &[String],
+    ) -> Result<Vec<SocketAddr>, Failure> {
         let others = if names.is_empty() { self.running_first() } else { self.addresses(names)? };
         if others.iter().all(|other| group.contains(other)) {
             return Err(Failure::usage("no node is left for the other side"));

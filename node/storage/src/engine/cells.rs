@@ -9,8 +9,8 @@ use shoal_protocol::id::Actor;
 
 use super::disk::Disk;
 use super::open::{
-    META_FILE, OpenError, OpenOptions, ROWS_FILE, check_unused, clear_temporary, clear_unfinished, damaged, exists,
-    in_file, make, open_meta, remove_if_there,
+    META_FILE, OpenError, OpenOptions, ROWS_FILE, check_unused, clear_temporary, clear_unfinished,
+    damaged, exists, in_file, make, open_meta, remove_if_there,
 };
 use super::set_aside;
 use crate::cell::{CELLS_COUNT_MAX, CellId, CellPlace};

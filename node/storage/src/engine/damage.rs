@@ -66,7 +66,10 @@ pub fn closed_stores<D: Disk>(
             memtable: Memtable::default(),
             free_space: DiskSpace::Enough,
             // With less, the node would take its rows for an old copy.
-            rows: RowsAt { replay_from: Lsn(leases.lsns_end.saturating_sub(1)), ..RowsAt::default() },
+            rows: RowsAt {
+                replay_from: Lsn(leases.lsns_end.saturating_sub(1)),
+                ..RowsAt::default()
+            },
             blobs,
             damaged_records: 0,
         };
@@ -91,7 +94,9 @@ pub fn is_guarded() -> bool {
 pub fn note_panic() -> Option<Abort> {
     let is_second = HAS_PANICKED.get()?;
     HAS_PANICKED.set(Some(true));
-    is_second.then(|| Abort { file: LAST_FILE.get().map(|(cell, number)| path_of(cell, &file_name(number))) })
+    is_second.then(|| Abort {
+        file: LAST_FILE.get().map(|(cell, number)| path_of(cell, &file_name(number))),
+    })
 }
 
 /// Returns the name of the marker of a rows file.
@@ -106,7 +111,10 @@ pub(super) fn doubt_marked(disk: &impl Disk) -> Result<Vec<String>, OpenError> {
     markers.retain(|name| name.strip_suffix(MARKER_SUFFIX).and_then(file_number).is_some());
     for marker in &markers {
         let file = marker.trim_end_matches(MARKER_SUFFIX);
-        tracing::warn!(file, "checking all pages of a file that may be damaged; this reads the whole file");
+        tracing::warn!(
+            file,
+            "checking all pages of a file that may be damaged; this reads the whole file"
+        );
         disk.doubts().raise(file, Doubt::Pages);
     }
     Ok(markers)

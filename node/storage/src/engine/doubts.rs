@@ -24,7 +24,10 @@ impl FileDoubts {
     }
 
     pub(super) fn raise(&self, name: &str, doubt: Doubt) {
-        self.files().entry(name.into()).and_modify(|known| *known = doubt.max(*known)).or_insert(doubt);
+        self.files()
+            .entry(name.into())
+            .and_modify(|known| *known = doubt.max(*known))
+            .or_insert(doubt);
     }
 
     pub(super) fn clear(&self, name: &str) {
@@ -47,7 +50,8 @@ pub(super) struct WatchedFile<F> {
 impl<F> WatchedFile<F> {
     fn noting<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| {
-            self.doubts.raise(&self.name, StoreFailure::from(io::Error::from(error.kind())).doubt());
+            self.doubts
+                .raise(&self.name, StoreFailure::from(io::Error::from(error.kind())).doubt());
         })
     }
 }
@@ -81,7 +85,11 @@ impl<F: StorageBackend> StorageBackend for WatchedFile<F> {
         self.file.try_lock_range(start, end)
     }
 
-    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+    fn try_lock_shared_range(
+        &self,
+        start: Bound<u64>,
+        end: Bound<u64>,
+    ) -> Result<bool, BackendError> {
         self.file.try_lock_shared_range(start, end)
     }
 

@@ -71,8 +71,13 @@ impl Reuse {
 
 impl FreeSpaceMonitor {
     /// Checks the free space for the first time, before any file is opened.
-    pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64, place: CellPlace) -> io::Result<Self> {
-        let ballast_bytes = if disk.exists(BALLAST_FILE)? { disk.open(BALLAST_FILE)?.len()? } else { 0 };
+    pub(super) fn begin<D: Disk>(
+        disk: &D,
+        reserve_bytes: u64,
+        place: CellPlace,
+    ) -> io::Result<Self> {
+        let ballast_bytes =
+            if disk.exists(BALLAST_FILE)? { disk.open(BALLAST_FILE)?.len()? } else { 0 };
         let mut watch = Self {
             reserve_bytes,
             place,
@@ -123,7 +128,8 @@ impl FreeSpaceMonitor {
         let promised = 2 * self.unflushed.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let above = |bytes: u64, was_above: bool| if was_above { bytes } else { bytes / 4 * 5 };
         let reserve_bytes = self.reserve_bytes;
-        let is_plenty = |bytes: u64, was: bool| bytes.saturating_sub(promised) >= above(2 * reserve_bytes, was);
+        let is_plenty =
+            |bytes: u64, was: bool| bytes.saturating_sub(promised) >= above(2 * reserve_bytes, was);
         self.free_space = if free < reserve_bytes / 8 {
             DiskSpace::None
         } else if is_plenty(free, before == DiskSpace::Enough) {
@@ -132,7 +138,8 @@ impl FreeSpaceMonitor {
         } else {
             let rows = *self.rows.lock().unwrap_or_else(PoisonError::into_inner);
             let spare_bytes = free.checked_sub(above(reserve_bytes / 4, before < DiskSpace::Low));
-            let for_rows = free + spare_bytes.map_or(0, |spare| self.reuse.usable_bytes(rows, spare));
+            let for_rows =
+                free + spare_bytes.map_or(0, |spare| self.reuse.usable_bytes(rows, spare));
             if for_rows < above(reserve_bytes, before < DiskSpace::Low) {
                 // No client adds rows now, so growth says nothing about the freed space.
                 self.reuse.files_bytes_max = None;
@@ -194,8 +201,11 @@ mod tests {
     #[test]
     fn freed_space_stops_counting_when_the_files_grow_and_later_removals_count_again() {
         let mut reuse = Reuse::default();
-        let usable = [(1_000, 500), (1_050, 450), (1_051, 449), (1_051, 749)]
-            .map(|(files_bytes, freed_bytes)| reuse.usable_bytes(RowsSpace { files_bytes, freed_bytes }, 100));
+        let usable = [(1_000, 500), (1_050, 450), (1_051, 449), (1_051, 749)].map(
+            |(files_bytes, freed_bytes)| {
+                reuse.usable_bytes(RowsSpace { files_bytes, freed_bytes }, 100)
+            },
+        );
         assert_eq!(usable, [500, 450, 0, 300]);
     }
 }

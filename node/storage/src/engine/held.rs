@@ -18,11 +18,18 @@ impl HeldSnapshots {
     pub(super) fn hold(&self, cuts: BTreeSet<CutId>, present: &Snapshots) {
         // Ending a snapshot takes time, so this clone outlives the lock.
         let before = self.locked().clone();
-        *self.locked() = cuts.into_iter().map(|cut| (cut, before.get(&cut).unwrap_or(present).clone())).collect();
+        *self.locked() = cuts
+            .into_iter()
+            .map(|cut| (cut, before.get(&cut).unwrap_or(present).clone()))
+            .collect();
     }
 
     /// Reads from the snapshot of the cut, or from the present rows if that has ended.
-    pub(super) fn read(&self, read: TreeRead, files: &FilesReader) -> Result<RepairEvent, StoreFailure> {
+    pub(super) fn read(
+        &self,
+        read: TreeRead,
+        files: &FilesReader,
+    ) -> Result<RepairEvent, StoreFailure> {
         let held = read.cut().and_then(|cut| self.locked().get(&cut).cloned());
         let at_cut = |partition| held.as_ref().map(|held| held.of(partition));
         Ok(match read {
@@ -32,7 +39,10 @@ impl HeldSnapshots {
                         Ok((partition, at_cut(partition).unwrap_or(present).shown_root(partition)?))
                     })
                 });
-                RepairEvent::Tree { id, result: TreeResult::Roots(roots.collect::<Result<_, StoreFailure>>()?) }
+                RepairEvent::Tree {
+                    id,
+                    result: TreeResult::Roots(roots.collect::<Result<_, StoreFailure>>()?),
+                }
             }
             TreeRead::Page { id, request } => {
                 let result = files.read(request.partition, |present| {

@@ -15,7 +15,9 @@ use shoal_protocol::object::Object;
 
 use super::disk::{Disk, WalMode};
 use super::meta::{Meta, MetaContent};
-use super::open::{Doubt, META_FILE, OpenError, OpenOptions, WAL_FILES, damaged, exists, in_file, open_meta};
+use super::open::{
+    Doubt, META_FILE, OpenError, OpenOptions, WAL_FILES, damaged, exists, in_file, open_meta,
+};
 pub use super::rows::packed;
 use super::rows::{RowsFiles, Snapshots};
 use super::wal::{self, Damage, SegmentInfo};
@@ -104,12 +106,11 @@ impl Verification {
     /// Returns a description of the first damage; `None` if there is none.
     #[must_use]
     pub fn first_damage(&self) -> Option<String> {
-        let wal = self
-            .wal_damage
-            .first()
-            .map(|damage| format!("{} is damaged at byte {}: {:?}", damage.segment, damage.offset, damage.what));
-        let record =
-            (self.wal_records_wrong > 0).then(|| "a write-ahead log record does not contain a valid object".to_owned());
+        let wal = self.wal_damage.first().map(|damage| {
+            format!("{} is damaged at byte {}: {:?}", damage.segment, damage.offset, damage.what)
+        });
+        let record = (self.wal_records_wrong > 0)
+            .then(|| "a write-ahead log record does not contain a valid object".to_owned());
         wal.or(record).or_else(|| self.rows.first_damage.clone())
     }
 }
@@ -152,7 +153,13 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         let files = RowsFiles::open(disk, &options, Arc::new(meta), store_id, files)?;
         let rows = files.reader().snapshots().map_err(OpenError::Disk)?;
         let at = files.at();
-        Ok(Self { disk, rows, at, identity: IdentityReport { format, store_id, node, cluster, place, leases }, blobs })
+        Ok(Self {
+            disk,
+            rows,
+            at,
+            identity: IdentityReport { format, store_id, node, cluster, place, leases },
+            blobs,
+        })
     }
 
     /// Counts the content.
@@ -170,8 +177,9 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             files.sort();
         }
 
-        let (segments, replayed) =
-            in_file(WAL_FILES, || wal::inspect(self.disk, self.identity.store_id, self.at.replay_from, &mut |_| {}))?;
+        let (segments, replayed) = in_file(WAL_FILES, || {
+            wal::inspect(self.disk, self.identity.store_id, self.at.replay_from, &mut |_| {})
+        })?;
         let mut inspection = Inspection {
             files: files.map_err(|error| OpenError::Disk(error.into()))?,
             wal_mode: self.disk.wal_mode(),
@@ -206,7 +214,10 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
     ///
     /// # Errors
     /// A file is too damaged to be read to its end, or the disk failed.
-    pub fn verify(&self, each: &mut dyn FnMut(Partition, usize)) -> Result<Verification, OpenError> {
+    pub fn verify(
+        &self,
+        each: &mut dyn FnMut(Partition, usize),
+    ) -> Result<Verification, OpenError> {
         let mut found = Verification::default();
         let (_, replayed) = in_file(WAL_FILES, || {
             wal::inspect(self.disk, self.identity.store_id, self.at.replay_from, &mut |record| {
@@ -245,18 +256,33 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             })
         })?;
         let mut emit = |key: &RowKey, object: Object| {
-            let hinted = is_hint_partition(key.partition()).then(|| HintKey::place_of(key)).flatten();
+            let hinted =
+                is_hint_partition(key.partition()).then(|| HintKey::place_of(key)).flatten();
             each(hinted.unwrap_or_else(|| key.place()), object).is_continue()
         };
 
         for (partition, file) in self.partitions()? {
-            let prefix = Extent { partition, keyspace: (!is_hint_partition(partition)).then_some(keyspace) }.prefix();
-            let to = successor(prefix.clone()).map_or(Bound::Unbounded, |end| Bound::Excluded(Bytes::from(end)));
+            let prefix =
+                Extent { partition, keyspace: (!is_hint_partition(partition)).then_some(keyspace) }
+                    .prefix();
+            let to = successor(prefix.clone())
+                .map_or(Bound::Unbounded, |end| Bound::Excluded(Bytes::from(end)));
             let mut next = Some(Bound::Included(Bytes::from(prefix)));
             while let Some(from) = next {
-                let range = RowRange { keyspace, from, to: to.clone(), key_prefix: Bytes::new(), subtree: None };
-                let request =
-                    ScanRequest { id: ScanId(0), range, reverse: false, rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES };
+                let range = RowRange {
+                    keyspace,
+                    from,
+                    to: to.clone(),
+                    key_prefix: Bytes::new(),
+                    subtree: None,
+                };
+                let request = ScanRequest {
+                    id: ScanId(0),
+                    range,
+                    reverse: false,
+                    rows_max: PAGE_ROWS,
+                    bytes_max: PAGE_BYTES,
+                };
                 let page = match in_file(&file, || self.rows.of(partition).scan(&request)) {
                     Err(OpenError::Damaged { .. }) => {
                         is_whole = false;
@@ -269,7 +295,10 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
                 is_whole &= page.suspect.is_none();
 
                 for row in page.rows.iter().filter(|row| keyspace_of(&row.key) == keyspace) {
-                    let stored = row.object.as_ref().and_then(|(bytes, _)| Object::decode_shared(bytes).ok());
+                    let stored = row
+                        .object
+                        .as_ref()
+                        .and_then(|(bytes, _)| Object::decode_shared(bytes).ok());
                     is_whole &= stored.is_some() && !row.damaged;
                     let mut object = stored.unwrap_or_default();
                     if let Some(delta) = logged.remove(&row.key) {
@@ -281,14 +310,20 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
                 }
             }
         }
-        Ok(logged.into_iter().all(|(key, object)| emit(&key, object)) && is_whole && replayed.damage.is_empty())
+        Ok(logged.into_iter().all(|(key, object)| emit(&key, object))
+            && is_whole
+            && replayed.damage.is_empty())
     }
 
     /// Returns the partitions, each with the name of its file.
     fn partitions(&self) -> Result<Vec<(Partition, String)>, OpenError> {
         let mut found = Vec::new();
         for (file, snapshot) in self.rows.iter() {
-            found.extend(in_file(&file, || snapshot.partitions())?.into_iter().map(|one| (one, file.clone())));
+            found.extend(
+                in_file(&file, || snapshot.partitions())?
+                    .into_iter()
+                    .map(|one| (one, file.clone())),
+            );
         }
         Ok(found)
     }
@@ -304,7 +339,8 @@ pub fn cell_place(disk: &impl Disk) -> Result<CellPlace, OpenError> {
 
 fn read_meta(disk: &impl Disk) -> Result<(Meta, MetaContent), OpenError> {
     if !exists(disk, META_FILE)? {
-        let reason = "the file is missing: this is not a data directory, or its creation was interrupted";
+        let reason =
+            "the file is missing: this is not a data directory, or its creation was interrupted";
         return Err(damaged(META_FILE, reason));
     }
     let meta = open_meta(disk, CACHE_BYTES)?;

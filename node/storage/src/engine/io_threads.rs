@@ -13,7 +13,9 @@ use super::rows::{FilesReader, RowRules, RowsFiles};
 use super::set_aside;
 use super::wal::Wal;
 use super::{Disk, guarded};
-use crate::effect::{Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord};
+use crate::effect::{
+    Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord,
+};
 use crate::lease::StoreLeases;
 use crate::maintenance::dropping::DropRows;
 use crate::rowset::{CommittedChunk, IngestRow};
@@ -39,7 +41,10 @@ pub trait IoThread {
 struct Mortal<T>(Option<T>);
 
 impl<T> Mortal<T> {
-    fn work(&mut self, work: impl FnOnce(&mut T, &mut Vec<StoreDone>) -> Result<(), StoreFailure>) -> Vec<StoreDone> {
+    fn work(
+        &mut self,
+        work: impl FnOnce(&mut T, &mut Vec<StoreDone>) -> Result<(), StoreFailure>,
+    ) -> Vec<StoreDone> {
         let mut done = Vec::new();
         let Some(alive) = &mut self.0 else { return done };
         if let Err(failure) = guarded(|| work(alive, &mut done)) {
@@ -126,7 +131,8 @@ impl<D: Disk> IoThread for WalThread<D> {
             work.idle_count = work.idle_count.saturating_add(1);
             if !work.is_shrunk {
                 work.wal.prepare(&work.disk)?;
-                work.is_shrunk = work.idle_count >= SHRINK_AFTER_IDLE_COUNT && work.wal.shrink(&work.disk)?;
+                work.is_shrunk =
+                    work.idle_count >= SHRINK_AFTER_IDLE_COUNT && work.wal.shrink(&work.disk)?;
             }
             work.look(done)
         })
@@ -134,7 +140,11 @@ impl<D: Disk> IoThread for WalThread<D> {
 }
 
 impl<D: Disk> WalWork<D> {
-    fn perform(&mut self, effects: Vec<WalEffect>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+    fn perform(
+        &mut self,
+        effects: Vec<WalEffect>,
+        done: &mut Vec<StoreDone>,
+    ) -> Result<(), StoreFailure> {
         if self.set_aside.is_none() {
             self.look_at_set_aside(done)?;
         }
@@ -144,7 +154,9 @@ impl<D: Disk> WalWork<D> {
         for effect in effects {
             match effect {
                 WalEffect::Append(record) => records.push(record),
-                WalEffect::Trim { .. } | WalEffect::Lease(_) | WalEffect::Persist { .. } => others.push(effect),
+                WalEffect::Trim { .. } | WalEffect::Lease(_) | WalEffect::Persist { .. } => {
+                    others.push(effect)
+                }
             }
         }
 
@@ -155,9 +167,13 @@ impl<D: Disk> WalWork<D> {
                 self.meta.put_leases(self.leases, self.wal_epoch)?;
             }
             // The key is in the row and in the feed.
-            let bytes = records.iter().map(|record| (record.delta.len() + 2 * record.key.as_bytes().len()) as u64);
-            self.free_space
-                .appended(through, bytes.chain(records.iter().map(|record| record.index_bytes.into())).sum());
+            let bytes = records
+                .iter()
+                .map(|record| (record.delta.len() + 2 * record.key.as_bytes().len()) as u64);
+            self.free_space.appended(
+                through,
+                bytes.chain(records.iter().map(|record| record.index_bytes.into())).sum(),
+            );
             done.push(StoreDone::Synced { through, wal_end: self.wal.position() });
         }
 
@@ -170,7 +186,8 @@ impl<D: Disk> WalWork<D> {
                 }
                 WalEffect::Lease(leases) => {
                     // A new incarnation has acknowledged nothing that a missing file had.
-                    if std::mem::replace(&mut self.leases, leases).incarnation != leases.incarnation {
+                    if std::mem::replace(&mut self.leases, leases).incarnation != leases.incarnation
+                    {
                         self.wal_epoch = self.wal_epoch.min(self.wal.epoch());
                     }
                     self.meta.put_leases(leases, self.wal_epoch)?;
@@ -263,7 +280,8 @@ impl IoThread for RowsThread {
                         continue;
                     }
                     RowsEffect::Drop(work) => {
-                        let (written, from) = rows.write(work.extent.partition, |file| file.drop_rows(&work, rest))?;
+                        let (written, from) =
+                            rows.write(work.extent.partition, |file| file.drop_rows(&work, rest))?;
                         StoreDone::Dropped { work: DropRows { from, ..work }, written }
                     }
                     RowsEffect::Sweep(work) => {
@@ -289,7 +307,11 @@ impl IoThread for RowsThread {
 
 /// Ingests rows. Several loads become one transaction, because a transaction for each costs more than writing
 /// its rows.
-fn ingest(rows: &mut RowsFiles, loads: Vec<Ingest>, rest: &mut Rest) -> Result<Vec<StoreDone>, StoreFailure> {
+fn ingest(
+    rows: &mut RowsFiles,
+    loads: Vec<Ingest>,
+    rest: &mut Rest,
+) -> Result<Vec<StoreDone>, StoreFailure> {
     let mut all: Vec<IngestRow> = loads.iter().flat_map(|load| load.rows.iter().cloned()).collect();
     all.sort_by(|a, b| a.key.cmp(&b.key));
 
@@ -306,7 +328,10 @@ fn ingest(rows: &mut RowsFiles, loads: Vec<Ingest>, rest: &mut Rest) -> Result<V
             )?);
         }
         Some(_) | None => {
-            for Ingest { rows: load, lww, no_dictionary, indexes, digest_key, free_space, .. } in &loads {
+            for Ingest {
+                rows: load, lww, no_dictionary, indexes, digest_key, free_space, ..
+            } in &loads
+            {
                 written.push(rows.ingest(
                     load,
                     RowRules { lww, no_dictionary, indexes, digest_key, free_space: *free_space },
@@ -353,7 +378,9 @@ impl IoThread for ReadThread {
                         continue;
                     }
                     ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
-                    ReadEffect::Lookup(request) => StoreDone::LookedUp(Box::new(rows.look_up(*request)?)),
+                    ReadEffect::Lookup(request) => {
+                        StoreDone::LookedUp(Box::new(rows.look_up(*request)?))
+                    }
                     ReadEffect::Feed(request) => StoreDone::FeedRead {
                         id: request.id,
                         read: rows.read(request.partition, |file| file.feed(&request))?,
@@ -363,13 +390,16 @@ impl IoThread for ReadThread {
                         partition: step.partition,
                         report: rows.read(step.partition, |file| file.scrub(*step))?,
                     }),
-                    ReadEffect::Partitions => StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? }),
+                    ReadEffect::Partitions => {
+                        StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? })
+                    }
                     ReadEffect::Usage(mut task) => {
                         rows.measure(&mut task)?;
                         StoreDone::Repair(RepairEvent::Usage(task))
                     }
                     ReadEffect::Weigh { key, bytes, rows_count } => StoreDone::Weighed {
-                        weight: rows.read(key.partition(), |file| file.flush_debt(&key, bytes))? * rows_count,
+                        weight: rows.read(key.partition(), |file| file.flush_debt(&key, bytes))?
+                            * rows_count,
                     },
                 });
             }

@@ -62,7 +62,11 @@ impl Meta {
     }
 
     /// Writes the initial content.
-    pub(super) fn begin(&self, identity: StoreIdentity, leases: StoreLeases) -> Result<(), StoreFailure> {
+    pub(super) fn begin(
+        &self,
+        identity: StoreIdentity,
+        leases: StoreLeases,
+    ) -> Result<(), StoreFailure> {
         self.put(&[(IDENTITY, &encode_identity(identity)), (LEASES, &encode_leases(leases))])
     }
 
@@ -70,7 +74,11 @@ impl Meta {
         self.put(&[(IDENTITY, &encode_identity(identity))])
     }
 
-    pub(super) fn put_leases(&self, leases: StoreLeases, wal_epoch: u64) -> Result<(), StoreFailure> {
+    pub(super) fn put_leases(
+        &self,
+        leases: StoreLeases,
+        wal_epoch: u64,
+    ) -> Result<(), StoreFailure> {
         self.put(&[(LEASES, &encode_leases(leases)), (WAL, &wal_epoch.to_be_bytes())])
     }
 
@@ -86,7 +94,9 @@ impl Meta {
     pub(super) fn identity(&self) -> Result<StoreIdentity, StoreFailure> {
         let transaction = self.database.begin_read().map_err(failed)?;
         let value = transaction.open_table(META).map_err(failed)?.get(IDENTITY).map_err(failed)?;
-        let body = value.as_ref().and_then(|value| unseal(SealedKind::Meta, IDENTITY.as_bytes(), value.value()));
+        let body = value
+            .as_ref()
+            .and_then(|value| unseal(SealedKind::Meta, IDENTITY.as_bytes(), value.value()));
         body.and_then(decode_identity).ok_or_else(|| damaged(IDENTITY))
     }
 
@@ -102,7 +112,8 @@ impl Meta {
         for item in table.iter().map_err(failed)? {
             let (name, value) = item.map_err(failed)?;
             let name = name.value();
-            let body = unseal(SealedKind::Meta, name.as_bytes(), value.value()).ok_or_else(|| damaged(name))?;
+            let body = unseal(SealedKind::Meta, name.as_bytes(), value.value())
+                .ok_or_else(|| damaged(name))?;
             match name {
                 IDENTITY => identity = decode_identity(body),
                 LEASES => leases = decode_leases(body),
@@ -125,7 +136,9 @@ impl Meta {
         {
             let mut table = transaction.open_table(META).map_err(failed)?;
             for (name, body) in values {
-                table.insert(*name, seal(SealedKind::Meta, name.as_bytes(), &[body]).as_slice()).map_err(failed)?;
+                table
+                    .insert(*name, seal(SealedKind::Meta, name.as_bytes(), &[body]).as_slice())
+                    .map_err(failed)?;
             }
         }
         transaction.commit().map_err(failed)
@@ -151,7 +164,13 @@ fn decode_identity(body: &[u8]) -> Option<StoreIdentity> {
     let (format, rest) = body.split_first_chunk::<4>()?;
     let format = u32::from_be_bytes(*format);
     if format != super::open::FORMAT {
-        return Some(StoreIdentity { format, store_id: 0, node: NodeId(0), cluster: None, place: CellPlace::ALONE });
+        return Some(StoreIdentity {
+            format,
+            store_id: 0,
+            node: NodeId(0),
+            cluster: None,
+            place: CellPlace::ALONE,
+        });
     }
     let (rest, &[cell, count]) = rest.split_last_chunk::<2>()?;
     let place = CellPlace { cell: CellId(cell), count };

@@ -97,15 +97,21 @@ impl StoreFailure {
 #[non_exhaustive]
 pub enum OpenError {
     /// The data directory belongs to another node. Start with that node's name, or use another directory.
-    #[error("the data directory belongs to node {found}, not {expected}; check --data-dir and --name")]
+    #[error(
+        "the data directory belongs to node {found}, not {expected}; check --data-dir and --name"
+    )]
     OtherNode { found: NodeId, expected: NodeId },
     /// The data directory belongs to another cluster. Start with that cluster's name and secret, or use
     /// another directory.
-    #[error("the data directory belongs to cluster {found}, not {expected}; check --data-dir and --cluster")]
+    #[error(
+        "the data directory belongs to cluster {found}, not {expected}; check --data-dir and --cluster"
+    )]
     OtherCluster { found: ClusterId, expected: ClusterId },
     /// The data directory has another number of stores, or this is another one of them. The number is fixed
     /// when the directory is created: start with that number, or omit it.
-    #[error("this is store {found}, not {expected}; the number of stores is fixed when the data directory is created")]
+    #[error(
+        "this is store {found}, not {expected}; the number of stores is fixed when the data directory is created"
+    )]
     OtherCells { found: CellPlace, expected: CellPlace },
     /// Another version of Shoal wrote the directory. A backup carries its data over.
     #[error(
@@ -115,7 +121,9 @@ pub enum OpenError {
     )]
     OtherFormat { found: u32 },
     /// Another process uses the data directory. Stop that process.
-    #[error("the data directory is in use by another process; stop that process, or choose another --data-dir")]
+    #[error(
+        "the data directory is in use by another process; stop that process, or choose another --data-dir"
+    )]
     Locked,
     /// A file is damaged or missing. Restore it, or empty the directory and let the node catch up from the
     /// others.
@@ -128,7 +136,9 @@ pub enum OpenError {
     )]
     NoRoom { needed_bytes: u64, free_bytes: u64 },
     /// The files must be set aside, and all names for that are taken.
-    #[error("files were set aside too often; export and delete the directories `set-aside-*`, and start again")]
+    #[error(
+        "files were set aside too often; export and delete the directories `set-aside-*`, and start again"
+    )]
     SetAsideTooOften,
     /// The files are damaged, and earlier ones are still set aside. Replace the disk.
     #[error("files were set aside twice before, so the disk may be failing; replace it")]
@@ -145,7 +155,10 @@ impl<D: Disk> Engine<D> {
     /// See `OpenError`.
     pub fn reopen(disk: &D, options: &OpenOptions) -> Result<(Self, Recovered), OpenError> {
         if !exists(disk, META_FILE)? {
-            return Err(damaged(META_FILE, "the file is missing; mount the disk again, or restart the node"));
+            return Err(damaged(
+                META_FILE,
+                "the file is missing; mount the disk again, or restart the node",
+            ));
         }
         Self::open(disk, options)
     }
@@ -176,7 +189,8 @@ impl<D: Disk> Engine<D> {
         }
 
         let meta = Arc::new(open_meta(disk, options.cache_bytes)?);
-        let MetaContent { identity, leases, wal_epoch, files, blobs } = in_file(META_FILE, || meta.read())?;
+        let MetaContent { identity, leases, wal_epoch, files, blobs } =
+            in_file(META_FILE, || meta.read())?;
         let cluster = check_identity(&meta, identity, options)?;
 
         let markers = damage::doubt_marked(disk)?;
@@ -186,10 +200,13 @@ impl<D: Disk> Engine<D> {
         let at = rows.at();
         let marks = rows.marks()?;
 
-        let (wal, ReplayedWal { memtable, mut damaged_records }) =
-            in_file(WAL_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
+        let (wal, ReplayedWal { memtable, mut damaged_records }) = in_file(WAL_FILES, || {
+            replay(disk, identity.store_id, at.replay_from, &marks, options)
+        })?;
         if wal.epoch() < wal_epoch && !StorageRule::WalEndIsRecorded.is_broken() {
-            tracing::error!("the newest file of the write-ahead log is missing (docs/runbooks/damaged-disk.md)");
+            tracing::error!(
+                "the newest file of the write-ahead log is missing (docs/runbooks/damaged-disk.md)"
+            );
             damaged_records += 1;
         }
         let recovered = Recovered {
@@ -234,8 +251,10 @@ pub fn check_format(meta_file: &[u8]) -> Result<(), OpenError> {
         let copy = InMemoryBackend::new();
         copy.set_len(meta_file.len() as u64)?;
         copy.write(0, meta_file)?;
-        let database =
-            Database::builder().set_check_integrity_on_open(true).create_with_backend(copy).map_err(super::failed)?;
+        let database = Database::builder()
+            .set_check_integrity_on_open(true)
+            .create_with_backend(copy)
+            .map_err(super::failed)?;
         Meta::new(database).identity().map(|identity| identity.format)
     });
     match found {
@@ -252,7 +271,9 @@ pub(super) fn make<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenE
 }
 
 pub(super) fn clear_temporary<D: Disk>(disk: &D) -> Result<(), OpenError> {
-    [ROWS_NEW_FILE, META_NEW_FILE, COPY_FILE].iter().try_for_each(|name| remove_if_there(disk, name))
+    [ROWS_NEW_FILE, META_NEW_FILE, COPY_FILE]
+        .iter()
+        .try_for_each(|name| remove_if_there(disk, name))
 }
 
 /// Removes the rows file of an interrupted creation.
@@ -295,7 +316,8 @@ pub(super) fn rewrite<D: Disk>(disk: &D, name: &str, new: &str) -> Result<(), Op
         to.set_len(len)?;
         let mut buffer = vec![0; COPY_BYTES];
         for offset in (0..len).step_by(COPY_BYTES) {
-            let rest = usize::try_from(len - offset).map_or(COPY_BYTES, |rest| rest.min(COPY_BYTES));
+            let rest =
+                usize::try_from(len - offset).map_or(COPY_BYTES, |rest| rest.min(COPY_BYTES));
             from.read(offset, &mut buffer[..rest])?;
             // Up to half of a file was never written, and takes no space.
             if buffer[..rest].iter().any(|byte| *byte != 0) {
@@ -322,14 +344,22 @@ fn create<D: Disk>(
     disk.rename(new, file).map_err(|error| OpenError::Disk(error.into()))
 }
 
-fn begin_meta(database: Database, store_id: u64, options: &OpenOptions) -> Result<(), StoreFailure> {
+fn begin_meta(
+    database: Database,
+    store_id: u64,
+    options: &OpenOptions,
+) -> Result<(), StoreFailure> {
     let OpenOptions { node, cluster, place, .. } = *options;
     let identity = StoreIdentity { format: FORMAT, store_id, node, cluster, place };
     let leases = StoreLeases { incarnation: options.incarnation, lsns_end: 0 };
     Meta::new(database).begin(identity, leases)
 }
 
-fn check_identity(meta: &Meta, identity: StoreIdentity, options: &OpenOptions) -> Result<Option<ClusterId>, OpenError> {
+fn check_identity(
+    meta: &Meta,
+    identity: StoreIdentity,
+    options: &OpenOptions,
+) -> Result<Option<ClusterId>, OpenError> {
     if identity.format != FORMAT {
         return Err(OpenError::OtherFormat { found: identity.format });
     }
@@ -340,9 +370,13 @@ fn check_identity(meta: &Meta, identity: StoreIdentity, options: &OpenOptions) -
         return Err(OpenError::OtherCells { found: identity.place, expected: options.place });
     }
     match (identity.cluster, options.cluster) {
-        (Some(found), Some(expected)) if found != expected => Err(OpenError::OtherCluster { found, expected }),
+        (Some(found), Some(expected)) if found != expected => {
+            Err(OpenError::OtherCluster { found, expected })
+        }
         (None, Some(_)) => {
-            in_file(META_FILE, || meta.put_identity(StoreIdentity { cluster: options.cluster, ..identity }))?;
+            in_file(META_FILE, || {
+                meta.put_identity(StoreIdentity { cluster: options.cluster, ..identity })
+            })?;
             Ok(options.cluster)
         }
         (found, _) => Ok(found),
@@ -384,7 +418,8 @@ fn replay<D: Disk>(
         tracing::error!(?damage, "the write-ahead log is damaged (docs/runbooks/damaged-disk.md)");
     }
     // A truncated segment may have contained records; their number is unknown.
-    let is_loss = |damage: &&Damage| matches!(damage.what, Damaged::Records { .. } | Damaged::Length);
+    let is_loss =
+        |damage: &&Damage| matches!(damage.what, Damaged::Records { .. } | Damaged::Length);
     let lost = found.damage.iter().filter(is_loss);
     replayed.damaged_records += lost.count();
     Ok((wal, replayed))
@@ -398,16 +433,23 @@ pub(super) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
 fn warm<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
     let file = disk.open(name)?;
     let mut buffer = vec![0; COPY_BYTES];
-    (0..file.len()? / COPY_BYTES as u64).try_for_each(|step| file.read(step * COPY_BYTES as u64, &mut buffer))
+    (0..file.len()? / COPY_BYTES as u64)
+        .try_for_each(|step| file.read(step * COPY_BYTES as u64, &mut buffer))
 }
 
-pub(super) fn open_file<D: Disk>(disk: &D, options: &OpenOptions, name: &str) -> Result<Database, OpenError> {
+pub(super) fn open_file<D: Disk>(
+    disk: &D,
+    options: &OpenOptions,
+    name: &str,
+) -> Result<Database, OpenError> {
     if options.doubt == Doubt::Pages {
         // The check reports the errors of those pages that are in use.
         let _ = warm(disk, name);
     }
     let mut builder = Database::builder();
-    builder.set_cache_size(options.cache_bytes).set_check_integrity_on_open(options.doubt > Doubt::Nothing);
+    builder
+        .set_cache_size(options.cache_bytes)
+        .set_check_integrity_on_open(options.doubt > Doubt::Nothing);
     open_with(disk, name, &builder)
 }
 
@@ -418,12 +460,17 @@ pub(super) fn open_meta<D: Disk>(disk: &D, cache_bytes: usize) -> Result<Meta, O
     open_with(disk, META_FILE, &builder).map(Meta::new)
 }
 
-fn open_with<D: Disk>(disk: &D, name: &str, builder: &redb::Builder) -> Result<Database, OpenError> {
+fn open_with<D: Disk>(
+    disk: &D,
+    name: &str,
+    builder: &redb::Builder,
+) -> Result<Database, OpenError> {
     let file = disk.open(name).map_err(|error| OpenError::Disk(error.into()))?;
     let backend = WatchedFile { file, name: name.into(), doubts: disk.doubts() };
     let opened = in_file(name, || Ok(builder.create_with_backend(backend)))?;
     opened.map_err(|error| {
-        if matches!(error, DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch) {
+        if matches!(error, DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch)
+        {
             return OpenError::Locked;
         }
         let text = error.to_string();
@@ -441,10 +488,17 @@ fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-pub(super) fn in_file<T>(file: &str, work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, OpenError> {
+pub(super) fn in_file<T>(
+    file: &str,
+    work: impl FnOnce() -> Result<T, StoreFailure>,
+) -> Result<T, OpenError> {
     guarded(work).map_err(|failure| match failure {
-        StoreFailure::Damaged { reason } | StoreFailure::Unusable { reason, .. } => damaged(file, &reason),
-        StoreFailure::Panicked { reason } => damaged(file, &format!("a page cannot be decoded ({reason})")),
+        StoreFailure::Damaged { reason } | StoreFailure::Unusable { reason, .. } => {
+            damaged(file, &reason)
+        }
+        StoreFailure::Panicked { reason } => {
+            damaged(file, &format!("a page cannot be decoded ({reason})"))
+        }
         StoreFailure::Full | StoreFailure::Io { .. } => OpenError::Disk(failure),
     })
 }
@@ -472,7 +526,13 @@ mod tests {
         let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
         let meta = Meta::new(database);
         let place = CellPlace::ALONE;
-        let identity = StoreIdentity { format: FORMAT + 1, store_id: 1, node: NodeId(1), cluster: None, place };
+        let identity = StoreIdentity {
+            format: FORMAT + 1,
+            store_id: 1,
+            node: NodeId(1),
+            cluster: None,
+            place,
+        };
         meta.begin(identity, StoreLeases { incarnation: Actor(1), lsns_end: 0 }).unwrap();
         let identity = meta.read().unwrap().identity;
         let options = OpenOptions {

@@ -30,7 +30,10 @@ pub(super) fn is_offered() -> bool {
 }
 
 /// Looks up all `items` in parallel if that is offered. Errors are left to the read that needs the page.
-pub(super) fn fetch<T: Send + Sync + 'static>(items: Vec<T>, look_up: impl Fn(&T) + Send + Sync + 'static) {
+pub(super) fn fetch<T: Send + Sync + 'static>(
+    items: Vec<T>,
+    look_up: impl Fn(&T) + Send + Sync + 'static,
+) {
     if let Some(fetch_all) = OFFER.get().filter(|_| items.len() > 1) {
         let count = items.len();
         fetch_all(count, Box::new(move |index| _ = guarded(|| Ok(items.get(index).map(&look_up)))));
@@ -57,7 +60,8 @@ impl Window {
         self.steps_count += 1;
         (is_offered() && self.steps_count >= self.count).then(|| {
             let is_cold = std::mem::take(&mut self.steps_count) < self.count + WINDOW_MIN / 2;
-            self.count = if is_cold { (4 * self.count).clamp(WINDOW_MIN, WINDOW_MAX) } else { WINDOW_MIN };
+            self.count =
+                if is_cold { (4 * self.count).clamp(WINDOW_MIN, WINDOW_MAX) } else { WINDOW_MIN };
             self.count
         })
     }

@@ -139,7 +139,11 @@ pub(super) fn is_unused(database: &Database) -> Result<bool, StoreFailure> {
 impl RowsWriter {
     /// Opens the rows in `database`, which must belong to the store `store_id`. `cache_bytes` is the size of
     /// redb's page cache.
-    pub(super) fn open(database: Database, store_id: u64, cache_bytes: usize) -> Result<Self, StoreFailure> {
+    pub(super) fn open(
+        database: Database,
+        store_id: u64,
+        cache_bytes: usize,
+    ) -> Result<Self, StoreFailure> {
         let database = Arc::new(database);
         let codec = Codec::default();
         let snapshot = Snapshot::take(&database, &codec)?;
@@ -186,7 +190,10 @@ impl RowsWriter {
 
     /// Runs `work` in one transaction, shows the result to the readers, and repeats it in the copies.
     /// Changes of rows need `change_rows`.
-    fn commit<T>(&self, work: impl FnOnce(&Transaction) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
+    fn commit<T>(
+        &self,
+        work: impl FnOnce(&Transaction) -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
         let mut transaction = Transaction::begin(&self.database)?;
         transaction.changed = self.is_copied().then(RefCell::default);
         let done = work(&transaction)?;
@@ -204,7 +211,8 @@ impl RowsWriter {
         let ahead = self.reader().snapshot().read_ahead();
         self.bounds = self.bounds.fitted(self.usage().bytes);
         self.commit(|transaction| {
-            let mut tables = RowTables { newest, ahead, ..RowTables::open(transaction, &self.codec)? };
+            let mut tables =
+                RowTables { newest, ahead, ..RowTables::open(transaction, &self.codec)? };
             let done = work(transaction, &mut tables)?;
             tables.update_trees(self.bounds.fanout)?;
             Ok(done)
@@ -232,7 +240,10 @@ impl RowsWriter {
         let mut snapshot = Snapshot::take(&self.database, &self.codec)?;
         snapshot.at = snapshot.at.joined(self.store_at);
         let snapshot = snapshot.shared();
-        let before = std::mem::replace(&mut *self.current.lock().unwrap_or_else(PoisonError::into_inner), snapshot);
+        let before = std::mem::replace(
+            &mut *self.current.lock().unwrap_or_else(PoisonError::into_inner),
+            snapshot,
+        );
         // Drop the old snapshot after releasing the lock, because dropping the last reference frees its
         // pages, which takes time.
         drop(before);
@@ -264,7 +275,9 @@ fn state_number(name: &str, sealed: Option<&[u8]>) -> Result<u64, StoreFailure> 
     sealed
         .and_then(|sealed| unseal(SealedKind::State, name.as_bytes(), sealed)?.try_into().ok())
         .map(u64::from_be_bytes)
-        .ok_or_else(|| StoreFailure::Damaged { reason: format!("the entry `{name}` is unreadable") })
+        .ok_or_else(|| StoreFailure::Damaged {
+            reason: format!("the entry `{name}` is unreadable"),
+        })
 }
 
 /// Calls `over` with the range of all keys that begin with `prefix`.

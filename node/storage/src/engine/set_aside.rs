@@ -34,14 +34,17 @@ pub fn begin<D: Disk>(home: &D, reserve_bytes: Option<u64>) -> Result<(), OpenEr
 
     if let Some(reserve_bytes) = reserve_bytes {
         // Some systems do not report their free space.
-        let free_bytes = stores.iter().filter_map(|store| store.free_bytes().ok()).min().unwrap_or(u64::MAX);
+        let free_bytes =
+            stores.iter().filter_map(|store| store.free_bytes().ok()).min().unwrap_or(u64::MAX);
         let free_bytes = free_bytes.saturating_sub(reserve_bytes);
         if free_bytes < needed_bytes {
             return Err(OpenError::NoRoom { needed_bytes, free_bytes });
         }
     }
 
-    let number = (1..=NUMBER_MAX).find(|number| !taken.contains(number)).ok_or(OpenError::SetAsideTooOften)?;
+    let number = (1..=NUMBER_MAX)
+        .find(|number| !taken.contains(number))
+        .ok_or(OpenError::SetAsideTooOften)?;
     // Only a rename makes a new name durable.
     home.open(NEW_MARKER).and_then(|file| file.sync_data()).map_err(failed)?;
     home.rename(NEW_MARKER, &marker(number)).map_err(failed)
@@ -98,7 +101,11 @@ pub fn finish<D: Disk>(home: &D) -> io::Result<Option<u8>> {
     let Some(number) = numbers(home)?.pop() else { return Ok(None) };
     let mut count = 1;
     while count < CELLS_COUNT_MAX
-        && home.exists(&format!("{}/{}/{META_FILE}", directory_name(CellId(count)), name(number)))?
+        && home.exists(&format!(
+            "{}/{}/{META_FILE}",
+            directory_name(CellId(count)),
+            name(number)
+        ))?
     {
         count += 1;
     }
@@ -129,7 +136,11 @@ fn stores<D: Disk>(home: &D) -> io::Result<Vec<D>> {
 
 /// Returns the files with a store's data. The others stay, such as the addresses of the peers.
 fn files(store: &impl Disk) -> io::Result<Vec<String>> {
-    Ok(store.list()?.into_iter().filter(|name| name.starts_with(WAL_FILES) || name.contains(".redb")).collect())
+    Ok(store
+        .list()?
+        .into_iter()
+        .filter(|name| name.starts_with(WAL_FILES) || name.contains(".redb"))
+        .collect())
 }
 
 fn marker(number: u8) -> String {

@@ -133,12 +133,17 @@ impl<F: StorageBackend> Wal<F> {
     ) -> Result<(Self, Replayed), StoreFailure> {
         let block = BLOCK_BYTES as u64;
         let WalOptions { segment_bytes, secret } = options;
-        assert!(segment_bytes.is_multiple_of(block) && segment_bytes >= 2 * block, "segments of {segment_bytes} bytes");
+        assert!(
+            segment_bytes.is_multiple_of(block) && segment_bytes >= 2 * block,
+            "segments of {segment_bytes} bytes"
+        );
 
         segment::clear_unfinished(disk)?;
         let found = replay::read(disk, store_id, replay_from, visit)?;
         if found.next_epoch.max(found.replayed.last.0) > NUMBER_MAX {
-            return Err(StoreFailure::Damaged { reason: "the write-ahead log has an invalid epoch or lsn".into() });
+            return Err(StoreFailure::Damaged {
+                reason: "the write-ahead log has an invalid epoch or lsn".into(),
+            });
         }
         if let Some(tail) = &found.tail {
             let file = disk.open_wal(&tail.segment)?;
@@ -173,7 +178,11 @@ impl<F: StorageBackend> Wal<F> {
     ///
     /// # Panics
     /// Panics if an lsn is not higher than all previous ones.
-    pub fn append<D: Disk<WalFile = F>>(&mut self, disk: &D, records: &[WalRecord]) -> Result<(), StoreFailure> {
+    pub fn append<D: Disk<WalFile = F>>(
+        &mut self,
+        disk: &D,
+        records: &[WalRecord],
+    ) -> Result<(), StoreFailure> {
         self.stopping(|wal| {
             let grow = records.is_sorted_by(|before, after| before.lsn < after.lsn);
             assert!(grow && records.first().is_none_or(|first| first.lsn > wal.last), "lsns grow");
@@ -235,21 +244,28 @@ impl<F: StorageBackend> Wal<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn release<D: Disk<WalFile = F>>(&mut self, disk: &D, replay_from: Lsn) -> Result<(), StoreFailure> {
+    pub fn release<D: Disk<WalFile = F>>(
+        &mut self,
+        disk: &D,
+        replay_from: Lsn,
+    ) -> Result<(), StoreFailure> {
         self.stopping(|wal| {
             wal.released = wal.released.max(replay_from);
-            let is_done = |segment: &mut Segment| segment.records.is_none_or(|(_, last)| last <= replay_from);
+            let is_done =
+                |segment: &mut Segment| segment.records.is_none_or(|(_, last)| last <= replay_from);
             while let Some(mut segment) = wal.full.pop_front_if(is_done) {
                 segment.records = None;
                 wal.free.push_back(segment);
             }
-            let free_max = usize::try_from(FREE_BYTES_MAX / wal.options.segment_bytes).unwrap_or(usize::MAX);
+            let free_max =
+                usize::try_from(FREE_BYTES_MAX / wal.options.segment_bytes).unwrap_or(usize::MAX);
             let free_max = free_max.min(FREE_SEGMENTS_MAX);
             let mut kept = VecDeque::new();
             let newest = wal.epoch();
             for segment in std::mem::take(&mut wal.free) {
                 let is_newest = segment.epoch == newest && newest > 0;
-                if is_newest || segment.bytes == wal.options.segment_bytes && kept.len() < free_max {
+                if is_newest || segment.bytes == wal.options.segment_bytes && kept.len() < free_max
+                {
                     kept.push_back(segment);
                 } else {
                     disk.remove(&segment.name)?;
@@ -267,7 +283,8 @@ impl<F: StorageBackend> Wal<F> {
     /// The disk failed.
     pub fn shrink<D: Disk<WalFile = F>>(&mut self, disk: &D) -> Result<bool, StoreFailure> {
         let is_flushed = self.last <= self.released;
-        let has_records = self.active.as_ref().is_some_and(|active| active.segment.records.is_some());
+        let has_records =
+            self.active.as_ref().is_some_and(|active| active.segment.records.is_some());
         // Without a free segment, the disk is almost full.
         if is_flushed && has_records && !self.free.is_empty() {
             // The WAL continues at the start of a segment, so that `keep_ahead` has time to prepare the next one.
@@ -295,7 +312,8 @@ impl<F: StorageBackend> Wal<F> {
     /// Returns the epoch of the newest segment; 0 if none was ever used.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        let newest = || self.full.iter().chain(&self.free).map(|segment| segment.epoch).max().unwrap_or(0);
+        let newest =
+            || self.full.iter().chain(&self.free).map(|segment| segment.epoch).max().unwrap_or(0);
         self.active.as_ref().map_or_else(newest, |active| active.segment.epoch)
     }
 
@@ -311,9 +329,14 @@ impl<F: StorageBackend> Wal<F> {
     }
 
     /// Runs `work`. After an error or a panic in it, the WAL refuses everything until it is opened again.
-    fn stopping<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
+    fn stopping<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
         if self.has_failed {
-            return Err(StoreFailure::Io { reason: "the write-ahead log has failed and must be opened again".into() });
+            return Err(StoreFailure::Io {
+                reason: "the write-ahead log has failed and must be opened again".into(),
+            });
         }
         self.has_failed = true; // in case `work` panics
         let worked = work(self);
@@ -322,15 +345,27 @@ impl<F: StorageBackend> Wal<F> {
     }
 
     /// Starts a segment with space for a group of `bytes` bytes. Its header names the last record before it.
-    fn activate<D: Disk<WalFile = F>>(&mut self, disk: &D, first: Lsn, bytes: u64) -> Result<(), StoreFailure> {
+    fn activate<D: Disk<WalFile = F>>(
+        &mut self,
+        disk: &D,
+        first: Lsn,
+        bytes: u64,
+    ) -> Result<(), StoreFailure> {
         if let Some(Active { segment, .. }) = self.active.take() {
-            if segment.records.is_some() { self.full.push_back(segment) } else { self.free.push_back(segment) }
+            if segment.records.is_some() {
+                self.full.push_back(segment)
+            } else {
+                self.free.push_back(segment)
+            }
         }
         let least = BLOCK_BYTES as u64 + bytes;
         let mut bytes = self.options.segment_bytes.max(least);
         let fits = self.free.iter().position(|segment| segment.bytes == bytes);
         // On a full disk, the flush that frees the other segments needs the last space.
-        if fits.is_none() && self.unfinished.is_none() && disk.free_bytes().is_ok_and(|free| free < 2 * bytes) {
+        if fits.is_none()
+            && self.unfinished.is_none()
+            && disk.free_bytes().is_ok_and(|free| free < 2 * bytes)
+        {
             bytes = self.piece_bytes().max(least);
         }
         let segment = match fits.and_then(|index| self.free.remove(index)) {
@@ -339,7 +374,13 @@ impl<F: StorageBackend> Wal<F> {
         };
         let segment = Segment { epoch: self.next_epoch, ..segment };
         self.next_epoch += 1;
-        let header = SegmentHeader { store_id: self.store_id, epoch: segment.epoch, bytes, first, previous: self.last };
+        let header = SegmentHeader {
+            store_id: self.store_id,
+            epoch: segment.epoch,
+            bytes,
+            first,
+            previous: self.last,
+        };
         let file = disk.open_wal(&segment.name)?;
         file.write(0, &header.encode())?;
         file.sync_data()?;
@@ -348,8 +389,13 @@ impl<F: StorageBackend> Wal<F> {
         Ok(())
     }
 
-    fn create<D: Disk<WalFile = F>>(&mut self, disk: &D, bytes: u64) -> Result<Segment, StoreFailure> {
-        let unfinished = match self.unfinished.take().filter(|unfinished| unfinished.bytes == bytes) {
+    fn create<D: Disk<WalFile = F>>(
+        &mut self,
+        disk: &D,
+        bytes: u64,
+    ) -> Result<Segment, StoreFailure> {
+        let unfinished = match self.unfinished.take().filter(|unfinished| unfinished.bytes == bytes)
+        {
             Some(unfinished) => unfinished,
             None => Unfinished::begin(disk, bytes)?,
         };
@@ -359,7 +405,11 @@ impl<F: StorageBackend> Wal<F> {
     }
 
     /// Prepares the next segment up to the offset `through`, if no segment is free.
-    fn make_free<D: Disk<WalFile = F>>(&mut self, disk: &D, through: u64) -> Result<(), StoreFailure> {
+    fn make_free<D: Disk<WalFile = F>>(
+        &mut self,
+        disk: &D,
+        through: u64,
+    ) -> Result<(), StoreFailure> {
         let bytes = self.options.segment_bytes;
         if self.free.iter().any(|segment| segment.bytes == bytes) {
             return Ok(());
@@ -398,7 +448,8 @@ impl<F: StorageBackend> Wal<F> {
             self.buffer = Blocks::zeroed(bytes.next_power_of_two());
         }
         let group = &mut self.buffer[..bytes];
-        let place = Place { store_id: self.store_id, epoch: active.segment.epoch, offset: active.offset };
+        let place =
+            Place { store_id: self.store_id, epoch: active.segment.epoch, offset: active.offset };
         group::write(group, place, self.last, records);
 
         active.file.write(active.offset, group)?;

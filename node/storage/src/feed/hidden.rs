@@ -55,7 +55,8 @@ impl HiddenChanges {
     fn add(&mut self, key: &RowKey, previous: Lsn, last: Lsn) {
         // A key without a row may have had a delete, which a slow watch has not seen yet.
         let purged_through = *self.purged_through.get_or_insert(Lsn(last.0 - 1));
-        let new = HiddenRun { after: if previous == Lsn(0) { purged_through } else { previous }, last };
+        let new =
+            HiddenRun { after: if previous == Lsn(0) { purged_through } else { previous }, last };
         if self.queued.len() == KEPT_COUNT_MIN {
             self.queued.pop_front();
         }
@@ -86,11 +87,14 @@ impl HiddenChanges {
     pub(super) fn filter(&mut self, scope: &[u8], through: Lsn, changes: &mut Vec<(RowKey, Lsn)>) {
         self.update_runs();
         let runs = self.runs.range::<[u8], _>((Bound::Included(scope), Bound::Unbounded));
-        let unseen = runs.take_while(|(key, _)| key.starts_with(scope)).filter(|(_, run)| run.after > through);
+        let unseen = runs
+            .take_while(|(key, _)| key.starts_with(scope))
+            .filter(|(_, run)| run.after > through);
         for key in unseen.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.runs.remove(&key);
         }
-        changes.retain(|(key, lsn)| self.runs.get(key.as_bytes()).is_none_or(|run| *lsn > run.last));
+        changes
+            .retain(|(key, lsn)| self.runs.get(key.as_bytes()).is_none_or(|run| *lsn > run.last));
     }
 }
 
@@ -105,7 +109,11 @@ mod tests {
     use super::*;
 
     fn key(number: u64) -> RowKey {
-        let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: number.to_string().into() };
+        let place = Place {
+            keyspace: KeyspaceId(1),
+            collection: "c".into(),
+            key: number.to_string().into(),
+        };
         RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 0 }, &place)
     }
 
@@ -119,7 +127,8 @@ mod tests {
     fn a_run_hides_neither_the_write_before_it_nor_the_one_after_it() {
         // The write before it is in the row, or was purged.
         for previous in [5, 0] {
-            let hidden = &mut HiddenChanges { purged_through: Some(Lsn(5)), ..HiddenChanges::default() };
+            let hidden =
+                &mut HiddenChanges { purged_through: Some(Lsn(5)), ..HiddenChanges::default() };
             hidden.add(&key(0), Lsn(previous), Lsn(7));
             hidden.add(&key(0), Lsn(7), Lsn(9));
             assert!(!is_reported(hidden, 5, 9) && is_reported(hidden, 5, 10));

@@ -155,7 +155,8 @@ impl FeedWatches {
                 first.key.is_in(scope).then_some(first.lsn)
             };
             // Other collections lie between the parts of a subtree.
-            first_from(scope).or_else(|| subtree_prefixes(scope).iter().find_map(|start| first_from(&start[..])))
+            first_from(scope)
+                .or_else(|| subtree_prefixes(scope).iter().find_map(|start| first_from(&start[..])))
         })
     }
 
@@ -186,7 +187,8 @@ impl FeedWatches {
         let id = WatchId { partition, number: self.next };
         self.next += 1;
         let scope = scope_of(partition, place, below);
-        let first = ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0), since: feed_end };
+        let first =
+            ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0), since: feed_end };
         let neighbours = self.by_scope.entry(scope.clone()).or_insert(first);
         neighbours.count += 1;
         if waits && neighbours.since.max(neighbours.joined) <= after {
@@ -245,7 +247,8 @@ impl FeedWatches {
         }
         loop {
             let later = (Bound::Excluded(self.last_tenant), Bound::Unbounded);
-            self.last_tenant = *self.ready.range(later).next().or_else(|| self.ready.first_key_value())?.0;
+            self.last_tenant =
+                *self.ready.range(later).next().or_else(|| self.ready.first_key_value())?.0;
             match self.ready.get_mut(&self.last_tenant)?.take_next() {
                 Some(id) => return Some(id),
                 None => self.ready.remove(&self.last_tenant),
@@ -254,7 +257,9 @@ impl FeedWatches {
     }
 
     fn make_ready(&mut self, id: WatchId) {
-        let Some((tenant, entry)) = self.by_id.get(&id).map(|watch| (watch.tenant, (watch.through, id))) else {
+        let Some((tenant, entry)) =
+            self.by_id.get(&id).map(|watch| (watch.tenant, (watch.through, id)))
+        else {
             return;
         };
         let ready = self.ready.entry(tenant).or_default();
@@ -268,13 +273,20 @@ impl FeedWatches {
         let watch = self.by_id.get_mut(&id)?;
         let is_gap = page.floor > watch.through;
         let changes = page.changes.iter().filter(|change| change.key.is_in(&watch.scope));
-        let mut keys: Vec<(RowKey, Lsn)> = changes.map(|change| (change.key.clone(), change.lsn)).collect();
+        let mut keys: Vec<(RowKey, Lsn)> =
+            changes.map(|change| (change.key.clone(), change.lsn)).collect();
         self.hidden.filter(&watch.scope, watch.through, &mut keys);
         let neighbours = self.by_scope.get_mut(&watch.scope)?;
         let joined = watch.joined.max(neighbours.joined);
         if is_gap || !keys.is_empty() || (!watch.waits && page.finished && joined <= page.next) {
             self.remove(id);
-            return Some(Changed { id, keys, through: page.next, is_gap, has_more: !page.finished });
+            return Some(Changed {
+                id,
+                keys,
+                through: page.next,
+                is_gap,
+                has_more: !page.finished,
+            });
         }
 
         if page.finished && joined > page.next {
@@ -298,19 +310,23 @@ impl ReadyWatches {
     /// second quantum. The other quanta go from partition to partition, so that no watch starves.
     fn take_next(&mut self) -> Option<WatchId> {
         self.are_queues_next = !self.are_queues_next;
-        let next = if self.are_queues_next { self.take_queued() } else { self.by_cursor.pop_last() };
+        let next =
+            if self.are_queues_next { self.take_queued() } else { self.by_cursor.pop_last() };
         next.map(|(_, id)| id)
     }
 
     /// Removes and returns the first ready watch of the next partition.
     fn take_queued(&mut self) -> Option<(Lsn, WatchId)> {
         loop {
-            let later = (self.last_queue.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-            let (&partition, _) = self.queues.range(later).next().or_else(|| self.queues.first_key_value())?;
+            let later =
+                (self.last_queue.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+            let (&partition, _) =
+                self.queues.range(later).next().or_else(|| self.queues.first_key_value())?;
             self.last_queue = Some(partition);
 
             let queue = self.queues.get_mut(&partition)?;
-            let first = std::iter::from_fn(|| queue.pop_front()).find(|entry| self.by_cursor.remove(entry));
+            let first =
+                std::iter::from_fn(|| queue.pop_front()).find(|entry| self.by_cursor.remove(entry));
             if queue.is_empty() {
                 self.queues.remove(&partition);
             }
@@ -325,8 +341,10 @@ impl Store {
     /// Waits for a change. `StoreEvent::Changed` follows once.
     pub fn watch(&mut self, request: NewWatch<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
-        let is_ingesting =
-            self.watches.first_ingesting(&scope_of(request.partition, request.place, request.below)).is_some();
+        let is_ingesting = self
+            .watches
+            .first_ingesting(&scope_of(request.partition, request.place, request.below))
+            .is_some();
         let joined = if is_ingesting { self.progress.given() } else { self.progress.visible() };
         let id = self.watches.add(request, joined, self.feed_end());
         self.read_for_watches(out);
@@ -379,7 +397,12 @@ impl Store {
     }
 
     /// Passes a page to the watch that requested it. Returns false if the page was not for a watch.
-    pub(crate) fn read_for_watch(&mut self, feed: FeedId, page: &FeedPage, events: &mut Vec<StoreEvent>) -> bool {
+    pub(crate) fn read_for_watch(
+        &mut self,
+        feed: FeedId,
+        page: &FeedPage,
+        events: &mut Vec<StoreEvent>,
+    ) -> bool {
         let Some(id) = self.watches.reading.remove(&feed) else { return false };
         events.extend(self.watches.read(id, page).map(StoreEvent::Changed));
         true
@@ -439,11 +462,24 @@ mod tests {
     fn a_delta_touches_only_the_watches_of_its_key_its_collection_and_its_keyspace() {
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 1 };
         let mut watches = FeedWatches::default();
-        let places =
-            [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
+        let places = [
+            place("c", "key"),
+            place("c", ""),
+            place("", ""),
+            place("c", "k"),
+            place("cc", ""),
+            place("", "key"),
+        ];
         let ids = places.each_ref().map(|place| {
             watches.add(
-                NewWatch { partition, place, below: false, after: Lsn(0), tenant: None, waits: true },
+                NewWatch {
+                    partition,
+                    place,
+                    below: false,
+                    after: Lsn(0),
+                    tenant: None,
+                    waits: true,
+                },
                 Lsn(1),
                 Lsn(1),
             )
@@ -481,7 +517,8 @@ mod tests {
         }
         add(&mut watches, 3, 100, 7);
 
-        let order: Vec<u64> = std::iter::from_fn(|| watches.take_next(Lsn(9))).map(|id| id.number).collect();
+        let order: Vec<u64> =
+            std::iter::from_fn(|| watches.take_next(Lsn(9))).map(|id| id.number).collect();
         assert_eq!((&order[..4], order.len()), (&[0, 2, 1, 100][..], 101));
     }
 
@@ -492,7 +529,9 @@ mod tests {
             add(&mut watches, 1, number, 8 * (number % 2));
         }
         add(&mut watches, 1, 1_000, 4);
-        assert!(std::iter::from_fn(|| watches.take_next(Lsn(9))).take(2).any(|id| id.number == 1_000));
+        assert!(
+            std::iter::from_fn(|| watches.take_next(Lsn(9))).take(2).any(|id| id.number == 1_000)
+        );
     }
 
     #[test]

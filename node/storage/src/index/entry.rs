@@ -14,7 +14,9 @@ use shoal_protocol::object::Object;
 use shoal_protocol::query::{IndexTerms, TermKey, TermRange};
 
 use super::IndexSpecs;
-use crate::key::{Extent, PARTITION_BYTES, RowKey, encode_partition, push_escaped, split_escaped, split_partition};
+use crate::key::{
+    Extent, PARTITION_BYTES, RowKey, encode_partition, push_escaped, split_escaped, split_partition,
+};
 
 /// The part of an index that lies in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,12 +74,14 @@ impl Section {
     pub(crate) fn prefix(self) -> [u8; SECTION_BYTES] {
         let mut prefix = [0; SECTION_BYTES];
         prefix[..PARTITION_BYTES].copy_from_slice(&encode_partition(self.partition));
-        prefix[PARTITION_BYTES..].copy_from_slice([self.keyspace.0, self.index.0].map(u64::to_be_bytes).as_flattened());
+        prefix[PARTITION_BYTES..]
+            .copy_from_slice([self.keyspace.0, self.index.0].map(u64::to_be_bytes).as_flattened());
         prefix
     }
 
     pub(crate) fn entry(self, across: bool, term: &[u8], collection: &[u8], key: &[u8]) -> Vec<u8> {
-        let mut entry = Vec::with_capacity(SECTION_BYTES + 2 * term.len() + collection.len() + 4 + key.len());
+        let mut entry =
+            Vec::with_capacity(SECTION_BYTES + 2 * term.len() + collection.len() + 4 + key.len());
         entry.extend_from_slice(&self.prefix());
         for part in if across { [term, collection] } else { [collection, term] } {
             push_escaped(&mut entry, part);
@@ -102,17 +106,26 @@ impl Section {
     /// Returns a range that a lookup requests.
     pub(crate) fn range(self, own: Option<&[u8]>, range: &LookupRange) -> EntryRange {
         let whole = |term: &[u8]| [&range.prefix[..], term].concat();
-        let bound = |IndexEntry { term, collection, key }: &IndexEntry| match own.map(|own| collection[..].cmp(own)) {
-            None | Some(Ordering::Equal) => self.entry(own.is_none(), &whole(term), collection, key),
+        let bound = |IndexEntry { term, collection, key }: &IndexEntry| match own
+            .map(|own| collection[..].cmp(own))
+        {
+            None | Some(Ordering::Equal) => {
+                self.entry(own.is_none(), &whole(term), collection, key)
+            }
             Some(Ordering::Less) => self.before(own, &whole(term)),
             Some(Ordering::Greater) => self.after(own, &whole(term)),
         };
         let terms = TermRange::ALL;
         let from = bound(&range.from).max(self.before(own, &terms.from));
         // No term begins with this byte.
-        let to = range.to.as_ref().map_or_else(|| self.before(own, &whole(&[u8::MAX])), bound).max(from.clone());
+        let to = range
+            .to
+            .as_ref()
+            .map_or_else(|| self.before(own, &whole(&[u8::MAX])), bound)
+            .max(from.clone());
         // Two bytes end the term, and two more the empty collection behind it.
-        let shared_bytes = self.before(own, &range.prefix).len() - if own.is_some() { 2 } else { 4 };
+        let shared_bytes =
+            self.before(own, &range.prefix).len() - if own.is_some() { 2 } else { 4 };
         EntryRange { from, to, shared_bytes, merged: None }
     }
 
@@ -126,21 +139,30 @@ impl Section {
 }
 
 /// Returns the entries of a row or a delta in ascending order. Without an `object`, the row is partial or unreadable.
-pub(crate) fn entries_of(specs: Option<&IndexSpecs>, row: &RowKey, object: Option<&Object>) -> Vec<Vec<u8>> {
+pub(crate) fn entries_of(
+    specs: Option<&IndexSpecs>,
+    row: &RowKey,
+    object: Option<&Object>,
+) -> Vec<Vec<u8>> {
     let Some(specs) = specs else { return Vec::new() };
     let (collection, key) = row.names();
     let mut entries = Vec::new();
     for (&index, spec) in specs.iter().filter(|(_, spec)| spec.covers(&collection)) {
         let section = Section { partition: row.partition(), keyspace: row.keyspace(), index };
-        let terms = object.map_or(IndexTerms::Wild, |object| IndexTerms::of_fields(object, &spec.paths)).into_keys();
-        entries.extend(terms.iter().map(|term| section.entry(spec.across, &term.0, &collection, key)));
+        let terms = object
+            .map_or(IndexTerms::Wild, |object| IndexTerms::of_fields(object, &spec.paths))
+            .into_keys();
+        entries
+            .extend(terms.iter().map(|term| section.entry(spec.across, &term.0, &collection, key)));
     }
     entries
 }
 
 /// Returns whether an entry marks a row with additions. A collection with the same bytes as the mark counts, too, which is safe.
 pub(crate) fn is_summed(entry: &[u8]) -> bool {
-    let Some((first, rest)) = entry.get(SECTION_BYTES..).and_then(split_escaped) else { return false };
+    let Some((first, rest)) = entry.get(SECTION_BYTES..).and_then(split_escaped) else {
+        return false;
+    };
     let mark = TermKey::SUMMED.0;
     first[..] == mark[..] || split_escaped(rest).is_some_and(|(second, _)| second[..] == mark[..])
 }

@@ -35,9 +35,11 @@ impl FirstEntries {
             return false;
         }
         self.bytes += entry.len();
-        self.bytes -= self.entries.insert(order.to_vec(), entry.to_vec()).map_or(0, |equal| equal.len());
+        self.bytes -=
+            self.entries.insert(order.to_vec(), entry.to_vec()).map_or(0, |equal| equal.len());
         while self.entries.len() > self.count_max || self.bytes > LOOKUP_BYTES_MAX {
-            let last = if self.reverse { self.entries.pop_first() } else { self.entries.pop_last() };
+            let last =
+                if self.reverse { self.entries.pop_first() } else { self.entries.pop_last() };
             let Some((end, dropped)) = last else { break };
             self.bytes -= dropped.len();
             self.end = Some(end);
@@ -75,12 +77,17 @@ impl FirstEntries {
     /// Returns the entries without the prefixes of their ranges.
     pub(crate) fn decode(&self, across: bool) -> Vec<IndexEntry> {
         let decode = |(order, whole): (&Vec<u8>, &Vec<u8>)| {
-            Some(IndexEntry { term: split_escaped(order)?.0.into_owned().into(), ..entry::decode(whole, across)? })
+            Some(IndexEntry {
+                term: split_escaped(order)?.0.into_owned().into(),
+                ..entry::decode(whole, across)?
+            })
         };
         self.iter().filter_map(decode).collect()
     }
 
     fn is_beyond(&self, order: &[u8]) -> bool {
-        self.end.as_deref().is_some_and(|end| if self.reverse { order <= end } else { order >= end })
+        self.end
+            .as_deref()
+            .is_some_and(|end| if self.reverse { order <= end } else { order >= end })
     }
 }

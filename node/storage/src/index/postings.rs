@@ -49,7 +49,8 @@ impl PostingSizes {
         self.memory = self.memory.saturating_add_signed(sign * memory(entry).cast_signed());
         let Some(Section { keyspace, index, .. }) = Section::of(entry) else { return };
         if sign > 0 && is_summed(entry) {
-            let known = self.summed.entry((keyspace, index)).or_insert_with(|| Some(EntrySet::new()));
+            let known =
+                self.summed.entry((keyspace, index)).or_insert_with(|| Some(EntrySet::new()));
             if let Some(marks) = known.as_mut().filter(|marks| marks.len() < WILD_COUNT_MAX) {
                 marks.insert(Arc::from(entry));
             } else {
@@ -78,7 +79,8 @@ impl Postings {
     }
 
     pub(crate) fn stats(&self, keyspace: KeyspaceId, index: IndexId) -> IndexStats {
-        let [entries, bytes] = self.sizes.indexes.get(&(keyspace, index)).copied().unwrap_or_default();
+        let [entries, bytes] =
+            self.sizes.indexes.get(&(keyspace, index)).copied().unwrap_or_default();
         IndexStats {
             entries,
             bytes,
@@ -126,7 +128,8 @@ impl Postings {
     /// Replaces the postings of a key by sorted `entries`.
     pub(super) fn replace(&mut self, key: &RowKey, mut entries: Vec<Vec<u8>>, lsn: Lsn) {
         if let Some(posted) = self.keys.get_mut(key) {
-            let is_old = |old: &mut Arc<[u8]>| entries.binary_search_by(|entry| entry[..].cmp(old)).is_err();
+            let is_old =
+                |old: &mut Arc<[u8]>| entries.binary_search_by(|entry| entry[..].cmp(old)).is_err();
             for old in posted.entries.extract_if(.., is_old) {
                 self.entries.remove(&old);
                 self.sizes.count(&old, -1);
@@ -152,7 +155,13 @@ impl Memtables {
     pub(crate) fn post(&mut self, specs: &IndexSpecs, key: &RowKey, delta: Delta<'_>) -> usize {
         let entries = entries_of(Some(specs), key, Some(delta.object));
         let credit = match self.postings.keys.get_mut(key) {
-            Some(posted) if posted.entries.iter().map(|old| &old[..]).eq(entries.iter().map(Vec::as_slice)) => {
+            Some(posted)
+                if posted
+                    .entries
+                    .iter()
+                    .map(|old| &old[..])
+                    .eq(entries.iter().map(Vec::as_slice)) =>
+            {
                 return 0;
             }
             Some(posted) => {
@@ -182,8 +191,9 @@ impl Memtables {
     ) -> Option<RowKey> {
         let bounds = (after.map_or(Unbounded, Excluded), Unbounded);
         let tables = self.tables().into_iter().flatten();
-        let keys =
-            tables.flat_map(|table| table.range(bounds.clone()).take(BACKFILL_KEYS_MAX).map(|(key, _)| key.clone()));
+        let keys = tables.flat_map(|table| {
+            table.range(bounds.clone()).take(BACKFILL_KEYS_MAX).map(|(key, _)| key.clone())
+        });
 
         let mut work = 0;
         for key in keys.collect::<BTreeSet<_>>() {
@@ -211,7 +221,8 @@ impl Memtables {
 
     /// Does the same for all keys of an extent.
     pub(crate) fn unpost_extent(&mut self, extent: &Extent) {
-        let keys: Vec<_> = self.postings.keys.range(extent.bounds()).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<_> =
+            self.postings.keys.range(extent.bounds()).map(|(key, _)| key.clone()).collect();
         self.unpost(keys.iter());
     }
 
@@ -240,16 +251,22 @@ impl Memtables {
 
     pub(crate) fn check_postings(&self) -> Result<(), Violation> {
         let Postings { entries, keys, sizes, .. } = &self.postings;
-        ensure_count("bytes of postings", sizes.memory, entries.iter().map(|entry| memory(entry)).sum())?;
+        ensure_count(
+            "bytes of postings",
+            sizes.memory,
+            entries.iter().map(|entry| memory(entry)).sum(),
+        )?;
         ensure_count("postings", entries.len(), keys.sum(|_, posted| posted.entries.len()))?;
-        let is_held = keys.range((Unbounded, Unbounded)).all(|(key, _)| self.entries_bytes(key) > 0);
+        let is_held =
+            keys.range((Unbounded, Unbounded)).all(|(key, _)| self.entries_bytes(key) > 0);
         ensure("postings leave with their deltas", is_held)
     }
 }
 
 /// Offers the entries of a range to a page.
 pub(super) fn search_set(entries: &EntrySet, range: &EntryRange, page: &mut FirstEntries) {
-    let mut entries = entries.range::<[u8], _>((Included(&range.from[..]), Excluded(&range.to[..])));
+    let mut entries =
+        entries.range::<[u8], _>((Included(&range.from[..]), Excluded(&range.to[..])));
     while let Some(entry) = if page.reverse { entries.next_back() } else { entries.next() } {
         if !page.offer(range, entry) {
             break;

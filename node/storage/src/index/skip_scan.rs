@@ -47,7 +47,10 @@ impl LookupRequest {
 
             let own = &found.collection[..];
             for range in requested {
-                ranges.push(EntryRange { merged: Some(found.collection.clone()), ..section.range(Some(own), range) });
+                ranges.push(EntryRange {
+                    merged: Some(found.collection.clone()),
+                    ..section.range(Some(own), range)
+                });
             }
             wild_ranges.push(section.wild_range(Some(own), self.lists_sums));
             if wild_ranges.len() > SUBTREE_COLLECTIONS_MAX {
@@ -61,7 +64,10 @@ impl LookupRequest {
     /// Does the same for entries in memory.
     pub(super) fn find_collections_in(&mut self, entries: &EntrySet) {
         let Ok(()) = self.find_collections::<Infallible>(|from| {
-            Ok(entries.range::<[u8], _>((Included(from), Unbounded)).next().map(|entry| entry.to_vec()))
+            Ok(entries
+                .range::<[u8], _>((Included(from), Unbounded))
+                .next()
+                .map(|entry| entry.to_vec()))
         });
     }
 }

@@ -55,7 +55,8 @@ impl WholeRows {
 
     /// Returns whether an index may have rows that are wild only for now.
     pub(super) fn is_unsettled(&self, keyspace: KeyspaceId, index: IndexId) -> bool {
-        self.is_pending(keyspace, index) || self.is_merged(keyspace, index) && !self.wanted.is_empty()
+        self.is_pending(keyspace, index)
+            || self.is_merged(keyspace, index) && !self.wanted.is_empty()
     }
 
     pub(super) fn is_backfilling(&self) -> bool {
@@ -90,8 +91,9 @@ impl WholeRows {
     }
 
     fn covers(&self, specs: &IndexSpecs, key: &RowKey) -> bool {
-        specs.iter().any(|(id, spec)| self.stages.contains_key(&(key.keyspace(), *id)) && spec.covers(&key.names().0))
-            && !is_hint_partition(key.partition())
+        specs.iter().any(|(id, spec)| {
+            self.stages.contains_key(&(key.keyspace(), *id)) && spec.covers(&key.names().0)
+        }) && !is_hint_partition(key.partition())
     }
 
     fn want(&mut self, key: &RowKey) {
@@ -105,7 +107,8 @@ impl Store {
     /// Sets the stages of the indexes that are not plain. Call it after `set_indexes`, once no write of an earlier view can follow.
     pub fn set_index_stages(&mut self, stages: &BTreeMap<(KeyspaceId, IndexId), IndexStage>) {
         let whole = &mut self.lookups.whole;
-        let new: Vec<_> = stages.keys().filter(|index| !whole.stages.contains_key(*index)).copied().collect();
+        let new: Vec<_> =
+            stages.keys().filter(|index| !whole.stages.contains_key(*index)).copied().collect();
         whole.stages.clone_from(stages);
         whole.early_sums.retain(|index, _| stages.contains_key(index));
         for index in &new {
@@ -113,7 +116,9 @@ impl Store {
             let stored = self.row_stats().indexes.get(index);
             let has_seen_all = stored.is_some_and(|stats| stats.rows_left == 0 && !stats.has_sums)
                 && !self.lookups.backfilling.contains(index);
-            if let Some(marks) = self.memtables.postings.take_summed(*index).filter(|_| has_seen_all) {
+            if let Some(marks) =
+                self.memtables.postings.take_summed(*index).filter(|_| has_seen_all)
+            {
                 self.lookups.whole.early_sums.insert(*index, marks);
             }
         }
@@ -185,8 +190,10 @@ impl Store {
         if whole.older.remove(key) && self.lookups.backfilled.is_none() {
             whole.end_backfill();
         }
-        let specs = self.rules.indexes.get(&key.keyspace()).filter(|specs| whole.covers(specs, key));
-        let lsn: Option<Lsn> = self.memtables.entries(key).into_iter().flatten().map(|entry| entry.lsn).max();
+        let specs =
+            self.rules.indexes.get(&key.keyspace()).filter(|specs| whole.covers(specs, key));
+        let lsn: Option<Lsn> =
+            self.memtables.entries(key).into_iter().flatten().map(|entry| entry.lsn).max();
         let Some(lsn) = lsn.filter(|_| specs.is_some()) else {
             whole.wanted.remove(key);
             return 0;
@@ -201,14 +208,16 @@ impl Store {
         let Visible::Ready(mut visible) = visible else {
             let mut wild = entries_of(specs, key, None);
             wild.retain(|entry| {
-                Section::of(entry).is_some_and(|of| whole.stages.contains_key(&(of.keyspace, of.index)))
+                Section::of(entry)
+                    .is_some_and(|of| whole.stages.contains_key(&(of.keyspace, of.index)))
             });
             self.memtables.postings.add(key, wild, lsn);
             return 0;
         };
 
         let entries = entries_of(specs, key, Some(visible.object()));
-        let new: Vec<_> = entries.iter().filter(|entry| !self.memtables.postings.has(entry)).cloned().collect();
+        let new: Vec<_> =
+            entries.iter().filter(|entry| !self.memtables.postings.has(entry)).cloned().collect();
         if !new.is_empty() {
             self.memtables.add_work(flush_debt(weight(&new), 0));
         }

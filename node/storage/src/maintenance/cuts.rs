@@ -103,26 +103,34 @@ impl Store {
         let growth_bytes = self.growth_bytes();
         let Cuts { waiting, held, .. } = &mut self.cuts;
         let mut reads = Vec::new();
-        for (cut, (_, partitions)) in waiting.extract_if(.., |_, (through, _)| *through <= flushed) {
+        for (cut, (_, partitions)) in waiting.extract_if(.., |_, (through, _)| *through <= flushed)
+        {
             held.insert(cut, growth_bytes);
             reads.push(TreeRead::Roots { id: cut.0, cut: Some(cut), partitions });
         }
 
         let count = held.len();
-        held.retain(|_, began| self.free_space < DiskSpace::Scarce && growth_bytes - *began < GROWTH_BYTES_MAX);
+        held.retain(|_, began| {
+            self.free_space < DiskSpace::Scarce && growth_bytes - *began < GROWTH_BYTES_MAX
+        });
         if !reads.is_empty() || held.len() < count {
             self.hold_cuts(reads, out);
         }
     }
 
     fn hold_cuts(&self, reads: Vec<TreeRead>, out: &mut Vec<StoreEffect>) {
-        out.push(StoreEffect::Rows(RowsEffect::Hold { cuts: self.cuts.held.keys().copied().collect(), reads }));
+        out.push(StoreEffect::Rows(RowsEffect::Hold {
+            cuts: self.cuts.held.keys().copied().collect(),
+            reads,
+        }));
     }
 
     /// Estimates by how much the rows files would have grown if no page had ever been reused.
     fn growth_bytes(&self) -> u64 {
         let growth = |written: &WriteVolume| {
-            written.rows_bytes + written.rows * ROW_GROWTH_BYTES + written.chunks * COMMIT_GROWTH_BYTES
+            written.rows_bytes
+                + written.rows * ROW_GROWTH_BYTES
+                + written.chunks * COMMIT_GROWTH_BYTES
         };
         growth(&self.written) - growth(&self.cuts.copied)
     }
@@ -180,7 +188,10 @@ mod tests {
             store.apply(&row_key("e"), &object, object.encode(), out);
             store.work_on_tree(TreeTask::Release(CutId(2)), out);
 
-            assert_eq!(after(&mut store, StoreDone::Synced { through: Lsn(3), wal_end: 9 }), ["flush through 1"]);
+            assert_eq!(
+                after(&mut store, StoreDone::Synced { through: Lsn(3), wal_end: 9 }),
+                ["flush through 1"]
+            );
             assert!(store.memtables.entries(&row_key("c")).iter().any(Option::is_some));
             assert_eq!(after(&mut store, flushed(1, 0)), ["flush through 2"]);
             assert_eq!(after(&mut store, flushed(2, 0)), ["hold 1", "flush through 3"]);

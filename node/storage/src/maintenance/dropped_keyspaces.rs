@@ -27,7 +27,8 @@ impl DroppedKeyspaces {
         if first > last {
             return;
         }
-        while let Some((&start, &end)) = self.0.range(..=KeyspaceId(last.0.saturating_add(1))).next_back()
+        while let Some((&start, &end)) =
+            self.0.range(..=KeyspaceId(last.0.saturating_add(1))).next_back()
             && end.0.saturating_add(1) >= first.0
         {
             self.0.remove(&start);
@@ -54,10 +55,14 @@ mod tests {
 
     #[test]
     fn ranges_merge_with_their_neighbors_and_never_cover_a_gap() {
-        let mut dropped: DroppedKeyspaces = [2, 0, 1, 4, 6, 9, u64::MAX].into_iter().map(KeyspaceId).collect();
+        let mut dropped: DroppedKeyspaces =
+            [2, 0, 1, 4, 6, 9, u64::MAX].into_iter().map(KeyspaceId).collect();
         dropped.insert(KeyspaceId(5), KeyspaceId(7));
         let ranges: Vec<_> = dropped.ranges().map(|(first, last)| (first.0, last.0)).collect();
         assert_eq!(ranges, [(0, 2), (4, 7), (9, 9), (u64::MAX, u64::MAX)]);
-        assert_eq!((0..11).filter(|id| !dropped.contains(&KeyspaceId(*id))).collect::<Vec<u64>>(), [3, 8, 10]);
+        assert_eq!(
+            (0..11).filter(|id| !dropped.contains(&KeyspaceId(*id))).collect::<Vec<u64>>(),
+            [3, 8, 10]
+        );
     }
 }

@@ -48,7 +48,12 @@ impl Store {
     /// old content. If the engine fails before, any part of them may be gone, and the caller must repeat the call
     /// unless `dropping` names the partition. Readers of the partition's change feed notice a gap. Returns `None`
     /// while the store does not serve.
-    pub fn drop_rows(&mut self, extent: Extent, through: Lsn, out: &mut Vec<StoreEffect>) -> Option<DropId> {
+    pub fn drop_rows(
+        &mut self,
+        extent: Extent,
+        through: Lsn,
+        out: &mut Vec<StoreEffect>,
+    ) -> Option<DropId> {
         self.progress.serving.then(|| self.begin_drop(extent, through.min(self.synced()), out))
     }
 
@@ -58,13 +63,22 @@ impl Store {
     }
 
     /// Continues the drop that a stop or a failure has interrupted.
-    pub(crate) fn resume_drop(&mut self, blobs: &BTreeMap<String, Bytes>, out: &mut Vec<StoreEffect>) {
+    pub(crate) fn resume_drop(
+        &mut self,
+        blobs: &BTreeMap<String, Bytes>,
+        out: &mut Vec<StoreEffect>,
+    ) {
         self.drops = PartitionDrops::default();
-        if let Some((partition, through)) = blobs.get(DROP_BLOB).and_then(|blob| blob.split_first_chunk())
+        if let Some((partition, through)) =
+            blobs.get(DROP_BLOB).and_then(|blob| blob.split_first_chunk())
             && let Ok(through) = through.try_into().map(u64::from_be_bytes)
         {
             self.drops.is_noted = true;
-            self.begin_drop(Extent { partition: decode_partition(*partition), keyspace: None }, Lsn(through), out);
+            self.begin_drop(
+                Extent { partition: decode_partition(*partition), keyspace: None },
+                Lsn(through),
+                out,
+            );
         }
     }
 
@@ -87,13 +101,20 @@ impl Store {
     }
 
     /// Handles the end of a step. `work.from` is where the next one begins, if there is one.
-    pub(crate) fn dropped(&mut self, work: DropRows, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    pub(crate) fn dropped(
+        &mut self,
+        work: DropRows,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
         let is_whole = work.extent.keyspace.is_none();
         self.sweeper.rows_changed();
         self.progress.dropped();
         if work.from.is_some() {
             if is_whole && !std::mem::replace(&mut self.drops.is_noted, true) {
-                out.push(note([&work.extent.prefix()[..], &work.through.0.to_be_bytes()].concat().into()));
+                out.push(note(
+                    [&work.extent.prefix()[..], &work.through.0.to_be_bytes()].concat().into(),
+                ));
             }
             return out.push(step(work));
         }
@@ -108,7 +129,10 @@ impl Store {
         self.touch_reads(&Committed::Any);
         // Rows read in between may have been read before the removal.
         self.cache.forget_extent(&work.extent);
-        events.push(StoreEvent::Repair(RepairEvent::Dropped { id: work.id, partition: work.extent.partition }));
+        events.push(StoreEvent::Repair(RepairEvent::Dropped {
+            id: work.id,
+            partition: work.extent.partition,
+        }));
     }
 }
 

@@ -67,7 +67,10 @@ pub fn hasty_purge_day(object: &Object) -> Option<Day> {
         Some(Day::NONE)
     } else if StorageRule::PromisesKeepTheirRow.is_broken() && object.has_only_ledger() {
         Versioned::of(object)?.object().purge_day()
-    } else if StorageRule::StampsKeepTheirRow.is_broken() && object.has_only_ledger() && object.purge_day().is_some() {
+    } else if StorageRule::StampsKeepTheirRow.is_broken()
+        && object.has_only_ledger()
+        && object.purge_day().is_some()
+    {
         Standing::of(object.context()).promised.promise().purge_day()
     } else {
         None
@@ -78,19 +81,27 @@ impl Store {
     /// Ends a running pass, and writes everything that the store holds now to the rows; see `is_past_barrier`.
     pub fn set_barrier(&mut self, out: &mut Vec<StoreEffect>) {
         let barrier = (self.flush_all(out), self.last());
-        self.sweeper.purger = Purger { barrier: Some(barrier), freed: self.freed(), ..Purger::default() };
+        self.sweeper.purger =
+            Purger { barrier: Some(barrier), freed: self.freed(), ..Purger::default() };
     }
 
     /// Returns whether everything from before the last `set_barrier` or `purge` is in the rows.
     #[must_use]
     pub fn is_past_barrier(&self) -> bool {
-        let is_past = |(appended, last)| self.flushed_through() >= appended && self.progress.has_ingested(last);
+        let is_past = |(appended, last)| {
+            self.flushed_through() >= appended && self.progress.has_ingested(last)
+        };
         self.progress.serving && self.sweeper.purger.barrier.is_none_or(is_past)
     }
 
     /// Begins a pass over partitions that have every write of the actors that ended by `horizon`. A failure of the store
     /// ends the pass, because the WAL may have lost some of these writes.
-    pub fn purge(&mut self, horizon: Day, partitions: Arc<BTreeSet<Partition>>, out: &mut Vec<StoreEffect>) {
+    pub fn purge(
+        &mut self,
+        horizon: Day,
+        partitions: Arc<BTreeSet<Partition>>,
+        out: &mut Vec<StoreEffect>,
+    ) {
         self.set_barrier(out);
         self.sweeper.purger.pass = Some(Pass { horizon, partitions, from: Vec::new() });
         self.sweeper.hurry();

@@ -13,8 +13,8 @@ use shoal_protocol::id::Lsn;
 use super::cuts::TreeResult;
 use crate::Store;
 use crate::effect::{
-    FeedContent, FeedId, FeedPage, FeedRequest, Ingest, IngestId, ReadEffect, RepairEvent, RowsEffect, ScanId,
-    ScanRequest, StoreEffect, StoreEvent,
+    FeedContent, FeedId, FeedPage, FeedRequest, Ingest, IngestId, ReadEffect, RepairEvent,
+    RowsEffect, ScanId, ScanRequest, StoreEffect, StoreEvent,
 };
 use crate::feed::join_feed;
 use crate::hint::all_hints;
@@ -24,7 +24,8 @@ use crate::rowset::{FeedRows, IngestRow, WriteVolume};
 impl Store {
     /// Reads the changes of a partition after an lsn. `RepairEvent::Feed` follows with this id.
     pub fn feed(&mut self, wanted: FeedRequest, out: &mut Vec<StoreEffect>) -> FeedId {
-        let request = self.feeds.begin(|id| FeedRequest { id, rows_max: wanted.rows_max.max(1), ..wanted });
+        let request =
+            self.feeds.begin(|id| FeedRequest { id, rows_max: wanted.rows_max.max(1), ..wanted });
         let id = request.id;
         if self.progress.serving {
             out.push(StoreEffect::Reads(ReadEffect::Feed(request)));
@@ -42,12 +43,18 @@ impl Store {
     /// Joins canonical objects, in row order, into the rows without writing them to the WAL. They are durable
     /// and visible when `RepairEvent::Ingested` follows with this id. After a failure before that, any part of
     /// them may be stored. Returns `None` while the store does not serve or the digest key is not set.
-    pub fn ingest(&mut self, rows: Vec<(RowKey, Bytes)>, out: &mut Vec<StoreEffect>) -> Option<IngestId> {
+    pub fn ingest(
+        &mut self,
+        rows: Vec<(RowKey, Bytes)>,
+        out: &mut Vec<StoreEffect>,
+    ) -> Option<IngestId> {
         let digest_key = self.rules.digest_key.clone().filter(|_| self.progress.serving)?;
         let id = IngestId(self.ingests_count);
         self.ingests_count += 1;
-        let rows: Arc<[_]> =
-            rows.into_iter().map(|(key, object)| IngestRow { key, object, lsn: self.leases.lsn() }).collect();
+        let rows: Arc<[_]> = rows
+            .into_iter()
+            .map(|(key, object)| IngestRow { key, object, lsn: self.leases.lsn() })
+            .collect();
         if let (Some(first), Some(last)) = (rows.first(), rows.last()) {
             self.progress.ingest(first.lsn, last.lsn);
         }
@@ -77,7 +84,8 @@ impl Store {
         }
         let rows_max = HINTS_ROWS_MAX;
         let bytes_max = HINTS_BYTES_MAX;
-        let request = self.scans.begin(|id| ScanRequest { id, range, reverse: false, rows_max, bytes_max });
+        let request =
+            self.scans.begin(|id| ScanRequest { id, range, reverse: false, rows_max, bytes_max });
         let id = request.id;
         if self.progress.serving {
             out.push(StoreEffect::Reads(ReadEffect::Scan(request)));
@@ -134,8 +142,15 @@ impl Store {
     }
 
     /// Passes on a result of the engine, and follows up the damage in it.
-    pub(crate) fn pass_on(&mut self, event: RepairEvent, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        if let RepairEvent::Tree { result: TreeResult::Page { partition, suspects, .. }, .. } = &event {
+    pub(crate) fn pass_on(
+        &mut self,
+        event: RepairEvent,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
+        if let RepairEvent::Tree { result: TreeResult::Page { partition, suspects, .. }, .. } =
+            &event
+        {
             self.check_ranges(*partition, suspects.clone(), out);
         } else if let RepairEvent::Verified { partition, report } = &event {
             self.check_ranges(*partition, report.suspects.clone(), out);

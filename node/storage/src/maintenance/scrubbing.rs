@@ -67,9 +67,17 @@ impl Store {
 
     /// Checks the ranges in which a read has met damage. `StoreEvent::Damaged` follows for unreadable rows, and
     /// `RepairEvent::Quarantined` if rows may be missing.
-    pub fn check_ranges(&self, partition: Partition, suspects: Vec<Bytes>, out: &mut Vec<StoreEffect>) {
+    pub fn check_ranges(
+        &self,
+        partition: Partition,
+        suspects: Vec<Bytes>,
+        out: &mut Vec<StoreEffect>,
+    ) {
         if !suspects.is_empty() {
-            self.repair_ranges(RangeRepair { partition, task: RangeRepairTask::Check(suspects) }, out);
+            self.repair_ranges(
+                RangeRepair { partition, task: RangeRepairTask::Check(suspects) },
+                out,
+            );
         }
     }
 
@@ -77,7 +85,8 @@ impl Store {
     /// that fails before reports the quarantine again.
     pub fn release(&mut self, partition: Partition, rest: Quarantine, out: &mut Vec<StoreEffect>) {
         let after = self.flush_all(out);
-        self.releases.push((after, RangeRepair { partition, task: RangeRepairTask::Release(rest) }));
+        self.releases
+            .push((after, RangeRepair { partition, task: RangeRepairTask::Release(rest) }));
         self.release_flushed(out);
     }
 
@@ -97,11 +106,21 @@ impl Store {
         }
     }
 
-    pub(crate) fn rebuild_index(&self, partition: Partition, entry: Vec<u8>, out: &mut Vec<StoreEffect>) {
+    pub(crate) fn rebuild_index(
+        &self,
+        partition: Partition,
+        entry: Vec<u8>,
+        out: &mut Vec<StoreEffect>,
+    ) {
         self.repair_ranges(RangeRepair { partition, task: RangeRepairTask::Rebuild(entry) }, out);
     }
 
-    pub(crate) fn repaired(&mut self, done: RangesRepaired, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    pub(crate) fn repaired(
+        &mut self,
+        done: RangesRepaired,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
         let RangesRepaired { work, damaged, suspects } = done;
         // A refusal is cached only until now, because the damage may have been that of a neighbor, or be over.
         if let RangeRepairTask::Refused(position) = &work.task {
@@ -114,7 +133,8 @@ impl Store {
 
     /// Reports damaged rows, except those that a memtable has restored.
     pub(crate) fn report_damaged(&self, mut damaged: Vec<RowKey>, events: &mut Vec<StoreEvent>) {
-        damaged.retain(|key| !self.memtables.entries(key).iter().flatten().any(|entry| entry.heals));
+        damaged
+            .retain(|key| !self.memtables.entries(key).iter().flatten().any(|entry| entry.heals));
         if !damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: damaged });
         }

@@ -106,7 +106,10 @@ impl LockLease {
     /// Returns the lease of a key; `None` unless it is a lock that is held.
     #[must_use]
     pub fn of(state: &Versioned) -> Option<Self> {
-        state.ledger.lease.map(|terms| Self { version: state.ledger.version, lease_ms: terms.lease_ms })
+        state
+            .ledger
+            .lease
+            .map(|terms| Self { version: state.ledger.version, lease_ms: terms.lease_ms })
     }
 }
 
@@ -141,7 +144,9 @@ impl Sweeper {
             || delta.is_vacant()
             || !delta.expiring().is_empty()
             || Versioned::of(delta).is_some_and(|Versioned { ledger, .. }| {
-                ledger.lease.is_some() || ledger.expires_at.is_some() || ledger.has_open_transaction()
+                ledger.lease.is_some()
+                    || ledger.expires_at.is_some()
+                    || ledger.has_open_transaction()
             });
     }
 
@@ -183,14 +188,16 @@ impl Store {
     }
 
     fn sweep_due(&self) -> Option<Instant> {
-        let Sweeper { row_stats, is_outdated, is_flush_wanted, running, next_at, .. } = &self.sweeper;
+        let Sweeper { row_stats, is_outdated, is_flush_wanted, running, next_at, .. } =
+            &self.sweeper;
         let waits = row_stats.next_expiry.is_some()
             || row_stats.has_locks
             || row_stats.compaction != Compaction::Needless
             || self.next_pass().is_some();
         let may_have_work = running.is_none() && (*is_outdated || waits);
         let is_ready = self.progress.serving && self.rules.digest_key.is_some();
-        (is_ready && (may_have_work || *is_flush_wanted || self.memtables.is_aging())).then_some(*next_at)
+        (is_ready && (may_have_work || *is_flush_wanted || self.memtables.is_aging()))
+            .then_some(*next_at)
     }
 
     /// Begins a sweep if one is due. Values that have expired by `expired_by` lose their bytes for good, on all
@@ -236,9 +243,11 @@ impl Store {
         let is_scheduled = is_scheduled && (is_copying || self.dropping().next().is_none());
         let sweeper = &mut self.sweeper;
         let expired_by = expired_by.filter(|_| has_free_space);
-        let is_expiry_due = sweeper.row_stats.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);
-        let may_compact =
-            is_scheduled && sweeper.row_stats.compaction != Compaction::Needless && self.free_space < DiskSpace::Low;
+        let is_expiry_due =
+            sweeper.row_stats.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);
+        let may_compact = is_scheduled
+            && sweeper.row_stats.compaction != Compaction::Needless
+            && self.free_space < DiskSpace::Low;
         let has_work = sweeper.is_outdated || is_expiry_due || sweeper.row_stats.has_locks;
         if sweeper.running.is_none() && (has_work || may_compact || pass.is_some()) {
             sweeper.is_outdated = false;
@@ -249,15 +258,38 @@ impl Store {
             let dropped = Arc::clone(&sweeper.dropped);
             let lww = Arc::clone(&self.rules.lww);
             let indexes = Arc::clone(&self.rules.indexes);
-            let sweep = Sweep { dropped, expired_by, lww, indexes, may_compact, pass, free_space: self.free_space };
+            let sweep = Sweep {
+                dropped,
+                expired_by,
+                lww,
+                indexes,
+                may_compact,
+                pass,
+                free_space: self.free_space,
+            };
             out.push(StoreEffect::Rows(RowsEffect::Sweep(sweep)));
         }
     }
 
-    pub(crate) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    pub(crate) fn swept(
+        &mut self,
+        swept: Swept,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
         self.sweeper.is_outdated |= swept.is_recounting || swept.row_stats.has_index_work;
         let Swept {
-            purged, ended, rewritten, passed, mut expired, row_stats, is_unfinished, written, copied, due, ..
+            purged,
+            ended,
+            rewritten,
+            passed,
+            mut expired,
+            row_stats,
+            is_unfinished,
+            written,
+            copied,
+            due,
+            ..
         } = swept;
         if let Some(passed) = passed {
             self.sweeper.purger.passed(passed);
@@ -278,7 +310,8 @@ impl Store {
         }
 
         // If rows were dropped after the sweep began, ingesting its objects could bring some of them back.
-        expired.retain(|(key, _)| self.dropping().all(|(_, partition)| partition != key.partition()));
+        expired
+            .retain(|(key, _)| self.dropping().all(|(_, partition)| partition != key.partition()));
         if self.sweeper.running.take() == Some(self.drops_count) && !expired.is_empty() {
             self.ingest(expired, out);
         }

@@ -54,7 +54,8 @@ impl Store {
 
     /// Calls `flush_soon` if the memtables are a noticeable part of the data, which `row_stats` would lack.
     pub fn refresh_row_stats(&mut self) {
-        let counted_bytes: u64 = self.row_stats().keyspaces.values().map(|counts| counts.bytes).sum();
+        let counted_bytes: u64 =
+            self.row_stats().keyspaces.values().map(|counts| counts.bytes).sum();
         if self.memtables_bytes() as u64 > counted_bytes / UNCOUNTED_PART {
             self.flush_soon();
         }

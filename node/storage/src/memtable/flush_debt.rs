@@ -24,15 +24,28 @@ impl Store {
     }
 
     /// Counts the row of `key` for `rows_count` rows whose weight is unknown. Call it before a delta of `bytes` is applied.
-    pub fn sample_flush_debt(&self, key: &RowKey, bytes: usize, rows_count: usize, out: &mut Vec<StoreEffect>) {
+    pub fn sample_flush_debt(
+        &self,
+        key: &RowKey,
+        bytes: usize,
+        rows_count: usize,
+        out: &mut Vec<StoreEffect>,
+    ) {
         if self.progress.serving && self.cached_bytes(key) == 0 && !self.memtables.is_active(key) {
             out.push(StoreEffect::Reads(ReadEffect::Weigh { key: key.clone(), bytes, rows_count }));
         }
     }
 
     /// Counts a delta of `bytes` that is about to enter the memtable. `cached_weight` is that of the object without it.
-    pub(crate) fn count_flush_debt(&mut self, key: &RowKey, cached_weight: Option<usize>, weight: usize, bytes: usize) {
-        let row = cached_weight.filter(|weight| flush_debt(*weight, bytes) > 0 && !self.memtables.is_active(key));
+    pub(crate) fn count_flush_debt(
+        &mut self,
+        key: &RowKey,
+        cached_weight: Option<usize>,
+        weight: usize,
+        bytes: usize,
+    ) {
+        let row = cached_weight
+            .filter(|weight| flush_debt(*weight, bytes) > 0 && !self.memtables.is_active(key));
         self.memtables.add_work(flush_debt(weight.max(row.unwrap_or(0)), bytes));
     }
 }

@@ -50,10 +50,19 @@ impl Store {
 
     /// Returns the partitions of which a memtable has data, possibly several times. `list_partitions` can lack them.
     pub fn unflushed_partitions(&self) -> impl Iterator<Item = Partition> {
-        self.memtables.tables().into_iter().flatten().flat_map(|memtable| memtable.entries.partitions())
+        self.memtables
+            .tables()
+            .into_iter()
+            .flatten()
+            .flat_map(|memtable| memtable.entries.partitions())
     }
 
-    pub(crate) fn flushed(&mut self, replay_from: Option<Lsn>, paused_at: Option<RowKey>, out: &mut Vec<StoreEffect>) {
+    pub(crate) fn flushed(
+        &mut self,
+        replay_from: Option<Lsn>,
+        paused_at: Option<RowKey>,
+        out: &mut Vec<StoreEffect>,
+    ) {
         if let Some(left) = paused_at {
             let keys = self.memtables.paused(&left);
             self.memtables.unpost(keys.iter());
@@ -65,7 +74,9 @@ impl Store {
             self.committed(keys.into_iter());
         }
         self.progress.flushed(replay_from);
-        out.extend(replay_from.map(|replay_from| StoreEffect::Wal(WalEffect::Trim { replay_from })));
+        out.extend(
+            replay_from.map(|replay_from| StoreEffect::Wal(WalEffect::Trim { replay_from })),
+        );
         self.advance_cuts(out);
         self.flush_frozen(out);
         self.flush_when_due(out);
@@ -87,21 +98,34 @@ impl Store {
 
     /// Flushes a large memtable that fills slowly. Otherwise the next cut would wait for the writes of many minutes.
     pub(crate) fn flush_when_old(&mut self, now: Instant, out: &mut Vec<StoreEffect>) {
-        if self.memtables.is_aging() && now.since(*self.memtables.aging_since.get_or_insert(now)) >= AGE_MAX {
+        if self.memtables.is_aging()
+            && now.since(*self.memtables.aging_since.get_or_insert(now)) >= AGE_MAX
+        {
             self.flush(out);
         }
     }
 
     pub(crate) fn flush_frozen(&mut self, out: &mut Vec<StoreEffect>) {
         let Some(digest_key) = self.rules.digest_key.clone() else { return };
-        if let Some(Piece { rows, replay_from, is_first }) = self.memtables.next_piece(self.synced()) {
+        if let Some(Piece { rows, replay_from, is_first }) =
+            self.memtables.next_piece(self.synced())
+        {
             let lww = Arc::clone(&self.rules.lww);
             let is_urgent = self.memtables.is_urgent();
             let free_space = self.free_space;
             let no_dictionary = Arc::clone(&self.rules.no_dictionary);
             let indexes = Arc::clone(&self.rules.indexes);
-            let flush =
-                Flush { rows, replay_from, is_first, is_urgent, lww, no_dictionary, indexes, digest_key, free_space };
+            let flush = Flush {
+                rows,
+                replay_from,
+                is_first,
+                is_urgent,
+                lww,
+                no_dictionary,
+                indexes,
+                digest_key,
+                free_space,
+            };
             out.push(StoreEffect::Rows(RowsEffect::Flush(flush)));
         }
     }
@@ -125,10 +149,19 @@ mod tests {
     fn flush_second(keys: &[&'static str]) -> Option<u64> {
         let out = &mut Vec::new();
         let mut store = empty_store(256 << 20, out);
-        store.handle(StoreDone::Leased(StoreLeases { lsns_end: 99, ..store.leases() }), out, &mut Vec::new());
+        store.handle(
+            StoreDone::Leased(StoreLeases { lsns_end: 99, ..store.leases() }),
+            out,
+            &mut Vec::new(),
+        );
         store.set_digest_key(DigestKey([1; 32]), out);
 
-        let mint = Mint { dot: Dot { actor: Actor::incarnation(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let mint = Mint {
+            dot: Dot { actor: Actor::incarnation(1), n: 1 },
+            prev: 0,
+            hlc: Hlc(1),
+            total: None,
+        };
         let put = Operation::Put { value: Value::json("1".repeat(1_000_000)) };
         let delta = bind(&put, &mint, &Object::default()).unwrap();
         for key in keys {

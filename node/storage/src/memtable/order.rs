@@ -49,9 +49,15 @@ impl Orders {
     }
 
     /// Removes the pairs of entries that leave the memtable.
-    pub(super) fn forget<'a>(&mut self, entries: impl Iterator<Item = (&'a RowKey, &'a MemtableEntry)>) {
+    pub(super) fn forget<'a>(
+        &mut self,
+        entries: impl Iterator<Item = (&'a RowKey, &'a MemtableEntry)>,
+    ) {
         for (key, entry) in entries {
-            let removed = self.by_partition.get_mut(&key.partition()).and_then(|order| order.remove(&entry.lsn));
+            let removed = self
+                .by_partition
+                .get_mut(&key.partition())
+                .and_then(|order| order.remove(&entry.lsn));
             self.pair_count -= usize::from(removed.is_some());
         }
     }
@@ -62,7 +68,9 @@ impl Memtable {
     pub(super) fn insert(&mut self, key: &RowKey, entry: MemtableEntry) {
         self.orders.note(key, None, entry.lsn);
         self.entries.insert(key.clone(), entry);
-        if self.entries.len() > UNORDERED_COUNT_MAX && self.entries.len_of(key.partition()) > UNORDERED_COUNT_MAX {
+        if self.entries.len() > UNORDERED_COUNT_MAX
+            && self.entries.len_of(key.partition()) > UNORDERED_COUNT_MAX
+        {
             self.put_in_order(key.partition());
         }
     }
@@ -81,7 +89,12 @@ impl Memtable {
 
     /// Returns the entries of a partition that changed after an lsn, in the order of their changes; at most
     /// `count_max`. This is quick after `put_in_order`.
-    pub(crate) fn changes(&self, partition: Partition, after: Lsn, count_max: usize) -> Vec<(&RowKey, &MemtableEntry)> {
+    pub(crate) fn changes(
+        &self,
+        partition: Partition,
+        after: Lsn,
+        count_max: usize,
+    ) -> Vec<(&RowKey, &MemtableEntry)> {
         let Some(order) = self.orders.by_partition.get(&partition) else {
             let entries = self.entries.range(partition_bounds(partition));
             let mut changed: Vec<_> = entries.filter(|(_, entry)| entry.lsn > after).collect();
@@ -95,8 +108,12 @@ impl Memtable {
 
     pub(super) fn check_orders(&self) -> Result<(), Violation> {
         for (partition, order) in &self.orders.by_partition {
-            let is_current = order.iter().all(|(lsn, key)| self.get(key).is_some_and(|entry| entry.lsn == *lsn));
-            ensure("the feed order has each entry once", is_current && order.len() == self.entries.len_of(*partition))?;
+            let is_current =
+                order.iter().all(|(lsn, key)| self.get(key).is_some_and(|entry| entry.lsn == *lsn));
+            ensure(
+                "the feed order has each entry once",
+                is_current && order.len() == self.entries.len_of(*partition),
+            )?;
         }
         let pairs_count = self.orders.by_partition.values().map(BTreeMap::len).sum();
         ensure_count("pairs of the feed order", self.orders.pair_count, pairs_count)
@@ -124,7 +141,10 @@ mod tests {
         for lsn in count + 1..=count + 9 {
             join(&mut memtable, lsn, lsn);
         }
-        assert_eq!(memtable.orders.by_partition[&key(0).partition()].len(), UNORDERED_COUNT_MAX + 9);
+        assert_eq!(
+            memtable.orders.by_partition[&key(0).partition()].len(),
+            UNORDERED_COUNT_MAX + 9
+        );
     }
 
     /// A pair that outlived its change would cost each reader of the feed a lookup.
@@ -145,14 +165,22 @@ mod tests {
             }
             join(&mut kept, lsn * lsn % 97, lsn);
             if lsn >= 500 {
-                assert_eq!(kept.orders.by_partition[&partition].len(), kept.iter().len(), "at {lsn}");
+                assert_eq!(
+                    kept.orders.by_partition[&partition].len(),
+                    kept.iter().len(),
+                    "at {lsn}"
+                );
                 assert_eq!(kept.orders.bytes(), kept.iter().len() * PAIR_BYTES, "at {lsn}");
             }
             if lsn % 50 == 0 {
                 let unordered = Memtable { orders: Orders::default(), ..kept.clone() };
                 for after in [0, lsn / 2, lsn - 3, lsn].map(Lsn) {
                     let lsns = |table: &Memtable| -> Vec<_> {
-                        table.changes(partition, after, 20).iter().map(|(_, entry)| entry.lsn).collect()
+                        table
+                            .changes(partition, after, 20)
+                            .iter()
+                            .map(|(_, entry)| entry.lsn)
+                            .collect()
                     };
                     assert_eq!(lsns(&kept), lsns(&unordered), "after {after:?} at {lsn}");
                 }

@@ -214,7 +214,8 @@ impl Memtables {
 
     /// Returns whether the active memtable has reached its limit of flush debt.
     pub(crate) fn has_most_work(&self) -> bool {
-        self.work - self.work_before >= self.budget.flush_debt_max() as u64 && !self.active.is_empty()
+        self.work - self.work_before >= self.budget.flush_debt_max() as u64
+            && !self.active.is_empty()
     }
 
     /// Returns whether both memtables together have so much flush debt that the flush must not rest.
@@ -228,7 +229,9 @@ impl Memtables {
     pub(crate) fn is_big(&self, free_space: DiskSpace) -> bool {
         let wal_bytes_max = match free_space {
             DiskSpace::Enough | DiskSpace::None => self.budget.wal_bytes / 2,
-            DiskSpace::Reused | DiskSpace::Scarce | DiskSpace::Low => self.budget.scarce_wal_bytes() / 64,
+            DiskSpace::Reused | DiskSpace::Scarce | DiskSpace::Low => {
+                self.budget.scarce_wal_bytes() / 64
+            }
         };
         self.active.bytes() + self.postings.bytes() >= self.budget.memtable_bytes_max()
             || self.has_most_work()
@@ -243,7 +246,8 @@ impl Memtables {
 
     /// Returns whether the active memtable's entry of `key` is swollen.
     pub(crate) fn is_swollen(&self, key: &RowKey) -> bool {
-        self.active.has_swollen_entry() && self.active.get(key).is_some_and(|entry| entry.is_swollen())
+        self.active.has_swollen_entry()
+            && self.active.get(key).is_some_and(|entry| entry.is_swollen())
     }
 
     /// Freezes the active memtable, unless another one is frozen or it has had no delta after `flushed`. One that a drop has
@@ -280,7 +284,10 @@ impl Memtables {
     pub(crate) fn next_piece(&mut self, synced: Lsn) -> Option<Piece> {
         let budget = self.budget;
         let is_idle = |frozen: &FrozenMemtable| frozen.piece.is_none() || frozen.is_paused;
-        let frozen = self.frozen.front_mut().filter(|frozen| is_idle(frozen) && frozen.rest.last() <= synced)?;
+        let frozen = self
+            .frozen
+            .front_mut()
+            .filter(|frozen| is_idle(frozen) && frozen.rest.last() <= synced)?;
         let split = || Arc::new(frozen.rest.split_end(PIECE_ROWS_MAX, budget.piece_bytes_max()));
         let rows = Arc::clone(frozen.piece.get_or_insert_with(split));
         frozen.is_paused = false;
@@ -300,7 +307,9 @@ impl Memtables {
 
     /// Removes the part of the piece before `left`, which is in the rows now, and returns its keys.
     pub(crate) fn paused(&mut self, left: &RowKey) -> Vec<RowKey> {
-        let Some(FrozenMemtable { piece: Some(piece), is_paused, drops, .. }) = self.frozen.front_mut() else {
+        let Some(FrozenMemtable { piece: Some(piece), is_paused, drops, .. }) =
+            self.frozen.front_mut()
+        else {
             return Vec::new();
         };
         let piece = Arc::make_mut(piece);
@@ -326,12 +335,15 @@ impl Memtables {
         let wal = (self.wal_end - wal_from) as f32 / self.budget.wal_bytes as f32;
         let begin = self.budget.memtable_bytes_max();
         let full = self.budget.memtables_bytes_max();
-        let written = self.parts().map(Memtable::written_bytes).sum::<usize>() + self.postings.bytes();
-        let memory = written.max(self.unsynced_bytes).saturating_sub(begin) as f32 / (full - begin) as f32;
+        let written =
+            self.parts().map(Memtable::written_bytes).sum::<usize>() + self.postings.bytes();
+        let memory =
+            written.max(self.unsynced_bytes).saturating_sub(begin) as f32 / (full - begin) as f32;
         let low_space_wal = match free_space {
             DiskSpace::Enough | DiskSpace::None => 0.0,
             DiskSpace::Reused | DiskSpace::Scarce | DiskSpace::Low => {
-                let wal = wal * (self.budget.wal_bytes as f32 / self.budget.scarce_wal_bytes() as f32);
+                let wal =
+                    wal * (self.budget.wal_bytes as f32 / self.budget.scarce_wal_bytes() as f32);
                 (2.0 * wal * LOW_SPACE_WAL_PART - 1.0).min(PRESSURE_SCARCE)
             }
         };
@@ -341,11 +353,20 @@ impl Memtables {
     pub(crate) fn check_invariants(&self, synced: Lsn) -> Result<(), Violation> {
         self.parts().try_for_each(Memtable::check_invariants)?;
         self.check_postings()?;
-        ensure_count("unsynced bytes", self.unsynced_bytes, self.unsynced.iter().map(|(_, bytes)| bytes).sum())?;
+        ensure_count(
+            "unsynced bytes",
+            self.unsynced_bytes,
+            self.unsynced.iter().map(|(_, bytes)| bytes).sum(),
+        )?;
         let frozen_from = self.frozen.front().map_or(0, |frozen| frozen.wal_from);
-        ensure("memtables follow each other in the WAL", [frozen_from, self.active_from, self.wal_end].is_sorted())?;
+        ensure(
+            "memtables follow each other in the WAL",
+            [frozen_from, self.active_from, self.wal_end].is_sorted(),
+        )?;
 
-        let Some(FrozenMemtable { rest, piece: Some(piece), .. }) = self.frozen.front() else { return Ok(()) };
+        let Some(FrozenMemtable { rest, piece: Some(piece), .. }) = self.frozen.front() else {
+            return Ok(());
+        };
         ensure("no key is flushed twice", piece.iter().all(|(key, _)| rest.get(key).is_none()))?;
         ensure("only synced deltas are flushed", piece.last() <= synced)
     }
@@ -377,10 +398,19 @@ mod tests {
     fn fill(memtables: &mut Memtables, lsns: &mut std::ops::RangeFrom<u64>, bytes: usize) {
         while memtables.bytes() < bytes {
             let lsn = lsns.next().unwrap();
-            let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: lsn.to_string().into() };
-            let key = RowKey::new(Partition { class: ReplicationClass::new(3, 2, 2), index: 1 }, &place);
+            let place = Place {
+                keyspace: KeyspaceId(1),
+                collection: "".into(),
+                key: lsn.to_string().into(),
+            };
+            let key =
+                RowKey::new(Partition { class: ReplicationClass::new(3, 2, 2), index: 1 }, &place);
             let object = Object::default();
-            memtables.join(&key, Delta { object: &object, bytes: &object.encode(), lsn: Lsn(lsn), heals: false }, None);
+            memtables.join(
+                &key,
+                Delta { object: &object, bytes: &object.encode(), lsn: Lsn(lsn), heals: false },
+                None,
+            );
         }
     }
 
@@ -415,7 +445,10 @@ mod tests {
         }
         assert!(memtables.pressure(DiskSpace::Enough) > 1.0);
         memtables.synced(Lsn(4));
-        assert!(memtables.pressure(DiskSpace::Enough) <= 0.0 && memtables.unsynced_bytes() > 4 * delta.len());
+        assert!(
+            memtables.pressure(DiskSpace::Enough) <= 0.0
+                && memtables.unsynced_bytes() > 4 * delta.len()
+        );
     }
 
     #[test]
@@ -461,7 +494,10 @@ mod tests {
                 }
                 memtables.flushed();
                 memtables.freeze(flushed);
-                flushed = memtables.next_piece(last).and_then(|piece| piece.replay_from).unwrap_or(flushed);
+                flushed = memtables
+                    .next_piece(last)
+                    .and_then(|piece| piece.replay_from)
+                    .unwrap_or(flushed);
             }
             assert_eq!((flushed, memtables.last()), (last, None), "dropped at step {dropped_at}");
         }
@@ -472,14 +508,19 @@ mod tests {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         let mut lsns = 1..;
         fill(&mut memtables, &mut lsns, BUDGET.memtable_bytes_max());
-        assert!(memtables.is_big(DiskSpace::Enough) && memtables.pressure(DiskSpace::Enough) <= 0.01);
+        assert!(
+            memtables.is_big(DiskSpace::Enough) && memtables.pressure(DiskSpace::Enough) <= 0.01
+        );
 
         memtables.freeze(Lsn(0));
         let last = memtables.last().unwrap();
         assert!(memtables.next_piece(Lsn(last.0 - 1)).is_none(), "a part of it is not synced");
 
         fill(&mut memtables, &mut lsns, BUDGET.memtables_bytes_max());
-        assert!(memtables.pressure(DiskSpace::Enough) > 1.0, "the last delta went beyond the limit");
+        assert!(
+            memtables.pressure(DiskSpace::Enough) > 1.0,
+            "the last delta went beyond the limit"
+        );
 
         let mut rows_count = 0;
         let mut pieces_count = 0;
@@ -498,7 +539,10 @@ mod tests {
             assert_eq!(memtables.bytes(), before - rows.bytes());
         }
 
-        assert!((pieces_count, rows_count) >= (5, last.0), "{pieces_count} pieces of {rows_count} rows");
+        assert!(
+            (pieces_count, rows_count) >= (5, last.0),
+            "{pieces_count} pieces of {rows_count} rows"
+        );
         assert!(memtables.last() > Some(last) && memtables.pressure(DiskSpace::Enough) < 0.01);
     }
 
@@ -509,10 +553,17 @@ mod tests {
             Memtable::clone(&memtables.next_piece(Lsn(1)).unwrap().rows)
         }
         assert_eq!(broken(|store| store.memtables.unsynced.clear()), "unsynced bytes");
-        assert_eq!(broken(|store| store.memtables.active_from += 1), "memtables follow each other in the WAL");
-        assert_eq!(broken(|store| _ = flush_early(&mut store.memtables)), "only synced deltas are flushed");
         assert_eq!(
-            broken(|store| store.memtables.frozen.front_mut().unwrap().rest = flush_early(&mut store.memtables)),
+            broken(|store| store.memtables.active_from += 1),
+            "memtables follow each other in the WAL"
+        );
+        assert_eq!(
+            broken(|store| _ = flush_early(&mut store.memtables)),
+            "only synced deltas are flushed"
+        );
+        assert_eq!(
+            broken(|store| store.memtables.frozen.front_mut().unwrap().rest =
+                flush_early(&mut store.memtables)),
             "no key is flushed twice"
         );
     }

@@ -81,7 +81,9 @@ impl<V> RowMap<V> {
         });
         let (_, map) = &mut self.partitions[at];
         let old = match map {
-            PartitionMap::Hashed(table) if table.len() < HASHED_COUNT_MAX => table.insert(key, value),
+            PartitionMap::Hashed(table) if table.len() < HASHED_COUNT_MAX => {
+                table.insert(key, value)
+            }
             PartitionMap::Hashed(_) | PartitionMap::Ordered(_) => map.tree().insert(key, value),
         };
         self.len += usize::from(old.is_none());
@@ -112,7 +114,10 @@ impl<V> RowMap<V> {
     }
 
     /// Iterates over the entries between two bounds. Partitions that were not put in order are sorted on the way.
-    pub(crate) fn range(&self, bounds: KeyBounds) -> impl DoubleEndedIterator<Item = (&RowKey, &V)> {
+    pub(crate) fn range(
+        &self,
+        bounds: KeyBounds,
+    ) -> impl DoubleEndedIterator<Item = (&RowKey, &V)> {
         self.partitions[self.positions(&bounds)].iter().flat_map(move |(partition, map)| {
             let (sorted, tree) = match map {
                 _ if !begins_before(*partition, &bounds.1) => (Vec::new(), None),
@@ -139,7 +144,8 @@ impl<V> RowMap<V> {
         let emptied = self.partitions.extract_if(positions, |(_, map)| {
             match map {
                 PartitionMap::Hashed(table) => {
-                    let removed = table.extract(|key, value| bounds.contains(key) && is_selected(value));
+                    let removed =
+                        table.extract(|key, value| bounds.contains(key) && is_selected(value));
                     for entry in removed {
                         count(entry);
                     }
@@ -174,7 +180,9 @@ impl<V> RowMap<V> {
                 PartitionMap::Hashed(table) if table.len() <= count_left => Some(table.sum(&size)),
                 PartitionMap::Hashed(_) | PartitionMap::Ordered(_) => None,
             };
-            if let Some(whole_bytes) = whole_bytes.filter(|whole_bytes| bytes + whole_bytes < bytes_max) {
+            if let Some(whole_bytes) =
+                whole_bytes.filter(|whole_bytes| bytes + whole_bytes < bytes_max)
+            {
                 bytes += whole_bytes;
             } else {
                 let tree = map.tree();
@@ -219,15 +227,26 @@ impl<V> RowMap<V> {
 
     /// Returns the positions of the partitions that can have keys between two bounds.
     fn positions(&self, bounds: &KeyBounds) -> Range<usize> {
-        let start = partition_of(&bounds.0).map_or(0, |first| self.position(first).unwrap_or_else(|at| at));
+        let start =
+            partition_of(&bounds.0).map_or(0, |first| self.position(first).unwrap_or_else(|at| at));
         let after = |last| self.position(last).map_or_else(|at| at, |at| at + 1);
         start..partition_of(&bounds.1).map_or(self.partitions.len(), after)
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
-        ensure("a row map has no empty partition", self.partitions.iter().all(|(_, map)| map.len() > 0))?;
-        ensure("a row map has its partitions in order", self.partitions.is_sorted_by(|a, b| a.0 < b.0))?;
-        ensure_count("entries of a row map", self.len, self.partitions.iter().map(|(_, map)| map.len()).sum())
+        ensure(
+            "a row map has no empty partition",
+            self.partitions.iter().all(|(_, map)| map.len() > 0),
+        )?;
+        ensure(
+            "a row map has its partitions in order",
+            self.partitions.is_sorted_by(|a, b| a.0 < b.0),
+        )?;
+        ensure_count(
+            "entries of a row map",
+            self.len,
+            self.partitions.iter().map(|(_, map)| map.len()).sum(),
+        )
     }
 }
 
@@ -261,7 +280,9 @@ fn partition_of(bound: &Bound<RowKey>) -> Option<Partition> {
 /// Returns whether a partition can have keys before `to`. The range of one partition ends with the prefix of the next one.
 fn begins_before(partition: Partition, to: &Bound<RowKey>) -> bool {
     match to {
-        Bound::Included(to) | Bound::Excluded(to) => encode_partition(partition)[..] < *to.as_bytes(),
+        Bound::Included(to) | Bound::Excluded(to) => {
+            encode_partition(partition)[..] < *to.as_bytes()
+        }
         Bound::Unbounded => true,
     }
 }
@@ -281,12 +302,18 @@ mod tests {
 
     /// The last two partitions have upper bounds that are shorter than a partition.
     fn partition(number: u8) -> Partition {
-        Partition { class: ReplicationClass::new(3, 2, 2), index: [0, 1, 255, u16::MAX][usize::from(number % 4)] }
+        Partition {
+            class: ReplicationClass::new(3, 2, 2),
+            index: [0, 1, 255, u16::MAX][usize::from(number % 4)],
+        }
     }
 
     fn key(number: usize) -> RowKey {
         let keyspace = KeyspaceId(number as u64 / 4 % 2);
-        RowKey::new(partition(number as u8), &Place { keyspace, collection: "".into(), key: number.to_string().into() })
+        RowKey::new(
+            partition(number as u8),
+            &Place { keyspace, collection: "".into(), key: number.to_string().into() },
+        )
     }
 
     #[test]

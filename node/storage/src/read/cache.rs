@@ -49,7 +49,11 @@ impl CachedForms {
         let Self { encoded, decoded } = self;
         decoded.get_or_insert_with(|| {
             let object = encoded.as_ref().and_then(|bytes| Object::decode_shared(bytes).ok());
-            Box::new(object.expect("at least one form is held, and the bytes were encoded or decoded before"))
+            Box::new(
+                object.expect(
+                    "at least one form is held, and the bytes were encoded or decoded before",
+                ),
+            )
         })
     }
 
@@ -72,7 +76,9 @@ impl CachedForms {
     /// the object is large.
     pub(crate) fn bytes(&mut self) -> Bytes {
         let Self { encoded, decoded } = self;
-        let bytes = encoded.get_or_insert_with(|| decoded.as_ref().map_or_else(Bytes::new, |object| object.encode()));
+        let bytes = encoded.get_or_insert_with(|| {
+            decoded.as_ref().map_or_else(Bytes::new, |object| object.encode())
+        });
         decoded.take_if(|object| object.weight() <= ENCODED_WEIGHT_MAX);
         bytes.clone()
     }
@@ -86,7 +92,9 @@ impl CachedForms {
 
     /// Joins a delta of an `lww` keyspace without decoding the object, if one value overwrites another.
     fn overwrite(&mut self, delta: &Object) -> Option<CacheJoin> {
-        let is_light = |bytes: &&Bytes| bytes.len() <= WHOLE_WEIGHT_MAX * delta.weight() + OVERWRITTEN_CONTEXT_BYTES;
+        let is_light = |bytes: &&Bytes| {
+            bytes.len() <= WHOLE_WEIGHT_MAX * delta.weight() + OVERWRITTEN_CONTEXT_BYTES
+        };
         let encoded = self.encoded.as_ref().filter(is_light)?;
         let (whole, lost) = delta.overwrite(encoded)?;
         let weight_before = encoded.len();
@@ -152,7 +160,8 @@ impl ObjectRef<'_> {
     pub fn digest(&mut self) -> Option<Digest> {
         let digest_key = self.digest_key?;
         if self.visible.digest.is_none() {
-            self.visible.digest = Some(Digest::of_encoded(digest_key, &self.key.place(), &self.bytes()));
+            self.visible.digest =
+                Some(Digest::of_encoded(digest_key, &self.key.place(), &self.bytes()));
         }
         self.visible.digest
     }
@@ -224,7 +233,11 @@ pub(crate) struct Cache {
 
 impl Cache {
     /// Returns the object of `key`; `Loading` if it is not cached.
-    pub(crate) fn get<'a>(&'a mut self, key: &'a RowKey, digest_key: Option<&'a DigestKey>) -> Visible<'a> {
+    pub(crate) fn get<'a>(
+        &'a mut self,
+        key: &'a RowKey,
+        digest_key: Option<&'a DigestKey>,
+    ) -> Visible<'a> {
         let Some(slot) = self.slots.get_mut(key) else { return Visible::Loading };
         slot.touched = true;
         match &mut slot.cached {
@@ -258,13 +271,20 @@ impl Cache {
     }
 
     /// Joins `delta` into the object of `key`, if it is cached.
-    pub(crate) fn join(&mut self, key: &RowKey, delta: &Object, lsn: Lsn, is_lww: bool) -> Option<CacheJoin> {
+    pub(crate) fn join(
+        &mut self,
+        key: &RowKey,
+        delta: &Object,
+        lsn: Lsn,
+        is_lww: bool,
+    ) -> Option<CacheJoin> {
         let slot = self.slots.get_mut(key)?;
         let Cached::Object(visible) = &mut slot.cached else { return None };
         let before = visible.held.size();
         self.used_bytes = self.used_bytes.max(before);
         let overwritten = if is_lww { visible.held.overwrite(delta) } else { None };
-        let joined = overwritten.unwrap_or_else(|| visible.held.merge(delta, is_lww, &mut self.used_bytes));
+        let joined =
+            overwritten.unwrap_or_else(|| visible.held.merge(delta, is_lww, &mut self.used_bytes));
         visible.lsn = visible.lsn.max(lsn);
         visible.digest = None;
         self.bytes = self.bytes - before + visible.held.size();
@@ -303,7 +323,8 @@ impl Cache {
     /// Removes everything of `extent`.
     pub(crate) fn forget_extent(&mut self, extent: &Extent) {
         let count_before = self.slots.len();
-        self.bytes -= self.slots.remove_range(&extent.bounds(), |_| true, |key, slot| slot.size(key));
+        self.bytes -=
+            self.slots.remove_range(&extent.bounds(), |_| true, |key, slot| slot.size(key));
         self.sweep(count_before - self.slots.len());
     }
 
@@ -312,7 +333,8 @@ impl Cache {
         if self.keyspaces.is_disjoint(keyspaces) {
             return;
         }
-        let keys = self.clock.iter().map(|(key, _)| key).filter(|key| keyspaces.contains(&key.keyspace()));
+        let keys =
+            self.clock.iter().map(|(key, _)| key).filter(|key| keyspaces.contains(&key.keyspace()));
         let keys: Vec<RowKey> = keys.cloned().collect();
         self.forget(keys.iter());
     }
@@ -324,8 +346,9 @@ impl Cache {
             if self.clock.len() <= 2 * self.slots.len() + SWEPT_MIN {
                 break;
             }
-            let is_current =
-                |(key, number): &(RowKey, u64)| self.slots.get(key).is_some_and(|slot| slot.number == *number);
+            let is_current = |(key, number): &(RowKey, u64)| {
+                self.slots.get(key).is_some_and(|slot| slot.number == *number)
+            };
             let current = self.clock.pop_front().filter(is_current);
             self.clock.extend(current);
         }
@@ -348,7 +371,9 @@ impl Cache {
         while self.bytes > bytes_max
             && let Some((key, number)) = self.clock.pop_front()
         {
-            let Some(slot) = self.slots.get_mut(&key).filter(|slot| slot.number == number) else { continue };
+            let Some(slot) = self.slots.get_mut(&key).filter(|slot| slot.number == number) else {
+                continue;
+            };
             if std::mem::take(&mut slot.touched) && chances.next().is_some() {
                 self.clock.push_back((key, number));
             } else {
@@ -361,14 +386,18 @@ impl Cache {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         self.slots.check_invariants()?;
         ensure_count("bytes of the cache", self.bytes, self.slots.sum(|key, slot| slot.size(key)))?;
-        let current =
-            self.clock.iter().filter(|(key, number)| self.slots.get(key).is_some_and(|slot| slot.number == *number));
+        let current = self
+            .clock
+            .iter()
+            .filter(|(key, number)| self.slots.get(key).is_some_and(|slot| slot.number == *number));
         ensure("every cached key can be evicted", current.count() == self.slots.len())
     }
 
     /// Returns whether the object of `key` is cached without the lsn or the dots of its entry in a memtable.
     pub(crate) fn lacks(&self, key: &RowKey, entry: &MemtableEntry) -> bool {
-        let Some(CacheSlot { cached: Cached::Object(visible), .. }) = self.slots.get(key) else { return false };
+        let Some(CacheSlot { cached: Cached::Object(visible), .. }) = self.slots.get(key) else {
+            return false;
+        };
         let covers = |context: &Context| context.covers_all(entry.object().context());
         let has_dots = match (&visible.held.decoded, &visible.held.encoded) {
             (Some(object), _) => covers(object.context()),
@@ -387,7 +416,8 @@ const SWEPT_PER_CHANGE: usize = 4;
 const CHANCES_MAX: usize = 256;
 /// Flat cost of a slot in bytes: its place in a map that is two thirds full, its clock entry, and the
 /// allocator's overhead.
-const SLOT_BYTES: usize = (size_of::<RowKey>() + size_of::<CacheSlot>()) * 3 / 2 + size_of::<(RowKey, u64)>() + 96;
+const SLOT_BYTES: usize =
+    (size_of::<RowKey>() + size_of::<CacheSlot>()) * 3 / 2 + size_of::<(RowKey, u64)>() + 96;
 /// An object up to this many times as heavy as the delta is logged as a whole. Guess: the WAL grows by it,
 /// but only by this factor.
 const WHOLE_WEIGHT_MAX: usize = 2;
@@ -411,15 +441,22 @@ mod tests {
     #[test]
     fn an_object_that_is_decoded_without_a_change_counts_at_once() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-        let key = RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 1 }, &place);
+        let key =
+            RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 1 }, &place);
         let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let object = bind(&Operation::Enable, &mint, &Object::default()).unwrap();
-        let visible = VisibleObject { held: CachedForms::encoded(object.encode()), lsn: Lsn(1), digest: None };
+        let visible = VisibleObject {
+            held: CachedForms::encoded(object.encode()),
+            lsn: Lsn(1),
+            digest: None,
+        };
         let mut cache = Cache::default();
         cache.insert(key.clone(), Cached::Object(visible));
         let encoded = cache.bytes();
 
-        let Visible::Ready(mut found) = cache.get(&key, None) else { panic!("the object was inserted") };
+        let Visible::Ready(mut found) = cache.get(&key, None) else {
+            panic!("the object was inserted")
+        };
         found.object();
         assert_eq!(cache.bytes(), encoded + object.weight() + DECODED_BYTES);
         cache.shrink_to(encoded);
@@ -429,7 +466,8 @@ mod tests {
     #[test]
     fn an_object_keeps_no_part_of_its_row_after_any_change() {
         let put = |actor| {
-            let mint = Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+            let mint =
+                Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
             let value = Value::json("1".repeat(2 * ENCODED_WEIGHT_MAX));
             bind(&Operation::AddSibling { value }, &mint, &Object::default()).unwrap()
         };
@@ -459,8 +497,15 @@ mod tests {
     fn an_eviction_does_not_pass_through_a_whole_cache_of_used_objects() {
         let mut cache = Cache::default();
         for number in 0..10 * CHANCES_MAX {
-            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
-            cache.insert(RowKey::new(place.partition(ReplicationClass::new(3, 0, 0)), &place), Cached::Damaged);
+            let place = Place {
+                keyspace: KeyspaceId(1),
+                collection: Bytes::new(),
+                key: number.to_string().into(),
+            };
+            cache.insert(
+                RowKey::new(place.partition(ReplicationClass::new(3, 0, 0)), &place),
+                Cached::Damaged,
+            );
         }
         cache.shrink_to(cache.bytes() - 1);
         let is_touched = |(key, _): &&(RowKey, u64)| cache.slots.get(key).unwrap().touched;
@@ -470,7 +515,11 @@ mod tests {
     #[test]
     fn a_cache_whose_rows_have_ended_frees_its_clock() {
         let key = |number: usize| {
-            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
+            let place = Place {
+                keyspace: KeyspaceId(1),
+                collection: Bytes::new(),
+                key: number.to_string().into(),
+            };
             RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 1 }, &place)
         };
         let keys: Vec<_> = (0..20 * SWEPT_MIN).map(key).collect();

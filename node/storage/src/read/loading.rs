@@ -53,7 +53,12 @@ impl Store {
             self.cache.insert(key.clone(), cached);
             if !lost.is_empty() {
                 let removal = Object::of_context(lost);
-                self.join(&key, &removal, WalPayload { bytes: removal.encode(), heals: false }, out);
+                self.join(
+                    &key,
+                    &removal,
+                    WalPayload { bytes: removal.encode(), heals: false },
+                    out,
+                );
             }
             keys.push(key);
         }
@@ -71,7 +76,12 @@ impl Store {
     /// Joins a row with both memtables. In an `lww` keyspace this may drop losing values, which are returned.
     /// They are dropped after each join, as flushes do: otherwise a loser could reappear until the next flush
     /// if the value that beat it is deleted by a later delta. Adds the memory of both sides of each join to `joined_bytes`.
-    fn with_memtables(&self, key: &RowKey, row: RowRead, joined_bytes: &mut usize) -> (Cached, Context) {
+    fn with_memtables(
+        &self,
+        key: &RowKey,
+        row: RowRead,
+        joined_bytes: &mut usize,
+    ) -> (Cached, Context) {
         let entries = self.memtables.entries(key);
         let mut lost = Context::default();
         let stored = match row {

@@ -24,7 +24,8 @@ pub(crate) struct Loads {
 
 impl Loads {
     pub(crate) fn new(budget: StoreBudget) -> Self {
-        let reading_count_max = (budget.bytes / OBJECT_BYTES).max((budget.bytes / USUAL_BYTES).min(QUEUE_DEPTH)) + 1;
+        let reading_count_max =
+            (budget.bytes / OBJECT_BYTES).max((budget.bytes / USUAL_BYTES).min(QUEUE_DEPTH)) + 1;
         Self {
             wanted: BTreeSet::new(),
             waiting: VecDeque::new(),
@@ -84,7 +85,11 @@ impl Loads {
         let mut keys: Vec<_> = self.reading.keys().chain(&self.waiting).collect();
         keys.sort_unstable();
         ensure("each wanted row is read once", self.wanted.iter().eq(keys))?;
-        ensure_count("row reads in flight", self.reading.len(), self.wanted.len().min(self.reading_count_max))
+        ensure_count(
+            "row reads in flight",
+            self.reading.len(),
+            self.wanted.len().min(self.reading_count_max),
+        )
     }
 }
 
@@ -109,7 +114,11 @@ mod tests {
     fn no_more_rows_are_read_at_once_than_fit_into_memory() {
         let partition = Partition { class: ReplicationClass::new(3, 2, 2), index: 1 };
         let key = |number: u8| {
-            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![number].into() };
+            let place = Place {
+                keyspace: KeyspaceId(1),
+                collection: Bytes::new(),
+                key: vec![number].into(),
+            };
             RowKey::new(partition, &place)
         };
         let read = |out: &mut Vec<StoreEffect>| match out.pop() {
@@ -137,7 +146,9 @@ mod tests {
 
     #[test]
     fn a_store_with_little_memory_can_keep_a_disk_busy() {
-        let count_max = |mib: usize| Loads::new(StoreBudget { bytes: mib << 20, wal_bytes: 1 }).reading_count_max;
+        let count_max = |mib: usize| {
+            Loads::new(StoreBudget { bytes: mib << 20, wal_bytes: 1 }).reading_count_max
+        };
         assert_eq!([4, 128, 256].map(count_max), [33, 33, 65]);
     }
 

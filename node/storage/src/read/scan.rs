@@ -34,7 +34,12 @@ pub(crate) struct Scans {
 }
 
 impl Store {
-    pub(crate) fn scanned(&mut self, read: &ScannedRows, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    pub(crate) fn scanned(
+        &mut self,
+        read: &ScannedRows,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
         let Some((request, freshness)) = self.scans.running(read) else { return };
         if freshness.must_repeat(read.at.is_behind(&self.progress.rows)) {
             out.push(StoreEffect::Reads(ReadEffect::Scan(request.clone())));
@@ -69,8 +74,9 @@ impl Scans {
         let (request, freshness) = self.running.get_mut(&read.id)?;
         if let Some(changed) = self.first_changed.remove(&read.id) {
             let last = read.rows.last().filter(|_| !read.finished);
-            freshness
-                .touch(last.is_none_or(|last| if request.reverse { changed >= last.key } else { changed <= last.key }));
+            freshness.touch(last.is_none_or(|last| {
+                if request.reverse { changed >= last.key } else { changed <= last.key }
+            }));
         }
         Some((request, freshness))
     }
@@ -84,7 +90,8 @@ impl Scans {
     }
 
     pub(crate) fn touch(&mut self, committed: &Committed<'_>) {
-        for (id, (request, freshness)) in self.running.iter_mut().filter(|(_, (request, _))| !request.range.is_empty())
+        for (id, (request, freshness)) in
+            self.running.iter_mut().filter(|(_, (request, _))| !request.range.is_empty())
         {
             freshness.touch(matches!(committed, Committed::Any));
             let changed = committed.first_between(request.range.bounds(), request.reverse);
@@ -101,7 +108,10 @@ impl Scans {
 
     /// Removes and returns the pages in which everything is synced.
     pub(crate) fn release(&mut self, synced: Lsn) -> Vec<(ScanId, ScanPage)> {
-        self.held.extract_if(.., |(lsn, _, _)| *lsn <= synced).map(|(_, id, page)| (id, page)).collect()
+        self.held
+            .extract_if(.., |(lsn, _, _)| *lsn <= synced)
+            .map(|(_, id, page)| (id, page))
+            .collect()
     }
 
     pub(crate) fn clear(&mut self) {
@@ -140,11 +150,15 @@ pub(crate) fn join_page(
 
     page.rows.reserve(found.len().min(request.rows_max));
     for (key, found) in found {
-        if page.rows.len() >= request.rows_max || bytes >= request.bytes_max || joined_bytes >= JOINED_BYTES_MAX {
+        if page.rows.len() >= request.rows_max
+            || bytes >= request.bytes_max
+            || joined_bytes >= JOINED_BYTES_MAX
+        {
             finished = false;
             break;
         }
-        match at_hand(key, &found, cache).or_else(|| visible(&found, tables.lww, cache, &mut arena)) {
+        match at_hand(key, &found, cache).or_else(|| visible(&found, tables.lww, cache, &mut arena))
+        {
             Some((object, lsn)) => {
                 bytes += object.len();
                 page.rows.push(ScanRow { key: key.clone(), object, lsn });
@@ -166,11 +180,15 @@ fn gather<'a>(
     read: &'a ScannedRows,
     tables: &ScanMemtables<'a>,
 ) -> (Vec<(&'a RowKey, KeyParts<'a>)>, bool) {
-    let mut found: Vec<_> =
-        read.rows.iter().map(|row| (&row.key, KeyParts { row: Some(row), ..KeyParts::default() })).collect();
+    let mut found: Vec<_> = read
+        .rows
+        .iter()
+        .map(|row| (&row.key, KeyParts { row: Some(row), ..KeyParts::default() }))
+        .collect();
 
     // Beyond this key, at least one source has not been read.
-    let mut horizon = if read.finished { None } else { read.rows.last().map(|row| row.key.clone()) };
+    let mut horizon =
+        if read.finished { None } else { read.rows.last().map(|row| row.key.clone()) };
     let ranges = request.range.parts();
     for (index, memtable) in tables.memtables.iter().enumerate() {
         let Some(memtable) = *memtable else { continue };
@@ -224,7 +242,12 @@ fn at_hand(key: &RowKey, found: &KeyParts<'_>, cache: &mut Cache) -> Option<(Byt
 
 /// Joins a row with its memtable entries and returns canonical bytes. `None` if the row is damaged and no
 /// entry repairs it.
-fn visible(found: &KeyParts<'_>, lww: bool, cache: &mut Cache, arena: &mut Arena) -> Option<(Bytes, Lsn)> {
+fn visible(
+    found: &KeyParts<'_>,
+    lww: bool,
+    cache: &mut Cache,
+    arena: &mut Arena,
+) -> Option<(Bytes, Lsn)> {
     let entries = found.entries.iter().flatten();
     if found.row.is_some_and(|row| row.damaged) && !entries.clone().any(|entry| entry.heals) {
         return None;
@@ -286,9 +309,15 @@ mod tests {
         let mut memtable = Memtable::default();
         let mut expected = Object::default();
         for n in 1..=2 {
-            let mint = Mint { dot: Dot { actor: Actor(n), n: 1 }, prev: 0, hlc: Hlc(n), total: None };
-            let object = bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default()).unwrap();
-            memtable.join(&row_key("a"), Delta { object: &object, bytes: &object.encode(), lsn: Lsn(n), heals: false });
+            let mint =
+                Mint { dot: Dot { actor: Actor(n), n: 1 }, prev: 0, hlc: Hlc(n), total: None };
+            let object =
+                bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default())
+                    .unwrap();
+            memtable.join(
+                &row_key("a"),
+                Delta { object: &object, bytes: &object.encode(), lsn: Lsn(n), heals: false },
+            );
             expected.merge_into(&object);
             expected.prune_lww();
 
@@ -305,8 +334,12 @@ mod tests {
     fn a_page_is_read_again_only_after_a_commit_within_it() {
         let partition = Partition { class: ReplicationClass::new(3, 2, 2), index: 1 };
         let keyspace = KeyspaceId(1);
-        let key =
-            |number| RowKey::new(partition, &Place { keyspace, collection: Bytes::new(), key: vec![number].into() });
+        let key = |number| {
+            RowKey::new(
+                partition,
+                &Place { keyspace, collection: Bytes::new(), key: vec![number].into() },
+            )
+        };
         let is_repeated = |reverse, finished, commits: &[u8]| {
             let mut scans = Scans::default();
             let range = RowRange {
@@ -316,7 +349,8 @@ mod tests {
                 key_prefix: Bytes::new(),
                 subtree: None,
             };
-            let id = scans.begin(|id| ScanRequest { id, range, reverse, rows_max: 1, bytes_max: 1 }).id;
+            let id =
+                scans.begin(|id| ScanRequest { id, range, reverse, rows_max: 1, bytes_max: 1 }).id;
             for number in commits.iter() {
                 scans.touch(&Committed::Keys([&key(*number)].into()));
             }

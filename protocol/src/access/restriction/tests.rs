@@ -8,19 +8,24 @@ use crate::client::{KeyspaceKind, KeyspaceLayout};
 use crate::conditional::{ConditionalWrite, IdempotencyKey, Stamp};
 use crate::document::{merge_patch, whole_write};
 use crate::id::Actor;
-use crate::object::{Conflict, Element, MARKER_FIELD, Mint, Numbered, Object, Operation, Value, bind, merge};
+use crate::object::{
+    Conflict, Element, MARKER_FIELD, Mint, Numbered, Object, Operation, Value, bind, merge,
+};
 use crate::policy::{Policy, PolicyError};
 use crate::time::Hlc;
 
 const NOW: WallTime = WallTime(1 << 30);
 const USER: Actor = Actor::session(20_000, 1);
 const SERVICE: Actor = Actor::session(20_000, 2);
-const SPEC: KeyspaceSpec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::DeleteWins));
+const SPEC: KeyspaceSpec =
+    KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::DeleteWins));
 const CREATE: Restriction = Restriction::Create(None);
 
 fn policy(grant: &str, fields: Json) -> Result<Policy, PolicyError> {
     let issuer = json!({ "url": "https://id.example.com", "audience": "a", "grants": [grant] });
-    Policy::from_json(&json!({ "issuer": { "main": issuer }, "fields": { "f": fields } }).to_string())
+    Policy::from_json(
+        &json!({ "issuer": { "main": issuer }, "fields": { "f": fields } }).to_string(),
+    )
 }
 
 fn fields() -> Restriction {
@@ -32,7 +37,9 @@ fn fields() -> Restriction {
         "votes": "number",
         "place.city": "string",
     });
-    Restriction::Fields(Arc::clone(policy("write:app fields=f", fields).unwrap().field_set("f").unwrap()))
+    Restriction::Fields(Arc::clone(
+        policy("write:app fields=f", fields).unwrap().field_set("f").unwrap(),
+    ))
 }
 
 fn put(json: &str) -> Operation {
@@ -54,8 +61,12 @@ fn value(json: &'static str) -> Operation {
 fn delta(actor: Actor, seen: &Object, operation: &Operation) -> Object {
     let prev = seen.context().max(actor);
     let hlc = seen.hlc_max().next_write(NOW);
-    bind(operation, &Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None }, seen)
-        .unwrap()
+    bind(
+        operation,
+        &Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None },
+        seen,
+    )
+    .unwrap()
 }
 
 fn served(before: &Object, operation: &Operation) -> Object {
@@ -64,7 +75,10 @@ fn served(before: &Object, operation: &Operation) -> Object {
 
 /// Returns `Ok`, or the name of the refusal.
 fn name(result: Result<(), WriteRefusal>) -> String {
-    result.map_or_else(|refusal| format!("{refusal:?}").split(' ').take(1).collect(), |()| "Ok".to_owned())
+    result.map_or_else(
+        |refusal| format!("{refusal:?}").split(' ').take(1).collect(),
+        |()| "Ok".to_owned(),
+    )
 }
 
 fn judge(restriction: &Restriction, before: &Object, delta: &Object) -> String {
@@ -79,7 +93,9 @@ fn a_create_can_be_repeated_whatever_became_of_its_key_but_its_dots_carry_nothin
     let created = numbered.bind(&absent, NOW).unwrap();
     let patched = served(&created, &patch(r#"{"title":"b"}"#));
     let deleted = served(&created, &Operation::Delete);
-    for (before, of_another) in [(&absent, "Ok"), (&created, "Exists"), (&patched, "Exists"), (&deleted, "Ok")] {
+    for (before, of_another) in
+        [(&absent, "Ok"), (&created, "Exists"), (&patched, "Exists"), (&deleted, "Ok")]
+    {
         assert_eq!(judge(&CREATE, before, &created), "Ok");
         assert_eq!(judge(&CREATE, before, &numbered.bind(before, NOW).unwrap()), "Ok");
         assert_eq!(judge(&CREATE, before, &delta(USER, before, &operation)), of_another);
@@ -87,7 +103,10 @@ fn a_create_can_be_repeated_whatever_became_of_its_key_but_its_dots_carry_nothin
 
     let first = delta(USER, &absent, &value("1"));
     let reused = delta(USER, &absent, &value("2"));
-    assert_eq!([judge(&CREATE, &absent, &first), judge(&CREATE, &first, &reused)], ["Ok", "Exists"]);
+    assert_eq!(
+        [judge(&CREATE, &absent, &first), judge(&CREATE, &first, &reused)],
+        ["Ok", "Exists"]
+    );
     for other in [patch(r#"{"a":1}"#), Operation::CounterAdd { by: 1 }, Operation::Delete] {
         assert_eq!(judge(&CREATE, &absent, &delta(USER, &absent, &other)), "NoCreation");
     }
@@ -131,7 +150,10 @@ fn a_reused_dot_changes_nothing_in_a_memtable_that_lacks_the_row() {
 #[test]
 fn merging_and_consistent_keyspaces_take_the_same_json() {
     for (json, expected) in [
-        (r#"{"title":"\nä","defects":9,"tags":["a","b"],"extra":{"a":{"b":1}},"place":{"city":"x"}}"#, "Ok"),
+        (
+            r#"{"title":"\nä","defects":9,"tags":["a","b"],"extra":{"a":{"b":1}},"place":{"city":"x"}}"#,
+            "Ok",
+        ),
         (r#"{"title":null,"votes":-1.5}"#, "Ok"),
         (r#"{"state":null}"#, "Unlisted"),
         (r#"{"place":{"zip":1}}"#, "Unlisted"),
@@ -150,7 +172,11 @@ fn merging_and_consistent_keyspaces_take_the_same_json() {
         (r#"{"extra":{"a":{"b":12}}}"#, "Unfit"),
     ] {
         let absent = Object::default();
-        assert_eq!(judge(&fields(), &absent, &delta(USER, &absent, &put(json))), expected, "{json}");
+        assert_eq!(
+            judge(&fields(), &absent, &delta(USER, &absent, &put(json))),
+            expected,
+            "{json}"
+        );
         let change = Change::Put { value: Value::json(json), condition: Condition::Absent };
         assert_eq!(name(fields().check_change(&change, &SPEC, NOW)), expected, "{json}");
     }
@@ -158,7 +184,8 @@ fn merging_and_consistent_keyspaces_take_the_same_json() {
 
 #[test]
 fn a_consistent_key_takes_each_field_once() {
-    for json in [r#"{"title":"aaaa","t\u0069tle":"bbbb"}"#, r#"{"place":{"city":"x","city":"y"}}"#] {
+    for json in [r#"{"title":"aaaa","t\u0069tle":"bbbb"}"#, r#"{"place":{"city":"x","city":"y"}}"#]
+    {
         let change = Change::Put { value: Value::json(json), condition: Condition::Absent };
         assert_eq!(name(fields().check_change(&change, &SPEC, NOW)), "Unfit", "{json}");
     }
@@ -166,7 +193,9 @@ fn a_consistent_key_takes_each_field_once() {
 
 #[test]
 fn a_consistent_key_takes_white_space_only_in_strings() {
-    for (json, expected) in [(r#"{"title":"a b"}"#, "Ok"), (r#"{"title": "a"}"#, "Padded"), ("{} ", "Padded")] {
+    for (json, expected) in
+        [(r#"{"title":"a b"}"#, "Ok"), (r#"{"title": "a"}"#, "Padded"), ("{} ", "Padded")]
+    {
         let change = Change::Put { value: Value::json(json), condition: Condition::Absent };
         assert_eq!(name(fields().check_change(&change, &SPEC, NOW)), expected, "{json}");
     }
@@ -195,8 +224,13 @@ fn the_put_of_a_service_survives_an_overlapping_delete_but_its_patch_does_not() 
     let draft = delta(USER, &Object::default(), &put(r#"{"title":"a"}"#));
     let delete = delta(USER, &draft, &Operation::Delete);
     assert_eq!(judge(&fields(), &draft, &delete), "Ok");
-    for (approval, is_lost) in [(put(r#"{"title":"a","state":1}"#), false), (patch(r#"{"state":1}"#), true)] {
-        assert_eq!(merge(&served(&draft, &approval), &delete).is_absent(Conflict::DeleteWins, NOW), is_lost);
+    for (approval, is_lost) in
+        [(put(r#"{"title":"a","state":1}"#), false), (patch(r#"{"state":1}"#), true)]
+    {
+        assert_eq!(
+            merge(&served(&draft, &approval), &delete).is_absent(Conflict::DeleteWins, NOW),
+            is_lost
+        );
     }
 }
 
@@ -228,7 +262,11 @@ fn no_form_of_write_changes_an_unlisted_field() {
         (put(r#"{"title":"b"}"#), "ChangesUnlisted"),
         (Operation::Delete, "ChangesUnlisted"),
     ] {
-        assert_eq!(judge(&fields(), &before, &delta(USER, &before, &operation)), expected, "{operation:?}");
+        assert_eq!(
+            judge(&fields(), &before, &delta(USER, &before, &operation)),
+            expected,
+            "{operation:?}"
+        );
     }
 }
 
@@ -254,7 +292,10 @@ fn an_expiry_is_that_of_the_keyspace_or_of_the_document() {
         (Some(900), None, "Expiry"),
     ] {
         let created = delta(USER, &absent, &expiring(put("{}"), seconds));
-        assert_eq!(name(CREATE.check(&TrialWrite::new(&absent, &created, &SPEC.with_ttl(ttl_s), NOW))), expected);
+        assert_eq!(
+            name(CREATE.check(&TrialWrite::new(&absent, &created, &SPEC.with_ttl(ttl_s), NOW))),
+            expected
+        );
     }
 
     let before = served(&absent, &expiring(put(r#"{"state":1}"#), Some(900)));
@@ -276,7 +317,9 @@ fn a_new_record_has_half_of_its_ttl_left() {
     spec.prepare(&mut operation, NOW).unwrap();
     let created = delta(USER, &absent, &operation);
     for restriction in [CREATE, fields()] {
-        for (before, age_s, expected) in [(&absent, 450, "Ok"), (&absent, 520, "Expiry"), (&created, 890, "Ok")] {
+        for (before, age_s, expected) in
+            [(&absent, 450, "Ok"), (&absent, 520, "Expiry"), (&created, 890, "Ok")]
+        {
             let trial = TrialWrite::new(before, &created, &spec, WallTime(NOW.0 + 1_000 * age_s));
             assert_eq!(name(restriction.check(&trial)), expected, "{age_s}");
         }
@@ -286,7 +329,9 @@ fn a_new_record_has_half_of_its_ttl_left() {
 #[test]
 fn a_parent_takes_no_value_that_could_hide_a_concurrent_write() {
     let before = served(&Object::default(), &put(r#"{"place":{"city":"x"}}"#));
-    for (operation, expected) in [(put(r#"{"place":{}}"#), "Unfit"), (patch(r#"{"place":{"city":null}}"#), "Ok")] {
+    for (operation, expected) in
+        [(put(r#"{"place":{}}"#), "Unfit"), (patch(r#"{"place":{"city":null}}"#), "Ok")]
+    {
         assert_eq!(judge(&fields(), &before, &delta(USER, &before, &operation)), expected);
     }
 }
@@ -295,7 +340,8 @@ fn a_parent_takes_no_value_that_could_hide_a_concurrent_write() {
 fn a_patch_keeps_the_expiry_of_a_consistent_key() {
     for (expires_at, expected) in [(None, "Ok"), (Some(WallTime(NOW.0 + 900_000)), "Expiry")] {
         let patch = Value { expires_at, ..Value::json("{}") };
-        let change = Change::Patch { patch, filter: None, condition: Condition::Always, parents: None };
+        let change =
+            Change::Patch { patch, filter: None, condition: Condition::Always, parents: None };
         assert_eq!(name(fields().check_change(&change, &SPEC.with_ttl(Some(900)), NOW)), expected);
     }
 }

@@ -75,13 +75,20 @@ impl Binding<'_> {
                 self.replace(Part::Type(TypeTag::Set), &observed.context);
             }
             let floors = Body { counter, ..Body::default() };
-            all = all.joined(path.iter().rfold(floors, |inner, name| Body::of_field(name.clone(), inner)));
+            all = all.joined(
+                path.iter().rfold(floors, |inner, name| Body::of_field(name.clone(), inner)),
+            );
         }
         all
     }
 
     /// Binds the `edits` of the current place with their expiry mark, which replaces those that were observed.
-    fn expiring_field(&mut self, mark: &Value, edits: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
+    fn expiring_field(
+        &mut self,
+        mark: &Value,
+        edits: &[(Path, Operation)],
+        here: &Body,
+    ) -> Result<Body, BindError> {
         let mut earlier = Context::default();
         for (dot, entry) in here.register.iter() {
             if entry.is_expiry_mark() && self.seen.covers(dot) {
@@ -114,10 +121,9 @@ impl Binding<'_> {
                 self.field(parts, here)?
             } else if self.latest_seen(here).is_some_and(Value::has_members) {
                 return Err(BindError::InsideValue);
-            } else if parts
-                .iter()
-                .any(|(_, part)| matches!(part.type_tag(), None | Some(TypeTag::Register)) && !part.is_expiry_mark())
-            {
+            } else if parts.iter().any(|(_, part)| {
+                matches!(part.type_tag(), None | Some(TypeTag::Register)) && !part.is_expiry_mark()
+            }) {
                 self.fields(parts, here)?.joined(self.remove_types_except(TypeTag::Map, here))
             } else {
                 self.remove_placeholder(parts, here);
@@ -135,7 +141,8 @@ impl Binding<'_> {
             return self.expiring_field(mark, &parts[1..], here);
         }
         let clears = matches!(first, Operation::SetClear | Operation::CounterReset);
-        let has_base = self.latest_seen(here).is_some_and(|value| value.resembled_type() == first.type_tag());
+        let has_base =
+            self.latest_seen(here).is_some_and(|value| value.resembled_type() == first.type_tag());
         let mut body = match first.type_tag() {
             Some(tag @ (TypeTag::Register | TypeTag::Flag | TypeTag::Map)) => {
                 self.remove_element_edits(first, here);
@@ -167,7 +174,10 @@ impl Binding<'_> {
     fn remove_bases(&mut self, tag: TypeTag, is_latest: bool, here: &Body) {
         let mut bases = Context::default();
         for (dot, entry) in here.register.iter() {
-            if !is_latest && self.seen.covers(dot) && entry.value.is_base_of(tag, &mut self.base_bytes_left) {
+            if !is_latest
+                && self.seen.covers(dot)
+                && entry.value.is_base_of(tag, &mut self.base_bytes_left)
+            {
                 bases.insert(dot);
             }
         }
@@ -178,12 +188,14 @@ impl Binding<'_> {
     fn remove_placeholder(&mut self, parts: &[(Path, Operation)], here: &Body) {
         // An expired value stays, or the edits that have expired with it would count again.
         let wall = self.mint.hlc.wall();
-        let mut seen = here.written().filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_expired(wall));
+        let mut seen = here
+            .written()
+            .filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_expired(wall));
         if seen.next().is_some_and(|(_, entry)| entry.value.is_placeholder())
             && seen.all(|(_, entry)| entry.value.is_placeholder())
-            && parts
-                .iter()
-                .any(|(_, part)| part.brings_content() && part.counter_by() != Some(0) && !part.is_expiry_mark())
+            && parts.iter().any(|(_, part)| {
+                part.brings_content() && part.counter_by() != Some(0) && !part.is_expiry_mark()
+            })
         {
             self.remove(Part::Type(TypeTag::Register));
         }
@@ -197,7 +209,11 @@ impl Binding<'_> {
             }
         }
         // Cells that are reset already get their floors again, for a replica that has missed that reset.
-        if kept == TypeTag::Map { Body { counter: here.counter.floors(), ..Body::default() } } else { here.floors() }
+        if kept == TypeTag::Map {
+            Body { counter: here.counter.floors(), ..Body::default() }
+        } else {
+            here.floors()
+        }
     }
 
     /// Removes the edits of elements that a write has seen. An array also removes those that an earlier write has replaced, for

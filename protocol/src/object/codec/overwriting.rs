@@ -34,7 +34,8 @@ impl Object {
         let (dot, entry) = self.body.register.iter().next()?;
 
         let mut reader = Reader::new(stored);
-        let SplitHead { actors, mut named, others } = SplitHead::read(&mut reader, stored, &self.context)?;
+        let SplitHead { actors, mut named, others } =
+            SplitHead::read(&mut reader, stored, &self.context)?;
         if named.covers(dot) {
             return None;
         }
@@ -112,10 +113,15 @@ fn only_value(reader: &mut Reader<'_>, actors: &ActorTable) -> Option<(Hlc, Dot)
 }
 
 /// Merges two ascending lists of actors.
-fn merged(a: impl Iterator<Item = Actor>, b: impl Iterator<Item = Actor>) -> impl Iterator<Item = Actor> {
+fn merged(
+    a: impl Iterator<Item = Actor>,
+    b: impl Iterator<Item = Actor>,
+) -> impl Iterator<Item = Actor> {
     let mut a = a.peekable();
     let mut b = b.peekable();
-    std::iter::from_fn(move || a.next_if(|next| b.peek().is_none_or(|other| next < other)).or_else(|| b.next()))
+    std::iter::from_fn(move || {
+        a.next_if(|next| b.peek().is_none_or(|other| next < other)).or_else(|| b.next())
+    })
 }
 
 #[cfg(test)]
@@ -141,7 +147,12 @@ mod tests {
             _ => Operation::Put { value: Value::json("1") },
         };
         let dot = Dot { actor: Actor::session(100 + 2 * session, 7), n };
-        let mint = Mint { dot, prev: n.saturating_sub(skipped), hlc: Hlc(date), total: Some(Totals { p: n, n: 0 }) };
+        let mint = Mint {
+            dot,
+            prev: n.saturating_sub(skipped),
+            hlc: Hlc(date),
+            total: Some(Totals { p: n, n: 0 }),
+        };
         let unread = Object::default();
         bind(&operation, &mint, if has_read { object } else { &unread }).unwrap()
     }
@@ -179,7 +190,15 @@ mod tests {
 
     #[test]
     fn newer_values_of_any_session_overwrite_and_an_older_one_does_not() {
-        assert_eq!(play(&[(9, 2, 1, 5, false), (9, 1, 1, 6, false), (9, 2, 1, 7, false), (9, 3, 1, 1, false)]), 3);
+        assert_eq!(
+            play(&[
+                (9, 2, 1, 5, false),
+                (9, 1, 1, 6, false),
+                (9, 2, 1, 7, false),
+                (9, 3, 1, 1, false)
+            ]),
+            3
+        );
     }
 
     proptest! {

@@ -13,7 +13,9 @@ use crate::msgpack::{DecodeError, Kind, Reader};
 use crate::object::join::DotStore;
 use crate::object::keyed::FIELD_WEIGHT;
 use crate::object::projection::views;
-use crate::object::{Conflict, ContentType, DocumentLifetime, MARKER_FIELD, Object, TypeTag, Value, View};
+use crate::object::{
+    Conflict, ContentType, DocumentLifetime, MARKER_FIELD, Object, TypeTag, Value, View,
+};
 use crate::time::WallTime;
 
 /// An encoded object as a reader sees it. `Document::of_skim` converts it to JSON.
@@ -81,7 +83,9 @@ impl<'a> Skim<'a> {
     /// Returns the content. Its values keep the input in memory.
     #[must_use]
     pub fn into_view(self) -> View {
-        self.content.and_then(|content| content.into_views(self.input).pop()).unwrap_or(View::Absent)
+        self.content
+            .and_then(|content| content.into_views(self.input).pop())
+            .unwrap_or(View::Absent)
     }
 }
 
@@ -90,7 +94,9 @@ impl Skimmed<'_> {
         match self {
             Self::Value(value) => vec![View::Register { values: vec![value.to_value(input)] }],
             Self::Map(fields) => {
-                let fields = fields.into_iter().map(|(name, field)| (name.to_owned(), field.into_views(input)));
+                let fields = fields
+                    .into_iter()
+                    .map(|(name, field)| (name.to_owned(), field.into_views(input)));
                 vec![View::Map(fields.collect())]
             }
             Self::Decoded(views) => views,
@@ -151,7 +157,8 @@ impl<'a> Skimmer<'a> {
         }
 
         let count = self.reader.map()?;
-        let mut fields = Vec::with_capacity(names.map_or(count, <[_]>::len).min(RESERVED_FIELDS_MAX));
+        let mut fields =
+            Vec::with_capacity(names.map_or(count, <[_]>::len).min(RESERVED_FIELDS_MAX));
         let mut lifetime = None;
         for _ in 0..count {
             let name = self.reader.str()?;
@@ -159,7 +166,9 @@ impl<'a> Skimmer<'a> {
             let names = names.filter(|_| lifetime.is_some() || !fields.is_empty());
             if name == MARKER_FIELD {
                 let Some(marker) = self.plain_value() else { return self.decoded_object() };
-                lifetime = self.shown(marker).map(|marker| DocumentLifetime { expires_at: marker.expires_at });
+                lifetime = self
+                    .shown(marker)
+                    .map(|marker| DocumentLifetime { expires_at: marker.expires_at });
             } else if let Some(names) = names
                 && let Err(next) = names.binary_search(&name)
             {
@@ -171,7 +180,8 @@ impl<'a> Skimmer<'a> {
                 fields.push((name, field));
             }
         }
-        let exists = lifetime.is_some() || (self.conflict != Conflict::DeleteWins && !fields.is_empty());
+        let exists =
+            lifetime.is_some() || (self.conflict != Conflict::DeleteWins && !fields.is_empty());
         Ok(self.finish(exists.then_some(Skimmed::Map(fields)), lifetime))
     }
 
@@ -207,7 +217,8 @@ impl<'a> Skimmer<'a> {
     }
 
     fn decoded_field(&mut self, depth: usize) -> Result<Option<Skimmed<'a>>, DecodeError> {
-        let mut decoder = self.decoder.take().map_or_else(|| body_reader(self.input).map(Box::new), Ok)?;
+        let mut decoder =
+            self.decoder.take().map_or_else(|| body_reader(self.input).map(Box::new), Ok)?;
         decoder.reader = self.reader.clone();
         let body = decoder.body(depth)?;
         super::check_distinct(std::mem::take(&mut decoder.live))?;
@@ -255,7 +266,11 @@ impl Object {
     ///
     /// # Errors
     /// The bytes are not an object. Only the part that is read is checked.
-    pub fn is_absent_in(input: &Bytes, conflict: Conflict, wall: WallTime) -> Result<bool, DecodeError> {
+    pub fn is_absent_in(
+        input: &Bytes,
+        conflict: Conflict,
+        wall: WallTime,
+    ) -> Result<bool, DecodeError> {
         // Without names, the reading ends as soon as a field shows that the object exists.
         let skim = Skim::of_fields(input, Vec::new(), conflict, wall)?;
         Ok(skim.is_absent())

@@ -2,7 +2,9 @@
 
 use super::MARKS_TAG;
 use crate::causality::{ActorTable, Dot};
-use crate::msgpack::{write_array, write_bin, write_int, write_map, write_nil, write_str, write_uint};
+use crate::msgpack::{
+    write_array, write_bin, write_int, write_map, write_nil, write_str, write_uint,
+};
 use crate::object::body::Body;
 use crate::object::counter::Counter;
 use crate::object::dot_map::{DotMap, DotSet};
@@ -23,7 +25,11 @@ pub(super) fn write_body(out: &mut Vec<u8>, body: &Body, actors: &ActorTable) {
         TypeTag::Map => !body.map.is_empty(),
     };
 
-    write_map(out, TypeTag::ALL.iter().filter(|tag| present(tag)).count() + usize::from(!body.marks.is_empty()));
+    write_map(
+        out,
+        TypeTag::ALL.iter().filter(|tag| present(tag)).count()
+            + usize::from(!body.marks.is_empty()),
+    );
     for tag in TypeTag::ALL.iter().filter(|tag| present(tag)) {
         out.push(tag.number());
         match tag {

@@ -68,11 +68,14 @@ impl Counter {
 
         let unknown = delta.beyond(self).ended_by(horizon);
         let is_split = |sum: &Span| {
-            let Cell { pr, nr, .. } =
-                resets.ending_in(sum).iter().fold(Cell::default(), |all, part| all.plus(&part.cell));
+            let Cell { pr, nr, .. } = resets
+                .ending_in(sum)
+                .iter()
+                .fold(Cell::default(), |all, part| all.plus(&part.cell));
             let Totals { p, n } = sum.cell.totals();
             // Equal amounts alone prove nothing: the earlier reset may have taken them from other cells.
-            let is_repeated = (pr, nr) == (sum.cell.pr, sum.cell.nr) && unknown.ending_in(sum).is_empty();
+            let is_repeated =
+                (pr, nr) == (sum.cell.pr, sum.cell.nr) && unknown.ending_in(sum).is_empty();
             sum.cell.is_live() && !is_repeated && ![(0, 0), (p, n)].contains(&(pr, nr))
         };
         self.purged(horizon).sums().0.iter().any(is_split)
@@ -81,7 +84,8 @@ impl Counter {
     /// Returns whether a merge of `other` changes a sum, or brings cells that a sum may contain.
     pub(super) fn meets_sum(&self, other: &Self) -> bool {
         let is_in = |through: Day| other.cells.keys().any(|actor| actor.has_ended_by(through));
-        !other.is_empty() && (other.summed_through().is_some() || self.summed_through().is_some_and(is_in))
+        !other.is_empty()
+            && (other.summed_through().is_some() || self.summed_through().is_some_and(is_in))
     }
 
     /// Returns the merge of two counters, of which at least one has a sum.
@@ -92,13 +96,17 @@ impl Counter {
         let mut sums: Vec<Span> = Vec::new();
         for sum in Spans::of(self.iter().chain(other.iter()), is_sum).0.into_iter().rev() {
             if sums.last().is_none_or(|later| sum.through < later.since) {
-                sums.push(sum.with_resets_of(mine.ending_in(&sum)).with_resets_of(theirs.ending_in(&sum)));
+                sums.push(
+                    sum.with_resets_of(mine.ending_in(&sum)).with_resets_of(theirs.ending_in(&sum)),
+                );
             }
         }
 
         let sums = Spans(sums.into_iter().rev().collect());
         let mut cells = SortedMap::<Actor, Cell>::new();
-        for (actor, cell) in self.iter().chain(other.iter()).filter(|(actor, _)| !sums.overlap(*actor)) {
+        for (actor, cell) in
+            self.iter().chain(other.iter()).filter(|(actor, _)| !sums.overlap(*actor))
+        {
             cells.or_default(&actor).join(cell);
         }
         Self::from_cells(cells.into_iter().chain(sums.0.into_iter().map(Span::into_sum)))
@@ -106,19 +114,30 @@ impl Counter {
 
     /// Replaces the cells of the actors that have ended by `day`.
     fn with_sums(&self, sums: impl IntoIterator<Item = Span>, day: Day) -> Self {
-        let others = self.iter().filter(|(actor, _)| !actor.has_ended_by(day)).map(|(actor, cell)| (actor, *cell));
+        let others = self
+            .iter()
+            .filter(|(actor, _)| !actor.has_ended_by(day))
+            .map(|(actor, cell)| (actor, *cell));
         Self::from_cells(others.chain(sums.into_iter().map(Span::into_sum)))
     }
 }
 
 impl Spans {
     /// Sorts the selected cells. Of those with the same last day, the longest one comes last.
-    fn of<'a>(cells: impl Iterator<Item = (Actor, &'a Cell)>, select: impl Fn(Actor) -> bool) -> Self {
-        let spans: Vec<Span> =
-            cells.filter(|(actor, _)| select(*actor)).map(|(actor, cell)| Span::of(actor, *cell)).collect();
+    fn of<'a>(
+        cells: impl Iterator<Item = (Actor, &'a Cell)>,
+        select: impl Fn(Actor) -> bool,
+    ) -> Self {
+        let spans: Vec<Span> = cells
+            .filter(|(actor, _)| select(*actor))
+            .map(|(actor, cell)| Span::of(actor, *cell))
+            .collect();
         // A heap makes the browser client smaller than `sort` does.
-        let order: BinaryHeap<_> =
-            spans.iter().enumerate().map(|(at, span)| (span.through, Reverse(span.since), at)).collect();
+        let order: BinaryHeap<_> = spans
+            .iter()
+            .enumerate()
+            .map(|(at, span)| (span.through, Reverse(span.since), at))
+            .collect();
         Self(order.into_sorted_vec().into_iter().map(|(_, _, at)| spans[at]).collect())
     }
 
@@ -191,12 +210,23 @@ impl Cell {
     /// swallow all later additions. So in steps of 2^63, totals are cancelled by their resets, and by each other.
     fn plus(&self, other: &Self) -> Self {
         let add = |part: fn(&Self) -> u64| u128::from(part(self)) + u128::from(part(other));
-        let live = [add(|cell| cell.p.saturating_sub(cell.pr)), add(|cell| cell.n.saturating_sub(cell.nr))];
+        let live = [
+            add(|cell| cell.p.saturating_sub(cell.pr)),
+            add(|cell| cell.n.saturating_sub(cell.nr)),
+        ];
         let common = live[0].min(live[1]) >> 63 << 63;
         let pr = (add(|cell| cell.pr) % (1 << 63)) as u64;
         let nr = (add(|cell| cell.nr) % (1 << 63)) as u64;
-        let total = |reset: u64, live: u128| u64::try_from(u128::from(reset) + live - common).unwrap_or(u64::MAX);
-        Self { p: total(pr, live[0]), n: total(nr, live[1]), pr, nr, date: self.live_date().max(other.live_date()) }
+        let total = |reset: u64, live: u128| {
+            u64::try_from(u128::from(reset) + live - common).unwrap_or(u64::MAX)
+        };
+        Self {
+            p: total(pr, live[0]),
+            n: total(nr, live[1]),
+            pr,
+            nr,
+            date: self.live_date().max(other.live_date()),
+        }
     }
 }
 
@@ -216,13 +246,19 @@ mod tests {
     /// Returns counters with any sums and cells that do not overlap.
     fn any_counter() -> impl Strategy<Value = Counter> {
         let number = || prop_oneof![0..4u64, Just(1 << 63), Just(u64::MAX)];
-        let part =
-            (1..8u16, 0..4u16, [number(), number(), number(), number()]).prop_map(|(day, length, [p, n, pr, nr])| {
-                let actor = if length == 3 { cell(day, 0, 0, 0).0 } else { Actor::sum(Day(day), Day(day + length)) };
+        let part = (1..8u16, 0..4u16, [number(), number(), number(), number()]).prop_map(
+            |(day, length, [p, n, pr, nr])| {
+                let actor = if length == 3 {
+                    cell(day, 0, 0, 0).0
+                } else {
+                    Actor::sum(Day(day), Day(day + length))
+                };
                 (actor, Cell { p, n, pr, nr, ..Cell::default() })
-            });
-        prop::collection::vec(part, 0..5)
-            .prop_map(|parts| Counter::default().merged_around_sums(&Counter::from_cells(parts.into_iter())))
+            },
+        );
+        prop::collection::vec(part, 0..5).prop_map(|parts| {
+            Counter::default().merged_around_sums(&Counter::from_cells(parts.into_iter()))
+        })
     }
 
     proptest! {
@@ -244,7 +280,8 @@ mod tests {
 
     #[test]
     fn huge_totals_that_cancel_each_other_swallow_no_later_addition() {
-        let counter = Counter::from_cells([cell(2, u64::MAX, u64::MAX, 0), cell(3, 100, 0, 0)].into_iter());
+        let counter =
+            Counter::from_cells([cell(2, u64::MAX, u64::MAX, 0), cell(3, 100, 0, 0)].into_iter());
         assert_eq!([2, 3].map(|day| counter.purged(Day(day)).value()), [100, 100]);
         assert_eq!(counter.purged(Day(2)).purged(Day(3)), counter.purged(Day(3)));
     }
@@ -252,8 +289,9 @@ mod tests {
     #[test]
     fn a_huge_total_that_is_reset_swallows_no_other_addition() {
         for total in [0, u64::MAX] {
-            let counter =
-                Counter::from_cells([cell(2, 5, 0, 0), cell(3, total, 0, u64::MAX), cell(4, 7, 0, 0)].into_iter());
+            let counter = Counter::from_cells(
+                [cell(2, 5, 0, 0), cell(3, total, 0, u64::MAX), cell(4, 7, 0, 0)].into_iter(),
+            );
             assert_eq!([3, 4].map(|day| counter.purged(Day(day)).value()), [12, 12]);
         }
     }
@@ -263,7 +301,8 @@ mod tests {
         for reset in [1, 1 << 63, u64::MAX] {
             let cell = Cell { pr: reset, nr: reset, ..Cell::default() };
             let sum = Counter::from_cells(
-                [(Actor::sum(Day::NONE, Day::NONE), cell), (Actor::sum(Day(5), Day(6)), cell)].into_iter(),
+                [(Actor::sum(Day::NONE, Day::NONE), cell), (Actor::sum(Day(5), Day(6)), cell)]
+                    .into_iter(),
             );
             assert_eq!(Counter::default().merged_around_sums(&sum), sum);
         }
@@ -272,8 +311,10 @@ mod tests {
     #[test]
     fn a_late_reset_does_not_let_an_old_sum_reset_newer_additions() {
         let old = Counter::from_cells([cell(2, 50, 0, 50)].into_iter()).summed(Day(2));
-        let new = Counter::from_cells([cell(2, 0, 0, 50), cell(9, 7, 0, 0)].into_iter()).purged(Day(9));
-        let reset_more = Counter::from_cells([cell(2, 50, 0, 50), cell(3, 6, 0, 6)].into_iter()).summed(Day(3));
+        let new =
+            Counter::from_cells([cell(2, 0, 0, 50), cell(9, 7, 0, 0)].into_iter()).purged(Day(9));
+        let reset_more =
+            Counter::from_cells([cell(2, 50, 0, 50), cell(3, 6, 0, 6)].into_iter()).summed(Day(3));
         assert_eq!([old, reset_more].map(|old| new.merged_around_sums(&old).value()), [7, 7]);
     }
 
@@ -282,8 +323,10 @@ mod tests {
         for gap in [1, 2] {
             let read = cell(2 + gap, 7, 0, 0);
             let later = cell(3 + gap, 100, 0, 0);
-            let reset = Counter::from_cells([cell(2, 5, 0, 5), read].into_iter()).purged(Day(2)).floors();
-            let other = Counter::from_cells([cell(2, 5, 0, 5), read, later].into_iter()).purged(Day(9));
+            let reset =
+                Counter::from_cells([cell(2, 5, 0, 5), read].into_iter()).purged(Day(2)).floors();
+            let other =
+                Counter::from_cells([cell(2, 5, 0, 5), read, later].into_iter()).purged(Day(9));
             assert_eq!(other.merged_around_sums(&reset).value(), 100);
         }
     }
@@ -302,6 +345,9 @@ mod tests {
         let late = all.purged(Day(700));
         assert_eq!((late.len(), late.value()), (SUMS_MAX, 300));
         assert_eq!(early.purged(Day(700)), late);
-        assert_eq!([early.merged_around_sums(&late), late.merged_around_sums(&early)], [late.clone(), late]);
+        assert_eq!(
+            [early.merged_around_sums(&late), late.merged_around_sums(&early)],
+            [late.clone(), late]
+        );
     }
 }

@@ -8,8 +8,8 @@ use crate::id::{Actor, KeyspaceId};
 use crate::object::Operation::{CounterReset, Delete, Enable, SetClear};
 use crate::object::gone::{Part, Spot};
 use crate::object::{
-    AuthorError, BindError, DecodeError, Limits, Mint, Numbered, Object, OfflineWrite, Totals, ValidationError, View,
-    bind, merge, validate,
+    AuthorError, BindError, DecodeError, Limits, Mint, Numbered, Object, OfflineWrite, Totals,
+    ValidationError, View, bind, merge, validate,
 };
 use crate::time::{Day, Hlc, WallTime};
 
@@ -32,7 +32,10 @@ fn remove(element: i64) -> Operation {
 }
 
 fn parts(parts: &[(&str, Operation)]) -> Vec<(Path, Operation)> {
-    parts.iter().map(|(path, operation)| (path.split('.').map(str::to_owned).collect(), operation.clone())).collect()
+    parts
+        .iter()
+        .map(|(path, operation)| (path.split('.').map(str::to_owned).collect(), operation.clone()))
+        .collect()
 }
 
 fn patch(some: &[(&str, Operation)]) -> Operation {
@@ -56,7 +59,11 @@ fn try_bind(number: u16, operation: &Operation, seen: &Object) -> Result<Object,
     let actor = writer(number);
     let hlc = seen.hlc_before(operation).next_write(NOW);
     let prev = seen.context.max(actor);
-    bind(operation, &Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None }, seen)
+    bind(
+        operation,
+        &Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None },
+        seen,
+    )
 }
 
 /// Returns a delta that has passed the checks of a coordinator.
@@ -71,7 +78,9 @@ fn applied(state: &Object, delta: &Object) -> Result<Object, ValidationError> {
 }
 
 fn state(operations: &[Operation]) -> Object {
-    operations.iter().fold(Object::default(), |state, operation| applied(&state, &delta(1, operation, &state)).unwrap())
+    operations.iter().fold(Object::default(), |state, operation| {
+        applied(&state, &delta(1, operation, &state)).unwrap()
+    })
 }
 
 /// Applies operations of different writers, all of which have read `base`.
@@ -91,14 +100,17 @@ fn text(view: &View) -> String {
     let all = |views: &[View]| views.iter().map(text).collect::<Vec<_>>().join("&");
     match view {
         View::Absent => "absent".into(),
-        View::Register { values } => {
-            values.iter().map(|value| String::from_utf8_lossy(&value.bytes)).collect::<Vec<_>>().join("|")
-        }
+        View::Register { values } => values
+            .iter()
+            .map(|value| String::from_utf8_lossy(&value.bytes))
+            .collect::<Vec<_>>()
+            .join("|"),
         View::Flag(_) => "on".into(),
         View::Set(elements) => format!("#{elements:?}").replace("Int(", "").replace([')', ' '], ""),
         View::Counter(value) => format!("#{value}"),
         View::Map(fields) => {
-            let fields: Vec<_> = fields.iter().map(|(field, views)| format!("{field}:{}", all(views))).collect();
+            let fields: Vec<_> =
+                fields.iter().map(|(field, views)| format!("{field}:{}", all(views))).collect();
             format!("{{{}}}", fields.join(" "))
         }
         View::Conflict(views) => all(views),
@@ -108,11 +120,21 @@ fn text(view: &View) -> String {
 #[test]
 fn a_patch_is_one_delta_with_a_dot_for_each_part() {
     let base = state(&[whole(&[("a", put("1")), ("x", put("1")), ("y", Enable)])]);
-    let all = [("s", insert(2)), ("s", insert(1)), ("a", put("2")), ("x", Delete), ("y", Delete), ("m.n", add(3))];
+    let all = [
+        ("s", insert(2)),
+        ("s", insert(1)),
+        ("a", put("2")),
+        ("x", Delete),
+        ("y", Delete),
+        ("m.n", add(3)),
+    ];
     let delta = delta(2, &patch(&all), &base);
     assert_eq!(delta.context.ranges().collect::<Vec<_>>(), [(writer(2), 0, 6)]);
     for replica in [base, Object::default()] {
-        assert_eq!(shown(&applied(&replica, &delta).unwrap(), Conflict::Lww), "{a:2 m:{n:#3} s:#[1,2]}");
+        assert_eq!(
+            shown(&applied(&replica, &delta).unwrap(), Conflict::Lww),
+            "{a:2 m:{n:#3} s:#[1,2]}"
+        );
     }
 }
 
@@ -124,7 +146,11 @@ fn of_two_patches_one_wins_all_fields_that_they_share() {
         bind(&update(field, put("0")), &mint, &Object::default()).unwrap()
     };
     let later = Hlc(0).next_write(WallTime(900));
-    let first = delta(1, &patch(&[("a", put("1")), ("b", put("1")), ("e", put("1"))]), &dated(8, "b", later));
+    let first = delta(
+        1,
+        &patch(&[("a", put("1")), ("b", put("1")), ("e", put("1"))]),
+        &dated(8, "b", later),
+    );
     let second = patch(&[("b", put("2")), ("c", put("2")), ("d", put("2")), ("e", put("2"))]);
     let both = merge(&first, &delta(2, &second, &dated(9, "e", later)));
     assert!(first.hlc_max() > later);
@@ -137,37 +163,67 @@ fn of_two_patches_one_wins_all_fields_that_they_share() {
 
 #[test]
 fn a_put_replaces_the_other_types_that_its_writer_has_read_and_an_addition_does_not() {
-    let writes = [("f", put("true")), ("f", Enable), ("f.g.h", put("true"))].map(|part| patch(&[part]));
-    let additions = [("f", insert(1)), ("f", add(1)), ("f.g", add(1)), ("f.g.h.i", Enable)].map(|part| patch(&[part]));
+    let writes =
+        [("f", put("true")), ("f", Enable), ("f.g.h", put("true"))].map(|part| patch(&[part]));
+    let additions = [("f", insert(1)), ("f", add(1)), ("f.g", add(1)), ("f.g.h.i", Enable)]
+        .map(|part| patch(&[part]));
     let types = [&writes[..], &additions[..]].concat();
-    for (old, new) in types.iter().flat_map(|old| types.iter().map(move |new| (old, new))).filter(|(a, b)| a != b) {
+    for (old, new) in
+        types.iter().flat_map(|old| types.iter().map(move |new| (old, new))).filter(|(a, b)| a != b)
+    {
         let base = delta(1, old, &Object::default());
         let blind = delta(2, new, &Object::default());
-        assert!(matches!(applied(&base, &blind), Err(ValidationError::WrongType { .. })), "{old:?} {new:?}");
-        let after = applied(&base, &delta(2, new, &base)).ok().map(|after| shown(&after, Conflict::Lww));
-        assert_eq!(after, writes.contains(new).then(|| shown(&blind, Conflict::Lww)), "{old:?} {new:?}");
+        assert!(
+            matches!(applied(&base, &blind), Err(ValidationError::WrongType { .. })),
+            "{old:?} {new:?}"
+        );
+        let after =
+            applied(&base, &delta(2, new, &base)).ok().map(|after| shown(&after, Conflict::Lww));
+        assert_eq!(
+            after,
+            writes.contains(new).then(|| shown(&blind, Conflict::Lww)),
+            "{old:?} {new:?}"
+        );
     }
 }
 
 #[test]
 fn counters_sets_and_flags_replace_only_placeholders_on_their_path() {
-    let base = state(&[whole(&[("e", put("{}")), ("it", put(r#"[{"q":1}]"#)), ("n", put("null"))])]);
-    for part in [("it.q", add(1)), ("it.0.q", add(1)), ("it.t", insert(1)), ("it.f", Enable), ("it", add(1))] {
-        assert!(matches!(applied(&base, &delta(2, &patch(&[part]), &base)), Err(ValidationError::WrongType { .. })));
+    let base =
+        state(&[whole(&[("e", put("{}")), ("it", put(r#"[{"q":1}]"#)), ("n", put("null"))])]);
+    for part in [
+        ("it.q", add(1)),
+        ("it.0.q", add(1)),
+        ("it.t", insert(1)),
+        ("it.f", Enable),
+        ("it", add(1)),
+    ] {
+        assert!(matches!(
+            applied(&base, &delta(2, &patch(&[part]), &base)),
+            Err(ValidationError::WrongType { .. })
+        ));
     }
-    let after = |some: &[(&str, Operation)]| shown(&concurrently(&base, &[patch(some)]), Conflict::Lww);
+    let after =
+        |some: &[(&str, Operation)]| shown(&concurrently(&base, &[patch(some)]), Conflict::Lww);
     for zero in ["e", "e.q", "n", "n.q"] {
         assert_eq!(after(&[(zero, add(0))]), shown(&base, Conflict::Lww));
     }
     for removal in [remove(1), SetClear, CounterReset, Operation::Disable] {
-        assert_eq!(after(&[("e.q", removal.clone()), ("it.q", removal)]), shown(&base, Conflict::Lww));
+        assert_eq!(
+            after(&[("e.q", removal.clone()), ("it.q", removal)]),
+            shown(&base, Conflict::Lww)
+        );
     }
-    assert_eq!(after(&[("e.q", add(1)), ("it.q", put("2")), ("n", insert(1))]), "{e:{q:#1} it:{q:2} n:#[1]}");
+    assert_eq!(
+        after(&[("e.q", add(1)), ("it.q", put("2")), ("n", insert(1))]),
+        "{e:{q:#1} it:{q:2} n:#[1]}"
+    );
 }
 
 #[test]
 fn an_addition_does_not_remove_the_sibling_of_a_placeholder() {
-    let base = concurrently(&Object::default(), &["10", "null"].map(|json| patch(&[("n", put(json))])));
+    let base =
+        concurrently(&Object::default(), &["10", "null"].map(|json| patch(&[("n", put(json))])));
     let addition = delta(4, &patch(&[("n", add(1))]), &base);
     assert_eq!(shown(&applied(&base, &addition).unwrap(), Conflict::Siblings), "{n:11|null}");
 }
@@ -178,7 +234,8 @@ fn a_part_loses_no_value_that_it_does_not_name() {
     let removals = patch(&[("m", remove(1)), ("t", remove(1)), ("u.s", remove(1))]);
     assert_eq!(shown(&concurrently(&base, &[removals]), Conflict::Lww), "{m:{a:1} t:true u:true}");
 
-    let refusal = |json| try_bind(2, &patch(&[("c.a", put("5"))]), &state(&[update("c", put(json))])).err();
+    let refusal =
+        |json| try_bind(2, &patch(&[("c.a", put("5"))]), &state(&[update("c", put(json))])).err();
     assert_eq!([r#"{"a":1,"b":2}"#, "{ }"].map(refusal), [Some(BindError::InsideValue), None]);
 }
 
@@ -194,7 +251,10 @@ fn a_number_or_an_array_is_written_only_over_a_read_of_the_additions_to_its_fiel
     ] {
         let sibling = update(field, Operation::AddSibling { value: Value::json(json) });
         for write in [patch(&[(field, put(json))]), update(field, put(json)), sibling] {
-            assert_eq!([write.needs_read(Conflict::Lww), write.depends_on(&found, Conflict::Lww)], expected);
+            assert_eq!(
+                [write.needs_read(Conflict::Lww), write.depends_on(&found, Conflict::Lww)],
+                expected
+            );
         }
     }
 }
@@ -203,7 +263,10 @@ fn a_number_or_an_array_is_written_only_over_a_read_of_the_additions_to_its_fiel
 fn a_plain_value_takes_a_whole_write_but_no_patch() {
     let plain = state(&[put("1")]);
     assert!(applied(&plain, &delta(2, &patch(&[("a", Enable)]), &plain)).is_err());
-    assert_eq!(plain.check_target(&patch(&[("a", Delete)]), Conflict::Lww, NOW).unwrap_err().code(), "wrong_type");
+    assert_eq!(
+        plain.check_target(&patch(&[("a", Delete)]), Conflict::Lww, NOW).unwrap_err().code(),
+        "wrong_type"
+    );
     assert_eq!(shown(&concurrently(&plain, &[whole(&[])]), Conflict::Siblings), "{}");
 }
 
@@ -217,12 +280,26 @@ fn concurrent_additions_start_from_the_written_value_and_survive_a_whole_write()
     let put_back = whole(&[("n", put("8")), ("s", put("[1,2,3]"))]);
     for (operations, expected) in [
         (vec![change(4), put_back.clone(), put_back], "{n:7 s:[1,2,3,4]}"),
-        (vec![patch(&[("n", CounterReset), ("s", remove(1)), ("s", remove(3)), ("s", insert(0))])], "{s:[2,0]}"),
+        (
+            vec![patch(&[
+                ("n", CounterReset),
+                ("s", remove(1)),
+                ("s", remove(3)),
+                ("s", insert(0)),
+            ])],
+            "{s:[2,0]}",
+        ),
         (vec![patch(&[("n", put("5")), ("s", SetClear), ("s", insert(9))])], "{n:5 s:#[9]}"),
         (vec![update("n", CounterReset), update("s", remove(3))], "{s:[1,2]}"),
         (vec![update("s", SetClear)], "{n:8}"),
-        (vec![update("s", remove(3)), update("s", remove(1)), update("n", put("true"))], "{n:true s:[2]}"),
-        (vec![patch(&[("s", insert(9)), ("s", insert(7))]), update("n", put("5"))], "{n:5 s:[3,1,2,9,7]}"),
+        (
+            vec![update("s", remove(3)), update("s", remove(1)), update("n", put("true"))],
+            "{n:true s:[2]}",
+        ),
+        (
+            vec![patch(&[("s", insert(9)), ("s", insert(7))]), update("n", put("5"))],
+            "{n:5 s:[3,1,2,9,7]}",
+        ),
     ] {
         assert_eq!(shown(&concurrently(&read, &operations), Conflict::Siblings), expected);
     }
@@ -231,13 +308,24 @@ fn concurrent_additions_start_from_the_written_value_and_survive_a_whole_write()
 #[test]
 fn a_number_or_an_array_that_cannot_be_a_base_is_not_lost() {
     let long = format!("[{}1]", "1,".repeat(40_000));
-    let base = state(&[whole(&[("n", put("1.5")), ("s", put("[{}]")), ("x", put(&long)), ("y", put(&long))])]);
-    for refused in
-        [&[("n", add(1))][..], &[("s", insert(1))], &[("x", Operation::SetAdd { element: Element::Bytes("b".into()) })]]
-    {
-        assert!(matches!(applied(&base, &delta(2, &patch(refused), &base)), Err(ValidationError::WrongType { .. })));
+    let base = state(&[whole(&[
+        ("n", put("1.5")),
+        ("s", put("[{}]")),
+        ("x", put(&long)),
+        ("y", put(&long)),
+    ])]);
+    for refused in [
+        &[("n", add(1))][..],
+        &[("s", insert(1))],
+        &[("x", Operation::SetAdd { element: Element::Bytes("b".into()) })],
+    ] {
+        assert!(matches!(
+            applied(&base, &delta(2, &patch(refused), &base)),
+            Err(ValidationError::WrongType { .. })
+        ));
     }
-    let edited = concurrently(&base, &[patch(&[("x", remove(1)), ("y", insert(2)), ("y", remove(1))])]);
+    let edited =
+        concurrently(&base, &[patch(&[("x", remove(1)), ("y", insert(2)), ("y", remove(1))])]);
     assert_eq!(shown(&edited, Conflict::Lww), "{n:1.5 s:[{}] x:[] y:[2]}");
 }
 
@@ -253,7 +341,10 @@ fn a_refused_edit_names_its_field_and_what_can_be_edited() {
         for edit in [patch(&[("m.f", edit.clone())]), update("m", update("f", edit))] {
             let error = RequestError::from(applied(&base, &delta(2, &edit, &base)).unwrap_err());
             assert_eq!(error.code(), "wrong_type");
-            assert!(error.to_string().starts_with(&format!("field `m.f` is not {expected}")), "{error}");
+            assert!(
+                error.to_string().starts_with(&format!("field `m.f` is not {expected}")),
+                "{error}"
+            );
         }
     }
 }
@@ -264,18 +355,30 @@ fn a_patch_by_a_context_is_refused_only_if_it_resets_a_counter_that_has_changed(
     let found = merge(&read, &delta(1, &patch(&[("n", add(1))]), &read));
     let resets = |operation: Operation| found.resets_unseen(&operation, &read.context);
     assert!(!resets(patch(&[("n", add(1)), ("other", Delete)])));
-    assert!([whole(&[]), patch(&[("n", put("1"))]), patch(&[("n.x", add(1))])].into_iter().all(resets));
+    assert!(
+        [whole(&[]), patch(&[("n", put("1"))]), patch(&[("n.x", add(1))])].into_iter().all(resets)
+    );
 }
 
 #[test]
 fn a_write_by_a_context_merges_with_the_additions_of_a_new_writer() {
     let read = state(&[whole(&[("n", put("9"))]), patch(&[("n", add(1))])]);
     let found = concurrently(&read, &[patch(&[("n", add(-3))])]);
-    for (operation, expected) in
-        [(patch(&[("n", put("50"))]), "{n:47}"), (whole(&[("n", put("50"))]), "{n:47}"), (Delete, "{n:#-3}")]
-    {
-        let write = Numbered { session: writer(3), number: 1, operation: &operation, seen: Some(&read.context) };
-        assert_eq!(shown(&applied(&found, &write.bind(&found, NOW).unwrap()).unwrap(), Conflict::Lww), expected);
+    for (operation, expected) in [
+        (patch(&[("n", put("50"))]), "{n:47}"),
+        (whole(&[("n", put("50"))]), "{n:47}"),
+        (Delete, "{n:#-3}"),
+    ] {
+        let write = Numbered {
+            session: writer(3),
+            number: 1,
+            operation: &operation,
+            seen: Some(&read.context),
+        };
+        assert_eq!(
+            shown(&applied(&found, &write.bind(&found, NOW).unwrap()).unwrap(), Conflict::Lww),
+            expected
+        );
     }
 }
 
@@ -283,11 +386,15 @@ fn a_write_by_a_context_merges_with_the_additions_of_a_new_writer() {
 fn a_numbered_patch_is_repeated_with_all_its_fields() {
     for value in 0..16 {
         let fields = (0..3).map(|field| (vec![field.to_string()], put(&value.to_string())));
-        let operation = Operation::Patch(Patch::whole(fields.chain(parts(&[("n", add(1))])).collect()).unwrap());
+        let operation = Operation::Patch(
+            Patch::whole(fields.chain(parts(&[("n", add(1))])).collect()).unwrap(),
+        );
         let bind = |found: &Object, expiry| {
             let mut operation = operation.clone();
             operation.expire_by_default(Some(WallTime(expiry)));
-            Numbered { session: writer(1), number: 1, operation: &operation, seen: None }.bind(found, NOW).unwrap()
+            Numbered { session: writer(1), number: 1, operation: &operation, seen: None }
+                .bind(found, NOW)
+                .unwrap()
         };
         let first = bind(&Object::default(), 100);
         assert_eq!(bind(&first, 101), first);
@@ -303,10 +410,16 @@ fn a_delete_wins_over_a_patch_but_not_over_a_whole_write() {
         let fragment = concurrently(&base, &[Delete, late.clone()]);
         assert_eq!(shown(&fragment, Conflict::DeleteWins), "absent");
         assert_ne!(shown(&fragment, Conflict::Lww), "absent");
-        assert_eq!(fragment.check_target(&late, Conflict::DeleteWins, NOW), Err(RequestError::NoDocument));
+        assert_eq!(
+            fragment.check_target(&late, Conflict::DeleteWins, NOW),
+            Err(RequestError::NoDocument)
+        );
         assert_eq!(shown(&concurrently(&fragment, &[whole(&[])]), Conflict::DeleteWins), "{}");
     }
-    assert_eq!(shown(&concurrently(&base, &[Delete, whole(&[("b", put("2"))])]), Conflict::DeleteWins), "{b:2}");
+    assert_eq!(
+        shown(&concurrently(&base, &[Delete, whole(&[("b", put("2"))])]), Conflict::DeleteWins),
+        "{b:2}"
+    );
     assert_eq!(shown(&state(&[add(1)]), Conflict::DeleteWins), "#1");
 }
 
@@ -321,7 +434,10 @@ fn a_fragment_stays_until_all_its_writers_have_ended() {
     assert!(early.is_gone_at(docs, last) && !early.is_gone_at(KeyspaceId(1), last));
 
     let document = merge(&early, &created);
-    assert_eq!((shown(&document, Conflict::DeleteWins), document.fragment_end(docs)), ("{a:1 b:2}".into(), None));
+    assert_eq!(
+        (shown(&document, Conflict::DeleteWins), document.fragment_end(docs)),
+        ("{a:1 b:2}".into(), None)
+    );
 }
 
 #[test]
@@ -347,7 +463,12 @@ fn an_offline_write_also_replaces_what_only_a_lagging_replica_has_in_its_fields(
         (patch(&[("a", remove(1))]), "{b:1}"),
     ] {
         let date = Hlc(0).next(WallTime(9));
-        let write = OfflineWrite { operation: &operation, date, changes: &[Path::new()], session: writer(3) };
+        let write = OfflineWrite {
+            operation: &operation,
+            date,
+            changes: &[Path::new()],
+            session: writer(3),
+        };
         let removal = write.overtaken(&found, Day::NONE, NOW).unwrap();
         let delta = merge(&delta(3, &operation, &Object::default()), &removal);
         assert_eq!(shown(&merge(&lagging, &delta), Conflict::Lww), expected);
@@ -370,7 +491,10 @@ fn sweeps_keep_a_queue_small_and_drop_no_mark_that_hides_an_element() {
         weights.push(queue.weight());
     }
     assert_eq!((weights[7], shown(&queue, Conflict::Lww)), (weights[3], "{q:[-2]}".into()));
-    assert!(lagging.is_vacant() && lagging.expiring().is_empty(), "the array that it has missed may need its marks");
+    assert!(
+        lagging.is_vacant() && lagging.expiring().is_empty(),
+        "the array that it has missed may need its marks"
+    );
 }
 
 #[test]
@@ -409,7 +533,10 @@ fn a_malformed_patch_is_neither_built_nor_bound() {
         (vec![(Path::new(), Enable)], PatchError::InvalidPart),
     ] {
         assert_eq!(Patch::new(parts.clone()), Err(error));
-        assert_eq!(try_bind(1, &Operation::Patch(Patch { parts }), &Object::default()), Err(error.into()));
+        assert_eq!(
+            try_bind(1, &Operation::Patch(Patch { parts }), &Object::default()),
+            Err(error.into())
+        );
     }
     assert_eq!(Patch::new(parts(&[(MARKER_FIELD, Enable)])), Err(PatchError::InvalidPart));
     assert!(try_bind(1, &update("a", whole(&[])), &Object::default()).is_err());
@@ -417,7 +544,9 @@ fn a_malformed_patch_is_neither_built_nor_bound() {
 
 #[test]
 fn a_delta_can_hold_the_largest_patch_and_no_more() {
-    let fields = |operation: Operation| (0..PATCH_PARTS_MAX).map(move |n| (vec![n.to_string()], operation.clone()));
+    let fields = |operation: Operation| {
+        (0..PATCH_PARTS_MAX).map(move |n| (vec![n.to_string()], operation.clone()))
+    };
     let full = state(&[Operation::Patch(Patch::whole(fields(put("1")).collect()).unwrap())]);
     let removal = Operation::Patch(Patch::new(fields(Delete).collect()).unwrap());
     assert_eq!(shown(&concurrently(&full, std::slice::from_ref(&removal)), Conflict::Lww), "{}");
@@ -427,7 +556,9 @@ fn a_delta_can_hold_the_largest_patch_and_no_more() {
     let marked = state(&[marked]);
 
     let blind = |operations: &[Operation]| {
-        let next = |all: Object, operation| merge(&all, &delta(1, operation, &Object::of_context(all.context.clone())));
+        let next = |all: Object, operation| {
+            merge(&all, &delta(1, operation, &Object::of_context(all.context.clone())))
+        };
         operations.iter().fold(Object::default(), next)
     };
     for forged in [
@@ -438,7 +569,10 @@ fn a_delta_can_hold_the_largest_patch_and_no_more() {
         blind(&[update("a", put("1")), update("a", Enable)]),
         blind(&[update("a", Enable), put("1")]),
     ] {
-        assert_eq!(forged.authored_by(writer(1), &forged.context, Day::NONE), Err(AuthorError::ForeignContent));
+        assert_eq!(
+            forged.authored_by(writer(1), &forged.context, Day::NONE),
+            Err(AuthorError::ForeignContent)
+        );
     }
 
     let mut wide = Object::default();

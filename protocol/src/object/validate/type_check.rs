@@ -23,7 +23,8 @@ impl Validation<'_> {
         let is_field = !path.is_empty();
         let is_json = || delta.set.iter().all(|(element, _)| !matches!(element, Element::Bytes(_)));
         for live in current.live_types().filter(|tag| *tag != wanted) {
-            if !self.outlives(live, current, delta, path) || is_field && self.has_base(delta, live) {
+            if !self.outlives(live, current, delta, path) || is_field && self.has_base(delta, live)
+            {
                 continue;
             }
             // A field that has a conflict already takes the edits of each of its values.
@@ -43,7 +44,12 @@ impl Validation<'_> {
     }
 
     /// Checks that the delta removes no element from an array that marks cannot change.
-    pub(super) fn check_removals(&self, current: &Body, delta: &Body, path: &[&String]) -> Result<(), ValidationError> {
+    pub(super) fn check_removals(
+        &self,
+        current: &Body,
+        delta: &Body,
+        path: &[&String],
+    ) -> Result<(), ValidationError> {
         let is_refused = self.has_unseen(&delta.marks)
             && shown_entries(current, Conflict::Siblings, self.wall)
                 .any(|entry| entry.value.resembled_type() == Some(TypeTag::Set))
@@ -69,7 +75,11 @@ impl Validation<'_> {
             .count();
         let bytes = siblings_count.saturating_mul(current.set.weight() + delta.set.weight());
         let bytes_max = self.limits.object_bytes_max.saturating_mul(UNCHECKED_SIBLINGS_MAX);
-        if bytes > bytes_max { Err(ValidationError::ObjectTooLarge { bytes, bytes_max }) } else { Ok(()) }
+        if bytes > bytes_max {
+            Err(ValidationError::ObjectTooLarge { bytes, bytes_max })
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns whether current content of this type at this place still shows after the delta.
@@ -79,12 +89,14 @@ impl Validation<'_> {
         let is_shown = |dot: Dot| !current.is_hidden(dot, self.wall);
         // A new value would bring expired edits back.
         let keeps_cutoff = !path.is_empty() && delta.register.is_empty();
-        let cutoff = if keeps_cutoff { current.cutoff(Conflict::Siblings, self.wall) } else { WallTime(0) };
+        let cutoff =
+            if keeps_cutoff { current.cutoff(Conflict::Siblings, self.wall) } else { WallTime(0) };
         match tag {
             TypeTag::Register => spared(&current.register, end).any(is_shown),
             TypeTag::Flag => spared(&current.flag, end).next().is_some(),
             TypeTag::Set => {
-                spared(&current.set, end).next().is_some() && current.elements_since(cutoff).next().is_some()
+                spared(&current.set, end).next().is_some()
+                    && current.elements_since(cutoff).next().is_some()
             }
             TypeTag::Counter => {
                 current.counter.live_count_after(&delta.counter) > 0
@@ -93,8 +105,9 @@ impl Validation<'_> {
             TypeTag::Map => {
                 let is_left = current.live_cells_below_after(delta) > 0
                     || spared(&current.map, end).take(HIDDEN_MAX).any(is_shown);
-                let shows =
-                    |(index, (_, field))| index == HIDDEN_MAX || !is_absent(field, Conflict::Siblings, self.wall);
+                let shows = |(index, (_, field))| {
+                    index == HIDDEN_MAX || !is_absent(field, Conflict::Siblings, self.wall)
+                };
                 is_left && current.map.iter().enumerate().any(shows)
             }
         }
@@ -103,8 +116,8 @@ impl Validation<'_> {
     /// Returns whether a value in this field is the base of a counter or a set.
     fn has_base(&self, field: &Body, tag: TypeTag) -> bool {
         let mut left = self.base_bytes_left.get();
-        let has_one =
-            shown_entries(field, Conflict::Siblings, self.wall).any(|entry| entry.value.is_base_of(tag, &mut left));
+        let has_one = shown_entries(field, Conflict::Siblings, self.wall)
+            .any(|entry| entry.value.is_base_of(tag, &mut left));
         self.base_bytes_left.set(left);
         has_one
     }

@@ -45,7 +45,9 @@ impl Object {
 
         let of_writes = ledger.stored_results.iter().map(|stored| stored.idempotency_key.stamp);
         let of_records = ledger.records.iter().map(|record| record.idempotency_key.stamp);
-        let stamp = of_writes.chain(of_records).fold(ledger.dropped.max(ledger.records_dropped), Stamp::max);
+        let stamp = of_writes
+            .chain(of_records)
+            .fold(ledger.dropped.max(ledger.records_dropped), Stamp::max);
         let greatest = promised.0.saturating_mul(Ballot::PER_EPOCH).max(stamp.0);
         u16::try_from(greatest / DAY_US + 1).ok().map(Day).filter(|end| *end <= Day::LAST)
     }
@@ -75,7 +77,11 @@ mod tests {
         let idempotency_key = IdempotencyKey { slot: 1, stamp };
         let result = StoredResult { idempotency_key, digest: 0, outcome: Err(Unmet::Absent) };
         let record = |state| TransactionRecord { idempotency_key, digest: 0, state };
-        let pending = RecordState::Pending { attempt: AttemptId(1), coordinator: 1, timeouts: AttemptTimeouts::NONE };
+        let pending = RecordState::Pending {
+            attempt: AttemptId(1),
+            coordinator: 1,
+            timeouts: AttemptTimeouts::NONE,
+        };
         for (object, day) in [
             (deleted(|_| {}), Some(6)),
             (merge(&deleted(|_| {}), &promise), Some(9)),
@@ -83,12 +89,18 @@ mod tests {
             (deleted(|state| state.ledger.stored_results.push(result)), Some(9)),
             (deleted(|state| state.ledger.dropped = stamp), Some(9)),
             (deleted(|state| state.ledger.records_dropped = stamp), Some(9)),
-            (deleted(|state| state.ledger.records.push(record(RecordState::Finished(Vec::new())))), Some(9)),
+            (
+                deleted(|state| {
+                    state.ledger.records.push(record(RecordState::Finished(Vec::new())))
+                }),
+                Some(9),
+            ),
             (deleted(|state| state.ledger.records.push(record(pending))), None),
             (deleted(|state| state.ledger.fence = Version(1)), None),
             (deleted(|state| state.value = Some(Value::json("1"))), None),
         ] {
-            let changed = (1..30).map(Day).find(|day| object.clone().purged(*day) != Purged::Unchanged);
+            let changed =
+                (1..30).map(Day).find(|day| object.clone().purged(*day) != Purged::Unchanged);
             let gone = (1..30).map(Day).find(|day| object.is_gone_at(KeyspaceId(1), *day));
             assert_eq!([object.purge_day(), changed, gone], [day.map(Day); 3], "{object:?}");
         }

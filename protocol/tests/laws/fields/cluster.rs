@@ -8,7 +8,8 @@ use proptest::prelude::*;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{
-    Conflict, Limits, Mint, Object, Operation, Path, Totals, bind_with_totals, floors_known, validate_concurrent,
+    Conflict, Limits, Mint, Object, Operation, Path, Totals, bind_with_totals, floors_known,
+    validate_concurrent,
 };
 use shoal_protocol::time::{Day, Hlc, WallTime};
 use shoal_testkit::fields::{Change, History, Json, Mode, Request, Writer};
@@ -47,12 +48,26 @@ impl Cluster {
         let (log, deltas, minters, last_dates) = Default::default();
         let now = WallTime(100 * WallTime::DAY_MS + 1_000);
         let replicas = std::array::from_fn(|_| Twin::new(mode));
-        Self { conflict, now, horizon: Day::NONE, replicas, log, mode, deltas, minters, last_dates, changes_count: 0 }
+        Self {
+            conflict,
+            now,
+            horizon: Day::NONE,
+            replicas,
+            log,
+            mode,
+            deltas,
+            minters,
+            last_dates,
+            changes_count: 0,
+        }
     }
 
     /// Writes the first document. The last replica misses it.
     pub(super) fn create(&mut self) -> Result<(), TestCaseError> {
-        let fields = [("n".into(), Json::Number(10)), ("a".into(), Json::Array(vec!["a".into(), "b".into()]))];
+        let fields = [
+            ("n".into(), Json::Number(10)),
+            ("a".into(), Json::Array(vec!["a".into(), "b".into()])),
+        ];
         let dated = self.date(1, Request::Put(fields.into()), Hlc::default(), None);
         let delta = self.bind(self.session(1), &dated, None, None)?;
         self.store(0, self.session(1), &dated, delta)?;
@@ -65,7 +80,10 @@ impl Cluster {
         let request = dice.request();
         let replica = &self.replicas[at];
         // What an addition replaces depends on what its writer is shown, which is not defined in a gap.
-        let adds = request.parts().iter().any(|(_, change)| matches!(change, Change::Add(_) | Change::Append(_)));
+        let adds = request
+            .parts()
+            .iter()
+            .any(|(_, change)| matches!(change, Change::Add(_) | Change::Append(_)));
         let has_read = !(adds && (replica.has_gaps() || dice.below(4) == 0));
         let after = if has_read { replica.object.hlc_max() } else { Hlc::default() };
         let dated = self.date(client, request, after, dice.lifetime_ms());
@@ -74,7 +92,10 @@ impl Cluster {
         let session = self.session(client);
         let replica = &self.replicas[at];
         let delta = self.bind(session, &dated, has_read.then_some(replica), None)?;
-        let is_accepted = replica.object.check_target(&dated.operation(self.conflict), self.conflict, self.now).is_ok()
+        let is_accepted = replica
+            .object
+            .check_target(&dated.operation(self.conflict), self.conflict, self.now)
+            .is_ok()
             && self.accepts(at, &delta.object, has_read);
         if has_read && !replica.has_gaps() {
             let refusal = replica.model.refusal(&dated.request, date_of(self.now));
@@ -84,7 +105,13 @@ impl Cluster {
     }
 
     /// Dates a request by the clock of `client`, and `after` what it has read. No two dates are equal.
-    pub(super) fn date(&mut self, client: usize, request: Request, after: Hlc, lifetime_ms: Option<u64>) -> Dated {
+    pub(super) fn date(
+        &mut self,
+        client: usize,
+        request: Request,
+        after: Hlc,
+        lifetime_ms: Option<u64>,
+    ) -> Dated {
         let clock = self.now.0.saturating_add_signed(CLOCK_ERRORS_MS[client]);
         let time = clock.max(after.max(self.last_dates[client]).wall().0 + 1);
         let date = Hlc(date_of(WallTime(time)) + client as u64);
@@ -93,7 +120,12 @@ impl Cluster {
             "client {client}: {request:?}, date {}, lifetime {lifetime_ms:?}",
             time % WallTime::DAY_MS
         ));
-        Dated { request, date, made_at: self.now, expires_at: lifetime_ms.map(|ms| WallTime(self.now.0 + ms)) }
+        Dated {
+            request,
+            date,
+            made_at: self.now,
+            expires_at: lifetime_ms.map(|ms| WallTime(self.now.0 + ms)),
+        }
     }
 
     pub(super) fn session(&self, client: usize) -> Actor {
@@ -129,12 +161,18 @@ impl Cluster {
             found,
         };
         let earlier = self.minters.get(&actor).map_or(&nothing.model, |minter| &minter.earlier);
-        Ok(Twin { object, model: writer.bind(&dated.request, earlier), has: 0, follows: observed.past() })
+        Ok(Twin {
+            object,
+            model: writer.bind(&dated.request, earlier),
+            has: 0,
+            follows: observed.past(),
+        })
     }
 
     fn totals(&self, actor: Actor, operation: &Operation) -> BTreeMap<Path, Totals> {
         let totals = operation.additions().into_iter().map(|(path, by)| {
-            let before = self.minters.get(&actor).and_then(|minter| minter.totals.get(&path).copied());
+            let before =
+                self.minters.get(&actor).and_then(|minter| minter.totals.get(&path).copied());
             (path, before.unwrap_or_default().plus(by).expect("the additions are small"))
         });
         totals.collect()
@@ -150,13 +188,27 @@ impl Cluster {
     }
 
     /// Stores an accepted delta, and returns it with its bit.
-    pub(super) fn store(&mut self, at: usize, actor: Actor, dated: &Dated, delta: Twin) -> Result<Twin, TestCaseError> {
-        let delta = Twin { has: self.next_change(), object: Object::decode_delta(&delta.object.encode())?, ..delta };
+    pub(super) fn store(
+        &mut self,
+        at: usize,
+        actor: Actor,
+        dated: &Dated,
+        delta: Twin,
+    ) -> Result<Twin, TestCaseError> {
+        let delta = Twin {
+            has: self.next_change(),
+            object: Object::decode_delta(&delta.object.encode())?,
+            ..delta
+        };
         self.note(format_args!("accepted as delta {}", delta.has.ilog2()));
         let operation = dated.operation(self.conflict);
         let totals = self.totals(actor, &operation);
         let earlier = History::new(self.mode);
-        let minter = self.minters.entry(actor).or_insert(Minter { last_dot: 0, totals: BTreeMap::new(), earlier });
+        let minter = self.minters.entry(actor).or_insert(Minter {
+            last_dot: 0,
+            totals: BTreeMap::new(),
+            earlier,
+        });
         minter.last_dot += operation.dots_count();
         minter.totals.extend(totals);
         minter.earlier.merge(&delta.model);
@@ -167,7 +219,9 @@ impl Cluster {
     }
 
     pub(super) fn deliver(&mut self, at: usize, dice: &mut Dice) -> Result<(), TestCaseError> {
-        let Some(delta) = self.deltas.iter().rev().cycle().nth(dice.below(6)) else { return Ok(()) };
+        let Some(delta) = self.deltas.iter().rev().cycle().nth(dice.below(6)) else {
+            return Ok(());
+        };
         self.replicas[at].merge(delta);
         let number = delta.has.ilog2();
         self.note(format_args!("replica {at} gets delta {number}"));
@@ -175,7 +229,9 @@ impl Cluster {
     }
 
     pub(super) fn repair(&mut self, at: usize, from: usize) -> Result<(), TestCaseError> {
-        let Ok([replica, other]) = self.replicas.get_disjoint_mut([at, from]) else { return Ok(()) };
+        let Ok([replica, other]) = self.replicas.get_disjoint_mut([at, from]) else {
+            return Ok(());
+        };
         if replica.has == other.has && replica.object == other.object {
             return Ok(());
         }
@@ -187,14 +243,19 @@ impl Cluster {
     /// Repairs a replica until it has no gaps, and has the changes of `past`.
     pub(super) fn catch_up(&mut self, at: usize, past: u128) -> Result<(), TestCaseError> {
         self.replicas[at].follows |= past;
-        (0..REPLICAS_COUNT)
-            .try_for_each(|from| if self.replicas[at].has_gaps() { self.repair(at, from) } else { Ok(()) })
+        (0..REPLICAS_COUNT).try_for_each(|from| {
+            if self.replicas[at].has_gaps() { self.repair(at, from) } else { Ok(()) }
+        })
     }
 
     pub(super) fn converge(&mut self) -> Result<(), TestCaseError> {
-        [(0, 1), (0, 2), (1, 0), (2, 0)].into_iter().try_for_each(|(at, from)| self.repair(at, from))?;
+        [(0, 1), (0, 2), (1, 0), (2, 0)]
+            .into_iter()
+            .try_for_each(|(at, from)| self.repair(at, from))?;
         prop_assert!(
-            self.replicas.iter().all(|replica| !replica.has_gaps() && replica.object == self.replicas[0].object)
+            self.replicas
+                .iter()
+                .all(|replica| !replica.has_gaps() && replica.object == self.replicas[0].object)
         );
         self.replicas[0].check_encoding(self.conflict, self.now)
     }
@@ -220,7 +281,9 @@ impl Cluster {
     }
 
     pub(super) fn purge(&mut self, at: usize) -> Result<(), TestCaseError> {
-        if self.replicas[at].has_gaps() || self.replicas[at].object.context().floor() >= self.horizon {
+        if self.replicas[at].has_gaps()
+            || self.replicas[at].object.context().floor() >= self.horizon
+        {
             return Ok(());
         }
         self.sweep(at)?;
@@ -234,7 +297,8 @@ impl Cluster {
         // The days are far apart, so each has its own sum.
         let days = BTreeSet::from_iter(self.minters.keys().map(|actor| actor.last_day()));
         for day in days.range(..=self.horizon) {
-            let ended = self.minters.keys().filter(|actor| actor.last_day() == *day).map(|actor| actor.0);
+            let ended =
+                self.minters.keys().filter(|actor| actor.last_day() == *day).map(|actor| actor.0);
             model.purge(ended, date_of(WallTime(u64::from(self.horizon.0) * WallTime::DAY_MS)));
         }
         model.drop_idle_marks(date_of(self.now));
@@ -246,7 +310,8 @@ impl Cluster {
     fn settle(&mut self, at: usize) -> Result<(), TestCaseError> {
         let replica = &mut self.replicas[at];
         replica.check(self.conflict, self.now)?;
-        if self.conflict.is_lww() && !replica.has_gaps() && !replica.object.lww_losers().is_empty() {
+        if self.conflict.is_lww() && !replica.has_gaps() && !replica.object.lww_losers().is_empty()
+        {
             replica.object.prune_lww();
             replica.model.prune();
             self.replicas[at].has |= self.next_change();

@@ -21,7 +21,12 @@ impl Device {
         Self { client, copy, outbox: Vec::new() }
     }
 
-    pub(super) fn write(&mut self, cluster: &mut Cluster, request: Request, lifetime_ms: Option<u64>) {
+    pub(super) fn write(
+        &mut self,
+        cluster: &mut Cluster,
+        request: Request,
+        lifetime_ms: Option<u64>,
+    ) {
         let after = self.copy.as_ref().map(|copy| copy.object.hlc_max()).unwrap_or_default();
         self.outbox.push(cluster.date(self.client, request, after, lifetime_ms));
     }
@@ -34,10 +39,14 @@ impl Device {
         is_crowded: bool,
     ) -> Result<(), TestCaseError> {
         cluster.catch_up(at, self.copy.as_ref().map_or(0, Twin::past))?;
-        cluster.note(format_args!("client {} reconnects to replica {at}; crowded: {is_crowded}", self.client));
+        cluster.note(format_args!(
+            "client {} reconnects to replica {at}; crowded: {is_crowded}",
+            self.client
+        ));
         let session = cluster.session(self.client);
         // The model needs rising dates from each actor, so a store has one for each device.
-        let store = Actor::incarnation(((self.client * REPLICAS_COUNT + at) as u64) << 8).until(session.last_day());
+        let store = Actor::incarnation(((self.client * REPLICAS_COUNT + at) as u64) << 8)
+            .until(session.last_day());
         let actor = if is_crowded { store } else { session };
 
         for dated in std::mem::take(&mut self.outbox) {
@@ -51,8 +60,11 @@ impl Device {
                     copy.merge(&preview);
                 }
             } else {
-                let adds =
-                    dated.request.parts().iter().any(|(_, part)| matches!(part, Change::Add(_) | Change::Append(_)));
+                let adds = dated
+                    .request
+                    .parts()
+                    .iter()
+                    .any(|(_, part)| matches!(part, Change::Add(_) | Change::Append(_)));
                 prop_assert!(
                     adds || found.object.is_sum_split_by(&delta.object, cluster.horizon),
                     "a write is refused"
@@ -66,16 +78,28 @@ impl Device {
         Ok(())
     }
 
-    fn bind(&self, cluster: &Cluster, actor: Actor, dated: &Dated, found: &Twin) -> Result<Twin, TestCaseError> {
+    fn bind(
+        &self,
+        cluster: &Cluster,
+        actor: Actor,
+        dated: &Dated,
+        found: &Twin,
+    ) -> Result<Twin, TestCaseError> {
         let operation = &dated.operation(cluster.conflict);
         let nothing = Object::default();
         let (seen, changes) = match &self.copy {
-            Some(copy) if cluster.conflict.is_lww() => (&copy.object, copy.object.changes(operation, dated.made_at)),
+            Some(copy) if cluster.conflict.is_lww() => {
+                (&copy.object, copy.object.changes(operation, dated.made_at))
+            }
             Some(copy) => (&copy.object, Vec::new()),
             None => (&nothing, vec![Path::new()]),
         };
-        let write =
-            OfflineWrite { operation, date: dated.date, changes: &changes, session: cluster.session(self.client) };
+        let write = OfflineWrite {
+            operation,
+            date: dated.date,
+            changes: &changes,
+            session: cluster.session(self.client),
+        };
         let overtaken = write.overtaken(&found.object, cluster.horizon, cluster.now)?;
 
         let mut delta = cluster.bind(actor, dated, self.copy.as_ref(), Some(&found.model))?;
@@ -85,13 +109,21 @@ impl Device {
             delta.object.authored_by(actor, found.object.context(), cluster.horizon)?;
         } else {
             // The device has prepared the write for its session, before it learned that the key is crowded.
-            delta.model.merge(&found.model.expired_totals(&dated.request, write.session.0, dated.date.0));
+            delta.model.merge(&found.model.expired_totals(
+                &dated.request,
+                write.session.0,
+                dated.date.0,
+            ));
             let mut preview = bind(operation, &cluster.mint(PREVIEW, operation, dated.date), seen)?;
             preview.merge_into(&overtaken);
             let removal = Object::decode_delta(&preview.removal(PREVIEW).encode())?;
             removal.check_removal(found.object.context(), cluster.horizon)?;
-            delta.object =
-                bind_offline(operation, &cluster.mint(actor, operation, dated.date), &found.object, &removal)?;
+            delta.object = bind_offline(
+                operation,
+                &cluster.mint(actor, operation, dated.date),
+                &found.object,
+                &removal,
+            )?;
         }
         Ok(delta)
     }

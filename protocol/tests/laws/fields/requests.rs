@@ -17,14 +17,17 @@ pub(super) struct Dated {
 impl Dated {
     pub(super) fn operation(&self, conflict: Conflict) -> Operation {
         let part = |change| match change {
-            Change::Write(json) if conflict.is_lww() => Operation::Put { value: Value::json(json.to_string()) },
+            Change::Write(json) if conflict.is_lww() => {
+                Operation::Put { value: Value::json(json.to_string()) }
+            }
             Change::Write(json) => Operation::Replace { value: Value::json(json.to_string()) },
             Change::Unset => Operation::Delete,
             Change::Add(by) => Operation::CounterAdd { by },
             Change::Append(text) => Operation::SetAdd { element: Element::Text(text) },
             Change::Remove(text) => Operation::SetRemove { element: Element::Text(text) },
         };
-        let parts = self.request.parts().into_iter().map(|(path, change)| (path, part(change))).collect();
+        let parts =
+            self.request.parts().into_iter().map(|(path, change)| (path, part(change))).collect();
         let patch = match self.request {
             Request::Put(_) => Patch::whole(parts),
             Request::Patch(_) => Patch::new(parts),
@@ -47,12 +50,19 @@ pub(super) struct Dice {
 
 impl Dice {
     pub(super) fn new(step: u64, history: u64) -> Self {
-        Self { state: step, busy: PATHS[history as usize % PATHS.len()], has_lifetimes: history % 5 < 3 }
+        Self {
+            state: step,
+            busy: PATHS[history as usize % PATHS.len()],
+            has_lifetimes: history % 5 < 3,
+        }
     }
 
     pub(super) fn below(&mut self, count: usize) -> usize {
         // Knuth's generator for MMIX.
-        self.state = self.state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.state = self
+            .state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (self.state >> 33) as usize % count
     }
 
@@ -78,7 +88,8 @@ impl Dice {
             0 => None,
             1 | 2 if *name == "o" => {
                 let inner = self.object(&["n", "a"]);
-                (!inner.is_empty() || !self.has_lifetimes).then(|| (name.to_string(), Json::Object(inner)))
+                (!inner.is_empty() || !self.has_lifetimes)
+                    .then(|| (name.to_string(), Json::Object(inner)))
             }
             _ => Some((name.to_string(), self.value(name))),
         });
@@ -121,7 +132,9 @@ impl Dice {
             0 if !self.has_lifetimes => Json::Null,
             1 => Json::Text("x".to_owned()),
             _ if self.is_number(name) => Json::Number(self.pick(&[0, 10, 10, 50])),
-            _ => Json::Array(self.pick(&["", "ab", "ab", "cac"]).chars().map(String::from).collect()),
+            _ => {
+                Json::Array(self.pick(&["", "ab", "ab", "cac"]).chars().map(String::from).collect())
+            }
         }
     }
 

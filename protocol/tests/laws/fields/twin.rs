@@ -42,9 +42,16 @@ impl Twin {
         self.past() != self.has
     }
 
-    pub(super) fn check_encoding(&self, conflict: Conflict, now: WallTime) -> Result<(), TestCaseError> {
+    pub(super) fn check_encoding(
+        &self,
+        conflict: Conflict,
+        now: WallTime,
+    ) -> Result<(), TestCaseError> {
         let bytes = self.object.encode();
-        prop_assert_eq!(Object::is_absent_in(&bytes, conflict, now), Ok(self.object.is_absent(conflict, now)));
+        prop_assert_eq!(
+            Object::is_absent_in(&bytes, conflict, now),
+            Ok(self.object.is_absent(conflict, now))
+        );
         prop_assert_eq!(&Object::decode(&bytes)?, &self.object);
         check_skim(&bytes, &self.object, conflict, now)
     }
@@ -58,11 +65,19 @@ impl Twin {
         prop_assert_eq!(self.object.is_absent(conflict, now), shown.is_none());
         let mut expected = self.model.read(date_of(now)).map(|read| {
             let texts = |values: &[Json]| values.iter().map(Json::to_string).collect();
-            let conflicts = read.conflicts.iter().map(|(path, values)| (path.join("."), texts(values))).collect();
+            let conflicts = read
+                .conflicts
+                .iter()
+                .map(|(path, values)| (path.join("."), texts(values)))
+                .collect();
             Document { json: read.value.to_string(), conflicts }
         });
         // The rules give conflicts no order, and equal values with different expiries are listed apart.
-        for values in shown.iter_mut().chain(&mut expected).flat_map(|document| document.conflicts.values_mut()) {
+        for values in shown
+            .iter_mut()
+            .chain(&mut expected)
+            .flat_map(|document| document.conflicts.values_mut())
+        {
             values.sort();
             values.dedup();
         }

@@ -26,7 +26,8 @@ async fn run() -> Result<(), Error> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [what, name] = &arguments[..] else { return Err(wrong("fixture write|read COLLECTION")) };
     let url = std::env::var("SHOAL_URL").map_err(|_| wrong("set SHOAL_URL"))?;
-    let collection = Client::connect(&url).await?.keyspace("app").await?.collection(name.clone())?;
+    let collection =
+        Client::connect(&url).await?.keyspace("app").await?.collection(name.clone())?;
     match what.as_str() {
         "write" => write(&collection).await,
         _ => {

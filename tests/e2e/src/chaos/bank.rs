@@ -45,7 +45,13 @@ impl Bank {
     }
 
     /// Makes random calls until the work is over: one for each `interval` operations of the workers, at most.
-    pub(super) async fn call_randomly(&self, client: Client, seed: u64, work: &Work, interval: u64) {
+    pub(super) async fn call_randomly(
+        &self,
+        client: Client,
+        seed: u64,
+        work: &Work,
+        interval: u64,
+    ) {
         let teller = Teller::new(client).await;
         let mut dice = Dice::new(seed);
         let mut waited = 0_u64;
@@ -54,7 +60,8 @@ impl Bank {
             if !waited.is_multiple_of(interval) {
                 continue;
             }
-            let mut call = BankCall { began: self.now(), receipt: dice.number(), ..BankCall::default() };
+            let mut call =
+                BankCall { began: self.now(), receipt: dice.number(), ..BankCall::default() };
             let error = teller.call(&mut dice, &mut call).await.err();
             if let Some(error) = error.as_ref().filter(|error| error.code() != "conflict") {
                 work.note(error);
@@ -75,9 +82,15 @@ impl Bank {
                 Some(error) => match teller.close_receipt(call.receipt).await {
                     0 => {}
                     1 if error.may_have_happened() => {
-                        calls.push(BankCall { kind: "transfers made without a response", ended: self.now(), ..call });
+                        calls.push(BankCall {
+                            kind: "transfers made without a response",
+                            ended: self.now(),
+                            ..call
+                        });
                     }
-                    times => findings.push(format!("a failed transfer was made {times} times: {call:?}")),
+                    times => {
+                        findings.push(format!("a failed transfer was made {times} times: {call:?}"))
+                    }
                 },
             }
         }
@@ -87,16 +100,21 @@ impl Bank {
             println!("the accounts cannot be read yet: {error}");
         }
         for (account, balance) in &last.seen {
-            let added = calls.iter().flat_map(|call| &call.added).filter(|added| added.0 == *account);
+            let added =
+                calls.iter().flat_map(|call| &call.added).filter(|added| added.0 == *account);
             let expected: i64 = added.map(|added| added.1).sum();
             if *balance != expected {
-                findings.push(format!("account {account} has {balance}, but its transfers add up to {expected}"));
+                findings.push(format!(
+                    "account {account} has {balance}, but its transfers add up to {expected}"
+                ));
             }
         }
         calls.push(BankCall { ended: self.now(), ..last });
 
         for call in &calls {
-            if call.seen.len() == ACCOUNTS_COUNT && call.seen.iter().map(|seen| seen.1).sum::<i64>() != 0 {
+            if call.seen.len() == ACCOUNTS_COUNT
+                && call.seen.iter().map(|seen| seen.1).sum::<i64>() != 0
+            {
                 findings.push(format!("a snapshot does not keep the total: {call:?}"));
             }
         }
@@ -128,8 +146,9 @@ impl Bank {
 impl Teller {
     async fn new(client: Client) -> Self {
         let keyspace = client.keyspace(KEYSPACE).await.unwrap();
-        let accounts =
-            (0..ACCOUNTS_COUNT).map(|number| keyspace.versioned(format!("account-{number}")).unwrap()).collect();
+        let accounts = (0..ACCOUNTS_COUNT)
+            .map(|number| keyspace.versioned(format!("account-{number}")).unwrap())
+            .collect();
         Self { client, accounts }
     }
 
@@ -150,16 +169,25 @@ impl Teller {
     }
 
     /// Transfers from the first account to the second one, by additions.
-    async fn transfer(&self, chosen: &[usize], amount: i64, call: &mut BankCall) -> Result<(), Error> {
+    async fn transfer(
+        &self,
+        chosen: &[usize],
+        amount: i64,
+        call: &mut BankCall,
+    ) -> Result<(), Error> {
         call.kind = "transfers by additions";
         call.added = vec![(chosen[0], -amount), (chosen[1], amount)];
-        let mut actions: Vec<_> =
-            call.added.iter().map(|&(account, by)| Action::add(&self.accounts[account], by, BALANCE_MIN..)).collect();
+        let mut actions: Vec<_> = call
+            .added
+            .iter()
+            .map(|&(account, by)| Action::add(&self.accounts[account], by, BALANCE_MIN..))
+            .collect();
         actions.push(Action::add(&self.receipt(call.receipt).await?, 1, ..CLOSED));
 
         let result = self.client.commit(actions).await;
         if let Err(Error::Refused(refused)) = &result
-            && let [RefusedAction { index: 0, unmet: Unmet::TooLittle { number }, .. }] = refused[..]
+            && let [RefusedAction { index: 0, unmet: Unmet::TooLittle { number }, .. }] =
+                refused[..]
             && number - amount < BALANCE_MIN
         {
             call.kind = "transfers refused";
@@ -177,7 +205,12 @@ impl Teller {
     }
 
     /// Does the same by reads and puts. The third account is only read.
-    async fn transfer_by_versions(&self, chosen: &[usize], amount: i64, call: &mut BankCall) -> Result<(), Error> {
+    async fn transfer_by_versions(
+        &self,
+        chosen: &[usize],
+        amount: i64,
+        call: &mut BankCall,
+    ) -> Result<(), Error> {
         call.kind = "transfers by versions";
         call.added = vec![(chosen[0], -amount), (chosen[1], amount)];
         let receipt = self.receipt(call.receipt).await?;
@@ -198,7 +231,11 @@ impl Teller {
     async fn snapshot(&self, call: &mut BankCall) -> Result<(), Error> {
         let accounts = self.client.snapshot(&self.accounts).await?;
         call.kind = "snapshots";
-        call.seen = accounts.iter().map(|account| account.value::<i64>().unwrap().unwrap_or(0)).enumerate().collect();
+        call.seen = accounts
+            .iter()
+            .map(|account| account.value::<i64>().unwrap().unwrap_or(0))
+            .enumerate()
+            .collect();
         Ok(())
     }
 

@@ -137,9 +137,12 @@ impl History {
         let mut metrics = BTreeMap::new();
         for (place, told) in &self.places {
             for write in &told.writes {
-                *metrics.entry(format!("{:?} writes {:?}", place.kind, write.fate).to_lowercase()).or_default() += 1;
+                *metrics
+                    .entry(format!("{:?} writes {:?}", place.kind, write.fate).to_lowercase())
+                    .or_default() += 1;
             }
-            *metrics.entry(format!("{:?} reads", place.kind).to_lowercase()).or_default() += told.reads.len();
+            *metrics.entry(format!("{:?} reads", place.kind).to_lowercase()).or_default() +=
+                told.reads.len();
         }
         metrics
     }
@@ -157,7 +160,8 @@ impl History {
                     Shown::Sum(shown) => told.wrong_sum(read, *shown).into_iter().collect(),
                 };
                 let new = found.into_iter().filter(|(about, _)| wrong.insert(*about));
-                findings.extend(new.map(|(_, what)| format!("{place}: {what}, says {}", read.reader)));
+                findings
+                    .extend(new.map(|(_, what)| format!("{place}: {what}, says {}", read.reader)));
             }
         }
         findings
@@ -181,18 +185,31 @@ impl Told {
             let is_shown = shown.contains(&element);
             let is_surely_removed = removed.is_some_and(|removal| removal.happened_before(read));
             if is_shown && is_surely_removed {
-                wrong.push((element, format!("{element} is back, though its removal was acknowledged")));
+                wrong.push((
+                    element,
+                    format!("{element} is back, though its removal was acknowledged"),
+                ));
             } else if is_shown && !added.is_some_and(|addition| addition.may_show_in(read)) {
-                wrong.push((element, format!("{element} is there, though its addition was refused or had not begun")));
+                wrong.push((
+                    element,
+                    format!("{element} is there, though its addition was refused or had not begun"),
+                ));
             } else if !is_shown
                 && added.is_some_and(|addition| addition.happened_before(read))
                 && !removed.is_some_and(|removal| removal.may_show_in(read))
             {
-                wrong.push((element, format!("{element} is missing, though its addition was acknowledged")));
+                wrong.push((
+                    element,
+                    format!("{element} is missing, though its addition was acknowledged"),
+                ));
             }
         }
         let invented = shown.iter().filter(|element| !written.contains_key(element));
-        wrong.extend(invented.map(|element| (*element, format!("{element} is there, though no client wrote it"))));
+        wrong.extend(
+            invented.map(|element| {
+                (*element, format!("{element} is there, though no client wrote it"))
+            }),
+        );
         wrong
     }
 
@@ -207,7 +224,11 @@ impl Told {
         }
         let least = sums.first().expect("it is never empty");
         let most = sums.last().expect("it is never empty");
-        let what = || format!("the sum is {shown}, though the acknowledged writes allow only {least} to {most}");
+        let what = || {
+            format!(
+                "the sum is {shown}, though the acknowledged writes allow only {least} to {most}"
+            )
+        };
         (!sums.contains(&shown)).then(|| (shown, what()))
     }
 }
@@ -252,9 +273,12 @@ mod tests {
     /// 1 was acknowledged, 2 ended unknown, 3 was refused, 4 was acknowledged and removed.
     fn findings_of_set(shown: &[i64]) -> Vec<String> {
         let mut history = History::default();
-        for (element, fate) in
-            [(1, Fate::Acknowledged), (2, Fate::Unknown), (3, Fate::Refused), (4, Fate::Acknowledged)]
-        {
+        for (element, fate) in [
+            (1, Fate::Acknowledged),
+            (2, Fate::Unknown),
+            (3, Fate::Refused),
+            (4, Fate::Acknowledged),
+        ] {
             write(&mut history, SET, Change::Add(element), fate);
         }
         write(&mut history, SET, Change::Remove(4), Fate::Acknowledged);
@@ -274,7 +298,10 @@ mod tests {
         for (shown, wrong) in [
             (&[][..], "set0: 1 is missing, though its addition was acknowledged, says node1"),
             (&[1, 4], "set0: 4 is back, though its removal was acknowledged, says node1"),
-            (&[1, 3], "set0: 3 is there, though its addition was refused or had not begun, says node1"),
+            (
+                &[1, 3],
+                "set0: 3 is there, though its addition was refused or had not begun, says node1",
+            ),
             (&[1, 5], "set0: 5 is there, though no client wrote it, says node1"),
         ] {
             assert_eq!(findings_of_set(shown), [wrong]);

@@ -46,10 +46,12 @@ impl Servers {
         let directory = tempfile::tempdir().unwrap();
         let ports: Vec<_> = (0..count.div_ceil(3)).map(|_| Ports::reserve()).collect();
         let ports_in_a_row = ports.iter().flat_map(|three| three.base..three.base + 3).take(count);
-        let addresses: Vec<_> = ports_in_a_row.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
+        let addresses: Vec<_> =
+            ports_in_a_row.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
         fs::write(directory.path().join("secret"), "07".repeat(32)).unwrap();
         for node in 0..count {
-            fs::write(directory.path().join(format!("node{node}.toml")), config(node, &addresses)).unwrap();
+            fs::write(directory.path().join(format!("node{node}.toml")), config(node, &addresses))
+                .unwrap();
         }
         let info = command(program, &directory)
             .args(["connect-info", "--offline", "--config", "node0.toml"])
@@ -57,14 +59,21 @@ impl Servers {
             .await
             .unwrap();
         let url: ClusterUrl = String::from_utf8(info.stdout).unwrap().trim().parse().unwrap();
-        let url = ClusterUrl { addresses: addresses.iter().map(ToString::to_string).collect(), ..url };
-        let (processes, pipes) = (0..count).map(|node| spawn(program, &directory, node, PeerFaults::new())).unzip();
+        let url =
+            ClusterUrl { addresses: addresses.iter().map(ToString::to_string).collect(), ..url };
+        let (processes, pipes) =
+            (0..count).map(|node| spawn(program, &directory, node, PeerFaults::new())).unzip();
         let programs = vec![program.to_owned(); count];
 
         let token = loop {
-            let create = ["--url", &url.to_string(), "token", "create", "chaos", "--grant", "admin:*"];
-            let done =
-                command(program, &directory).env("SHOAL_SECRET_FILE", "secret").args(create).output().await.unwrap();
+            let create =
+                ["--url", &url.to_string(), "token", "create", "chaos", "--grant", "admin:*"];
+            let done = command(program, &directory)
+                .env("SHOAL_SECRET_FILE", "secret")
+                .args(create)
+                .output()
+                .await
+                .unwrap();
             if done.status.success() {
                 break String::from_utf8(done.stdout).unwrap().lines().next().unwrap().to_owned();
             }
@@ -72,7 +81,18 @@ impl Servers {
         };
         let links = Links::default();
         let faults = Vec::new();
-        Self { directory, _ports: ports, addresses, links, faults, processes, pipes, programs, url, token }
+        Self {
+            directory,
+            _ports: ports,
+            addresses,
+            links,
+            faults,
+            processes,
+            pipes,
+            programs,
+            url,
+            token,
+        }
     }
 
     /// Connects a client that can use all nodes.
@@ -145,7 +165,8 @@ impl Servers {
     /// Starts a node that has ended.
     pub(super) fn start_again(&mut self, node: usize) {
         let faults = self.links.of(self.addresses[node]);
-        (self.processes[node], self.pipes[node]) = spawn(&self.programs[node], &self.directory, node, faults);
+        (self.processes[node], self.pipes[node]) =
+            spawn(&self.programs[node], &self.directory, node, faults);
     }
 
     /// Sends a signal to a node, for example to suspend it.
@@ -166,8 +187,17 @@ async fn connect(builder: Builder, url: &ClusterUrl) -> Client {
     builder.connect(&url).await.unwrap()
 }
 
-fn spawn(program: &Path, directory: &TempDir, node: usize, faults: PeerFaults) -> (Child, NodePipe) {
-    let log = File::options().create(true).append(true).open(directory.path().join(format!("node{node}.log"))).unwrap();
+fn spawn(
+    program: &Path,
+    directory: &TempDir,
+    node: usize,
+    faults: PeerFaults,
+) -> (Child, NodePipe) {
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(directory.path().join(format!("node{node}.log")))
+        .unwrap();
     let mut command = command(program, directory);
     // The nodes end with the test, even if the test is killed.
     command.args(["server", "--config", &format!("node{node}.toml")]).stderr(log);
@@ -177,7 +207,12 @@ fn spawn(program: &Path, directory: &TempDir, node: usize, faults: PeerFaults) -
 /// Creates a command of this `shoal` program that has no variables from the test's environment.
 fn command(program: &Path, directory: &TempDir) -> Command {
     let mut command = Command::new(program);
-    command.current_dir(directory).env_clear().env("HOME", directory.path()).stdin(Stdio::null()).kill_on_drop(true);
+    command
+        .current_dir(directory)
+        .env_clear()
+        .env("HOME", directory.path())
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
     command
 }
 

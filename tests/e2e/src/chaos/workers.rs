@@ -48,7 +48,10 @@ impl Work {
     pub(super) async fn operations(&self, count: u64) {
         let mut ended = self.ended.subscribe();
         let until = *ended.borrow() + count;
-        ended.wait_for(|ended| *ended >= until).await.expect("it is not dropped while it is borrowed");
+        ended
+            .wait_for(|ended| *ended >= until)
+            .await
+            .expect("it is not dropped while it is borrowed");
     }
 
     /// Tells all workers to end.
@@ -72,7 +75,10 @@ impl Work {
     /// Records an error unless the cluster may fail in this way: it may be unavailable, or the outcome may be unknown.
     pub(super) fn note(&self, error: &Error) {
         if !matches!(error.exit_code(), UNAVAILABLE | TIMEOUT_OR_UNKNOWN) {
-            self.wrong_refusals.lock().unwrap().insert(format!("a valid request was refused: {error}"));
+            self.wrong_refusals
+                .lock()
+                .unwrap()
+                .insert(format!("a valid request was refused: {error}"));
         }
     }
 }
@@ -80,7 +86,15 @@ impl Work {
 impl<'a> Worker<'a> {
     pub(super) async fn new(name: String, client: Client, seed: u64, work: &'a Work) -> Self {
         let keyspace = client.keyspace(KEYSPACE).await.unwrap();
-        Self { name, client, keyspace, dice: Dice::new(seed), work, own: Vec::new(), unknown: Vec::new() }
+        Self {
+            name,
+            client,
+            keyspace,
+            dice: Dice::new(seed),
+            work,
+            own: Vec::new(),
+            unknown: Vec::new(),
+        }
     }
 
     /// Works until `Work::end`. Then it repeats all writes with an unknown outcome until they are acknowledged.
@@ -104,12 +118,18 @@ impl<'a> Worker<'a> {
     async fn add(&mut self) {
         let place = self.place();
         let change = match place.kind {
-            Kind::Counter => Change::Count(i64::try_from(self.dice.between(1, 9)).expect("it is small") - 3),
+            Kind::Counter => {
+                Change::Count(i64::try_from(self.dice.between(1, 9)).expect("it is small") - 3)
+            }
             // Every element is different, because every moment is.
-            Kind::Register | Kind::Set | Kind::Collection => Change::Add(self.work.history().now().cast_signed()),
+            Kind::Register | Kind::Set | Kind::Collection => {
+                Change::Add(self.work.history().now().cast_signed())
+            }
         };
         let is_done = self.write(place, change).await;
-        if let (true, Kind::Set | Kind::Collection, Change::Add(element)) = (is_done, place.kind, change) {
+        if let (true, Kind::Set | Kind::Collection, Change::Add(element)) =
+            (is_done, place.kind, change)
+        {
             self.own.push((place, element));
         }
     }
@@ -124,8 +144,11 @@ impl<'a> Worker<'a> {
     async fn look(&mut self) {
         let latest = self.place();
         // Old writes must still be there, too.
-        let number = if self.dice.percent(50) { latest.number } else { self.dice.below(latest.number + 1) };
-        if let Err(error) = read(&self.keyspace, Place { number, ..latest }, self.work, &self.name).await {
+        let number =
+            if self.dice.percent(50) { latest.number } else { self.dice.below(latest.number + 1) };
+        if let Err(error) =
+            read(&self.keyspace, Place { number, ..latest }, self.work, &self.name).await
+        {
             self.work.note(&error);
         }
     }
@@ -158,22 +181,35 @@ async fn apply(keyspace: &Keyspace, place: Place, change: Change) -> Result<Writ
     let all = keyspace.collection(place.to_string())?;
     match (place.kind, change) {
         (Kind::Register, Change::Add(element)) => {
-            let merge = |siblings: Vec<BTreeSet<i64>>| siblings.into_iter().flatten().chain([element]).collect();
+            let merge = |siblings: Vec<BTreeSet<i64>>| {
+                siblings.into_iter().flatten().chain([element]).collect()
+            };
             all.register(KEY)?.update(merge).await
         }
         (Kind::Set, Change::Add(element)) => all.set(KEY)?.add(element).await,
         (Kind::Set, Change::Remove(element)) => all.set(KEY)?.remove(element).await,
-        (Kind::Collection, Change::Add(element)) => all.register(element.to_string())?.add_sibling(&element).await,
-        (Kind::Collection, Change::Remove(element)) => all.register(element.to_string())?.delete().await,
+        (Kind::Collection, Change::Add(element)) => {
+            all.register(element.to_string())?.add_sibling(&element).await
+        }
+        (Kind::Collection, Change::Remove(element)) => {
+            all.register(element.to_string())?.delete().await
+        }
         (Kind::Counter, Change::Count(by)) => all.counter(KEY)?.add(by).await,
         (Kind::Register | Kind::Counter, Change::Remove(_))
         | (Kind::Counter, Change::Add(_))
-        | (Kind::Register | Kind::Set | Kind::Collection, Change::Count(_)) => unreachable!("no worker draws that"),
+        | (Kind::Register | Kind::Set | Kind::Collection, Change::Count(_)) => {
+            unreachable!("no worker draws that")
+        }
     }
 }
 
 /// Reads a place and records the result. Returns `false` and records nothing if a scan was incomplete.
-pub(super) async fn read(keyspace: &Keyspace, place: Place, work: &Work, reader: &str) -> Result<bool, Error> {
+pub(super) async fn read(
+    keyspace: &Keyspace,
+    place: Place,
+    work: &Work,
+    reader: &str,
+) -> Result<bool, Error> {
     let began = work.history().now();
     let all = keyspace.collection(place.to_string())?;
     let shown = match place.kind {
@@ -183,7 +219,11 @@ pub(super) async fn read(keyspace: &Keyspace, place: Place, work: &Work, reader:
         }
         Kind::Set => {
             let number = |element| {
-                if let Element::Int(number) = element { number } else { panic!("no client adds {element:?}") }
+                if let Element::Int(number) = element {
+                    number
+                } else {
+                    panic!("no client adds {element:?}")
+                }
             };
             Shown::Elements(all.set(KEY)?.read().await?.into_iter().map(number).collect())
         }
@@ -191,7 +231,9 @@ pub(super) async fn read(keyspace: &Keyspace, place: Place, work: &Work, reader:
             let mut rows = all.scan().keys_only().rows();
             let mut keys = BTreeSet::new();
             while let Some(row) = rows.next().await {
-                keys.insert(String::from_utf8_lossy(&row?.key).parse().expect("clients write numbers"));
+                keys.insert(
+                    String::from_utf8_lossy(&row?.key).parse().expect("clients write numbers"),
+                );
             }
             if !rows.is_complete() {
                 return Ok(false);

@@ -28,11 +28,14 @@ impl Echo {
         let ca = ClusterCa::derive(&ClusterSecret::new([7; 32]))?;
         let own = ca.issue(Role::Node(NodeId(1)))?;
         let (tell, address) = oneshot::channel();
-        thread::spawn(move || Builder::new_current_thread().enable_all().build()?.block_on(serve(own, tell)));
+        thread::spawn(move || {
+            Builder::new_current_thread().enable_all().build()?.block_on(serve(own, tell))
+        });
         let mut trusted = RootCertStore::empty();
         trusted.add(ca.certificate().clone())?;
         let mut endpoint = Endpoint::client(ANY_PORT)?;
-        endpoint.set_default_client_config(ClientConfig::with_root_certificates(Arc::new(trusted))?);
+        endpoint
+            .set_default_client_config(ClientConfig::with_root_certificates(Arc::new(trusted))?);
         let connection = endpoint.connect(address.await?, NODE_SERVER_NAME)?.await?;
         let (send, receive) = connection.open_bi().await?;
         Ok(Self { send, receive, _endpoint: endpoint })
@@ -47,7 +50,8 @@ impl Echo {
             let due = count.min(received_bytes / message_bytes + in_flight);
             self.send.write_all(&vec![0; ((due - sent) * message_bytes) as usize]).await?;
             sent = due;
-            let chunk = self.receive.read_chunk(usize::MAX, true).await?.ok_or("the server has ended")?;
+            let chunk =
+                self.receive.read_chunk(usize::MAX, true).await?.ok_or("the server has ended")?;
             received_bytes += chunk.bytes.len() as u64;
         }
         Ok(())

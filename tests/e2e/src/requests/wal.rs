@@ -30,8 +30,10 @@ impl Syncing {
     /// Writes `count` records by `at_once` writers. Each writer waits for the sync of its record before it
     /// writes the next one.
     pub(super) fn run(&mut self, at_once: u64, count: u64) -> Outcome<()> {
-        let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key-00000000".into() };
-        let key = RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 0 }, &place);
+        let place =
+            Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key-00000000".into() };
+        let key =
+            RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 0 }, &place);
         let end = self.last + count;
         while self.last < end {
             let group = self.last + 1..=end.min(self.last + at_once);

@@ -8,12 +8,20 @@ async fn real_nodes_keep_their_promises_during_each_kind_of_fault() {
     let report = play(0, ROUNDS_LEAST).await;
     println!("{report}");
     assert_eq!(report.findings, Vec::<String>::new());
-    for ending in ["conditional writes made", "locks acquired", "linearizable reads", "transfers by additions"] {
+    for ending in [
+        "conditional writes made",
+        "locks acquired",
+        "linearizable reads",
+        "transfers by additions",
+    ] {
         assert!(report.metrics.contains_key(ending), "no {ending}: {report}");
     }
     for what in ["register", "set", "collection", "counter"] {
         for metric in ["writes acknowledged", "reads"] {
-            assert!(report.metrics.contains_key(&format!("{what} {metric}")), "no {what} {metric}: {report}");
+            assert!(
+                report.metrics.contains_key(&format!("{what} {metric}")),
+                "no {what} {metric}: {report}"
+            );
         }
     }
 }

@@ -8,8 +8,8 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use shoal_client::{
-    BatchResponse, Client, Conflict, Element, Error, Keyspace, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operation,
-    Patch, View, Watch, WatchEvent, WatchFrom,
+    BatchResponse, Client, Conflict, Element, Error, Keyspace, KeyspaceKind, KeyspaceLayout,
+    KeyspaceSpec, Operation, Patch, View, Watch, WatchEvent, WatchFrom,
 };
 use shoal_server::testing::Cluster;
 use shoal_sim::cluster::stage::USUAL;
@@ -23,7 +23,10 @@ fn spec(layout: KeyspaceLayout, conflict: Conflict) -> KeyspaceSpec {
 async fn start() -> (Cluster, Client) {
     let cluster = Cluster::start_on_processors(3, 2).await.unwrap();
     let client = cluster.client().await.unwrap();
-    client.create_keyspace("app", spec(KeyspaceLayout::Collection, Conflict::Siblings)).await.unwrap();
+    client
+        .create_keyspace("app", spec(KeyspaceLayout::Collection, Conflict::Siblings))
+        .await
+        .unwrap();
     client.create_keyspace("cache", spec(KeyspaceLayout::Key, Conflict::Lww)).await.unwrap();
     (cluster, client)
 }
@@ -82,10 +85,12 @@ async fn a_counter_is_exact_while_nodes_are_killed_and_return() {
     let mut added = 0;
     for round in 0..6 {
         let killed = round % 3;
-        let (results, ()) = tokio::join!(join_all((0..20).map(|_| hits.add(1))), cluster.kill(killed));
+        let (results, ()) =
+            tokio::join!(join_all((0..20).map(|_| hits.add(1))), cluster.kill(killed));
         added += results.len();
         for error in results.into_iter().filter_map(Result::err) {
-            let operation = error.operation().unwrap_or_else(|| panic!("two of three nodes serve: {error}"));
+            let operation =
+                error.operation().unwrap_or_else(|| panic!("two of three nodes serve: {error}"));
             client.repeat(operation).await.unwrap();
         }
         cluster.restart(killed).await.unwrap();
@@ -133,13 +138,19 @@ async fn a_scan_returns_every_row_once_and_a_collection_in_order() {
     app.collection("other").unwrap().flag("x").unwrap().enable().await.unwrap();
 
     let rows: Vec<_> = users.scan().page_rows(50).rows().map(Result::unwrap).collect().await;
-    let read: Vec<(u32, String)> =
-        rows.iter().map(|row| (row.value().unwrap().unwrap(), String::from_utf8(row.key.to_vec()).unwrap())).collect();
+    let read: Vec<(u32, String)> = rows
+        .iter()
+        .map(|row| (row.value().unwrap().unwrap(), String::from_utf8(row.key.to_vec()).unwrap()))
+        .collect();
     assert_eq!(read, (0..120).map(|n| (n, key(n))).collect::<Vec<_>>());
 
     let first = users.scan().prefix("u1").reverse().limit(3).page().await.unwrap();
-    assert_eq!(first.rows.iter().map(|row| row.key.clone()).collect::<Vec<_>>(), ["u119", "u118", "u117"]);
-    let rest = users.scan().prefix("u1").reverse().cursor(first.cursor.unwrap()).count().await.unwrap();
+    assert_eq!(
+        first.rows.iter().map(|row| row.key.clone()).collect::<Vec<_>>(),
+        ["u119", "u118", "u117"]
+    );
+    let rest =
+        users.scan().prefix("u1").reverse().cursor(first.cursor.unwrap()).count().await.unwrap();
     assert_eq!((rest.rows, rest.complete), (17, true));
 
     let all: Vec<_> = app.scan().rows().map(Result::unwrap).collect().await;
@@ -163,7 +174,10 @@ async fn a_batch_returns_one_result_per_operation() {
     batch.read(&name);
     let verdicts = batch.send().await.unwrap();
 
-    assert!(matches!(&verdicts[..2], [Ok(BatchResponse::Written(_)), Ok(BatchResponse::Written(_))]), "{verdicts:?}");
+    assert!(
+        matches!(&verdicts[..2], [Ok(BatchResponse::Written(_)), Ok(BatchResponse::Written(_))]),
+        "{verdicts:?}"
+    );
     assert_eq!(verdicts[2].as_ref().unwrap_err().code(), "wrong_type");
     assert!(matches!(&verdicts[3], Ok(BatchResponse::Written(_))));
     assert!(
@@ -267,8 +281,13 @@ async fn each_kind_of_error_has_its_own_code() {
         while client.list_keyspaces().await.unwrap().len() != 1 {}
     }
     assert_eq!(code(client.keyspace("app").await), "unknown_keyspace");
-    let names: BTreeMap<_, _> =
-        client.list_keyspaces().await.unwrap().into_iter().map(|info| (info.name.to_string(), info.spec)).collect();
+    let names: BTreeMap<_, _> = client
+        .list_keyspaces()
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|info| (info.name.to_string(), info.spec))
+        .collect();
     assert_eq!(names, [("cache".to_owned(), spec(KeyspaceLayout::Key, Conflict::Lww))].into());
 }
 
@@ -281,7 +300,10 @@ fn code<T>(result: Result<T, Error>) -> &'static str {
 async fn watch_until(watch: &mut Watch, wanted: &BTreeMap<String, Option<i64>>) {
     let mut seen = BTreeMap::new();
     while wanted.iter().any(|(key, value)| seen.get(key) != Some(value)) {
-        let WatchEvent::Changed(row) = watch.next().await.expect("the watch does not end").unwrap() else { continue };
+        let WatchEvent::Changed(row) = watch.next().await.expect("the watch does not end").unwrap()
+        else {
+            continue;
+        };
         let key = String::from_utf8(row.key.to_vec()).unwrap();
         match row.view {
             Some(View::Counter(value)) => drop(seen.insert(key, Some(value))),
@@ -301,8 +323,9 @@ async fn a_watch_continues_at_another_node_and_delivers_every_last_state() {
 
     let mut all = scores.watch(WatchFrom::Current).await.unwrap();
     let mut one = scores.key("b").unwrap().watch(WatchFrom::Now).await.unwrap();
-    let values =
-        |values: &[(&str, Option<i64>)]| values.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect();
+    let values = |values: &[(&str, Option<i64>)]| {
+        values.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect()
+    };
     watch_until(&mut all, &values(&[("a", Some(1)), ("b", Some(1)), ("gone", Some(1))])).await;
     let position = all.position().to_string();
 
@@ -316,7 +339,13 @@ async fn a_watch_continues_at_another_node_and_delivers_every_last_state() {
         cluster.settled().await.unwrap();
     }
     scores.key("gone").unwrap().delete().await.unwrap();
-    let changed = [("b", Some(16)), ("gone", None), ("new-0", Some(1)), ("new-1", Some(1)), ("new-2", Some(1))];
+    let changed = [
+        ("b", Some(16)),
+        ("gone", None),
+        ("new-0", Some(1)),
+        ("new-1", Some(1)),
+        ("new-2", Some(1)),
+    ];
     watch_until(&mut one, &values(&changed[..1])).await;
 
     // Another client continues at the position from before these changes.
@@ -335,19 +364,28 @@ async fn a_batch_writes_documents_and_one_that_is_put_back_keeps_later_additions
     let other = cache.document("b").unwrap();
     let mut batch = client.batch();
     batch.put(&one, &json!({ "id": u64::MAX, "votes": 1 })).unwrap();
-    batch.patch(&other, Patch::new().put("id", &(u64::MAX - 1)).put("to", &json!({ "city": "Turin" }))).unwrap();
+    batch
+        .patch(
+            &other,
+            Patch::new().put("id", &(u64::MAX - 1)).put("to", &json!({ "city": "Turin" })),
+        )
+        .unwrap();
     assert!(batch.patch(&other, Patch::new().add("a..b", 1).add("c", 1)).is_err());
     for response in batch.send().await.unwrap() {
         drop(response.unwrap());
     }
     other.patch(Patch::new().put("to.zip", &7)).await.unwrap();
-    assert_eq!(other.get::<Value>().await.unwrap().unwrap()["to"], json!({ "city": "Turin", "zip": 7 }));
+    assert_eq!(
+        other.get::<Value>().await.unwrap().unwrap()["to"],
+        json!({ "city": "Turin", "zip": 7 })
+    );
 
     one.patch(Patch::new().add("votes", 2)).await.unwrap();
     let read = one.key().read().await.unwrap();
     one.patch(Patch::new().add("votes", 4)).await.unwrap();
     read.put_document(&read.document::<Value>().unwrap()).await.unwrap();
 
-    let found = cache.find().eq("id", u64::MAX).rows().map(|row| row.unwrap().document::<Value>().unwrap());
+    let found =
+        cache.find().eq("id", u64::MAX).rows().map(|row| row.unwrap().document::<Value>().unwrap());
     assert_eq!(found.collect::<Vec<_>>().await, [json!({ "id": u64::MAX, "votes": 7 })]);
 }

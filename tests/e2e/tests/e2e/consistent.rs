@@ -14,7 +14,10 @@ const LONG: Duration = Duration::from_secs(600);
 async fn start() -> (Cluster, Collection) {
     let cluster = Cluster::start(3).await.unwrap();
     let client = cluster.client().await.unwrap();
-    client.create_keyspace("core", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..CONSISTENT }).await.unwrap();
+    client
+        .create_keyspace("core", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..CONSISTENT })
+        .await
+        .unwrap();
     (cluster, all(&client).await)
 }
 
@@ -31,14 +34,17 @@ async fn concurrent_updates_and_additions_through_all_nodes_count_once() {
         let all = all(&cluster.client_of(node).await.unwrap()).await;
         let list = all.versioned("list").unwrap();
         let stock = all.versioned("stock").unwrap();
-        list.update(|nodes: Option<Vec<usize>>| [nodes.unwrap_or_default(), vec![node]].concat()).await.unwrap();
+        list.update(|nodes: Option<Vec<usize>>| [nodes.unwrap_or_default(), vec![node]].concat())
+            .await
+            .unwrap();
         join_all((0..30).map(|_| stock.add(-1, 0..))).await
     }));
 
     let mut left: Vec<i64> = sales.await.into_iter().flatten().filter_map(Result::ok).collect();
     left.sort_unstable();
     assert_eq!(left, (0..50).collect::<Vec<_>>());
-    let nodes: Vec<usize> = own.versioned("list").unwrap().read().await.unwrap().value().unwrap().unwrap();
+    let nodes: Vec<usize> =
+        own.versioned("list").unwrap().read().await.unwrap().value().unwrap().unwrap();
     assert_eq!(nodes.len(), 3);
 }
 
@@ -58,7 +64,10 @@ async fn versions_grow_across_a_delete_and_scans_and_watches_show_them() {
     let second = key.create("bob").await.unwrap();
     assert!(second > first);
     assert_eq!(key.replace(first, "eve").await.unwrap_err().code(), "changed");
-    assert_eq!(all.scan().rows().map(|row| row.unwrap().version).collect::<Vec<_>>().await, [Some(second)]);
+    assert_eq!(
+        all.scan().rows().map(|row| row.unwrap().version).collect::<Vec<_>>().await,
+        [Some(second)]
+    );
 }
 
 #[tokio::test]
@@ -117,12 +126,16 @@ async fn a_transaction_runs_again_if_a_key_that_it_has_read_changes() {
     assert_eq!(bought.await.unwrap(), Some(12));
     assert_eq!(seen, [(11, 1), (12, 1)]);
 
-    let again = [Action::delete(&price), Action::add(&stock, -1, 0..), Action::check(&order).if_absent()];
+    let again =
+        [Action::delete(&price), Action::add(&stock, -1, 0..), Action::check(&order).if_absent()];
     let Err(Error::Refused(refused)) = client.commit(again).await else { panic!("not refused") };
     assert_eq!(
         Vec::from_iter(refused.iter().map(|action| (action.index, action.unmet.code()))),
         [(1, "too_little"), (2, "exists")]
     );
     let now = client.snapshot([&price, &stock, &order]).await.unwrap();
-    assert_eq!(Vec::from_iter(now.iter().map(|key| key.value::<i64>().unwrap())), [Some(12), Some(0), Some(12)]);
+    assert_eq!(
+        Vec::from_iter(now.iter().map(|key| key.value::<i64>().unwrap())),
+        [Some(12), Some(0), Some(12)]
+    );
 }

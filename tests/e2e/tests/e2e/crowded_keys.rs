@@ -29,7 +29,9 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
         batch.operate(key, Operation::CounterAdd { by: 1_000 });
     }
     let responses = batch.send().await.unwrap().into_iter().map(Result::unwrap);
-    let said = responses.map(|response| matches!(response, BatchResponse::Written(written) if written.at_least_once));
+    let said = responses.map(
+        |response| matches!(response, BatchResponse::Written(written) if written.at_least_once),
+    );
     assert_eq!(said.collect::<Vec<_>>(), [true, false, true]);
     assert_eq!(early.counter().read().await.unwrap(), 2_111);
 

@@ -38,8 +38,13 @@ impl Dev {
             .spawn()
             .unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let url = |line: String| line.split_whitespace().find(|word| word.starts_with("shoal://")).map(String::from);
-        let urls = lines.map_while(Result::ok).find_map(url).expect("`shoal dev` prints the URL when it serves");
+        let url = |line: String| {
+            line.split_whitespace().find(|word| word.starts_with("shoal://")).map(String::from)
+        };
+        let urls = lines
+            .map_while(Result::ok)
+            .find_map(url)
+            .expect("`shoal dev` prints the URL when it serves");
         Self { child, directory, urls }
     }
 
@@ -146,7 +151,10 @@ fn debians_package_list_survives_imports_and_a_killed_node() {
 
     // Import the records into another keyspace, and kill a node in the meantime.
     dev.run(&["keyspace", "create", "again", "--conflict", "siblings"]);
-    let mut import = Stepped::start(&mut dev.command(&["import", "again", collected.to_str().unwrap()]), &dev.node(0));
+    let mut import = Stepped::start(
+        &mut dev.command(&["import", "again", collected.to_str().unwrap()]),
+        &dev.node(0),
+    );
     let values_bytes: usize = rows.values().map(String::len).sum();
     while import.forwarded_bytes < values_bytes / 4 && import.step() {}
     let arrived = || -> usize { dev.run(&["count", "again/packages"]).trim().parse().unwrap() };
@@ -160,7 +168,14 @@ fn debians_package_list_survives_imports_and_a_killed_node() {
 
     // The node is back: read every key from all three replicas, then ask each replica alone.
     while !dev.command(&["--via", &listen, "healthcheck"]).output().unwrap().status.success() {}
-    while dev.command(&["export", "again", "--r", "3"]).stdout(Stdio::null()).status().unwrap().code() == Some(4) {}
+    while dev
+        .command(&["export", "again", "--r", "3"])
+        .stdout(Stdio::null())
+        .status()
+        .unwrap()
+        .code()
+        == Some(4)
+    {}
     for node in 0..3 {
         let alone = dev.export("again", node, "1");
         assert!(alone == rows, "node {node} has {} of {} records", alone.len(), rows.len());

@@ -2,7 +2,11 @@
 //!
 //! Some need outside tools, so plain `cargo test` leaves them out. `scripts/test` runs them.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests write files and start processes")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "these tests write files and start processes"
+)]
 
 mod chaos;
 mod cli;

@@ -23,7 +23,8 @@ struct Running {
 impl Running {
     fn start<D: Disk>(disk: D) -> Result<Self, OpenError> {
         let (sender, done) = unbounded_channel();
-        let (threads, recovered) = StorageThreads::start(disk, options(), sender, CommitTimes::default())?;
+        let (threads, recovered) =
+            StorageThreads::start(disk, options(), sender, CommitTimes::default())?;
         let mut out = Vec::new();
         let mut store = Store::new(BUDGET, recovered, &mut out);
         store.set_lww(LwwKeyspaces([(LWW, None)].into()));
@@ -100,7 +101,9 @@ fn a_failed_store_reopens_and_continues() {
             running.step();
         }
         // The records in the WAL are synced again once the first lease after the reopening is durable.
-        while !(running.store.is_serving() && running.has_seen(|event| matches!(event, StoreEvent::Leased))) {
+        while !(running.store.is_serving()
+            && running.has_seen(|event| matches!(event, StoreEvent::Leased)))
+        {
             if running.has_seen(|event| matches!(event, StoreEvent::Failed(_))) {
                 running.events.clear();
             }

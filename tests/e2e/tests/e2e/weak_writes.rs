@@ -11,7 +11,10 @@ async fn weak_and_sloppy_writes_replace_what_one_replica_has_alone_and_in_batche
     let mut cluster = Cluster::start(3).await.unwrap();
     let client = cluster.client().await.unwrap();
     let changes = [
-        (Patch::new().put("n", &50).into_operation().unwrap(), Some(json!({ "n": 50, "a": [1, 2] }))),
+        (
+            Patch::new().put("n", &50).into_operation().unwrap(),
+            Some(json!({ "n": 50, "a": [1, 2] })),
+        ),
         (Patch::new().remove("n").into_operation().unwrap(), Some(json!({ "a": [1, 2] }))),
         (Operation::Delete, None),
     ];
@@ -19,18 +22,29 @@ async fn weak_and_sloppy_writes_replace_what_one_replica_has_alone_and_in_batche
     // Reads need all three replicas, so they fail while two are left for writes.
     let class = ReplicationClass::new(3, 3, 2);
     let mut cases: Vec<(Key, bool, Operation, Option<Value>)> = Vec::new();
-    for (name, conflict) in [("sib", Conflict::Siblings), ("lww", Conflict::Lww), ("del", Conflict::DeleteWins)] {
+    for (name, conflict) in
+        [("sib", Conflict::Siblings), ("lww", Conflict::Lww), ("del", Conflict::DeleteWins)]
+    {
         client
-            .create_keyspace(name, KeyspaceSpec { class, kind: KeyspaceKind::merging(conflict), ..USUAL })
+            .create_keyspace(
+                name,
+                KeyspaceSpec { class, kind: KeyspaceKind::merging(conflict), ..USUAL },
+            )
             .await
             .unwrap();
         let keyspace = client.keyspace(name).await.unwrap();
-        for (is_sloppy, is_batched) in [(false, false), (false, true), (true, false), (true, true)] {
+        for (is_sloppy, is_batched) in [(false, false), (false, true), (true, false), (true, true)]
+        {
             for (operation, expected) in changes.clone() {
                 let key = keyspace.key(cases.len().to_string()).unwrap();
                 key.w(3).document().put(&json!({ "n": 10, "a": [1, 2] })).await.unwrap();
                 key.w(3).document().patch(Patch::new().add("n", -3)).await.unwrap();
-                cases.push((if is_sloppy { key.sloppy() } else { key.w(1) }, is_batched, operation, expected));
+                cases.push((
+                    if is_sloppy { key.sloppy() } else { key.w(1) },
+                    is_batched,
+                    operation,
+                    expected,
+                ));
             }
         }
     }
@@ -46,7 +60,12 @@ async fn weak_and_sloppy_writes_replace_what_one_replica_has_alone_and_in_batche
         } else {
             key.operate(operation).await.unwrap();
         }
-        assert_eq!(key.r(2).document().get::<Value>().await.unwrap(), expected, "{}", key.address());
+        assert_eq!(
+            key.r(2).document().get::<Value>().await.unwrap(),
+            expected,
+            "{}",
+            key.address()
+        );
     });
     join_all(writes).await;
 }

@@ -26,7 +26,8 @@ impl History {
     pub fn read(&self, now: u64) -> Option<Document> {
         let mut reader = Reader { history: self, now, conflicts: BTreeMap::new() };
         let (_, mut fields) = reader.object(&[], &Vec::from_iter(self.live()));
-        let exists = fields.remove(MARKER).is_some() || (self.mode != Mode::DeleteWins && !fields.is_empty());
+        let exists = fields.remove(MARKER).is_some()
+            || (self.mode != Mode::DeleteWins && !fields.is_empty());
         exists.then_some(Document { value: Json::Object(fields), conflicts: reader.conflicts })
     }
 
@@ -48,9 +49,11 @@ impl History {
             !shown.iter().any(fits) && !shown.iter().all(Json::is_placeholder)
         };
         // A write of the same patch makes objects of the fields above it.
-        let writes = parts.iter().filter(|(_, change)| matches!(change, Change::Write(_) | Change::Unset));
+        let writes =
+            parts.iter().filter(|(_, change)| matches!(change, Change::Write(_) | Change::Unset));
         let is_blocked = |above: &[String]| {
-            !writes.clone().any(|(path, _)| path.starts_with(above)) && lacks(above, |value| value.fields().is_some())
+            !writes.clone().any(|(path, _)| path.starts_with(above))
+                && lacks(above, |value| value.fields().is_some())
         };
         let is_wrong = |(path, change): &(Path, Change)| {
             let fits: fn(&Json) -> bool = match change {
@@ -79,7 +82,8 @@ impl Reader<'_> {
         let mut latest = None;
         let mut fields = BTreeMap::new();
         for name in BTreeSet::from_iter(events.iter().map(|event| &event.path[path.len()])) {
-            let inside = events.iter().copied().filter(|event| event.path[path.len()] == *name).collect();
+            let inside =
+                events.iter().copied().filter(|event| event.path[path.len()] == *name).collect();
             let (written, values) = self.values(&child(path, name), inside);
             latest = latest.max(written);
             fields.extend(values.into_iter().next().map(|value| (name.clone(), value)));
@@ -89,11 +93,15 @@ impl Reader<'_> {
 
     /// Returns the different values at `path`, latest first, given the events at and below it.
     fn values(&mut self, path: &[String], events: Vec<&Event>) -> (Written, Vec<Json>) {
-        let (here, below): (Vec<_>, Vec<_>) = events.into_iter().partition(|event| event.path.len() == path.len());
+        let (here, below): (Vec<_>, Vec<_>) =
+            events.into_iter().partition(|event| event.path.len() == path.len());
         let mut dated = self.history.field_of(here).show(self.now);
         let (written, fields) = self.object(path, &below);
         if !fields.is_empty() {
-            dated.insert(dated.partition_point(|(other, _)| *other > written), (written, Json::Object(fields)));
+            dated.insert(
+                dated.partition_point(|(other, _)| *other > written),
+                (written, Json::Object(fields)),
+            );
         }
 
         let latest = dated.first().and_then(|(written, _)| *written);
@@ -112,16 +120,22 @@ impl Reader<'_> {
 
 impl Field<'_> {
     fn show(&self, now: u64) -> Vec<(Written, Json)> {
-        let edits = self.events.iter().filter(|event| event.value().is_none() && !self.has_expired(event, now));
+        let edits = self
+            .events
+            .iter()
+            .filter(|event| event.value().is_none() && !self.has_expired(event, now));
         let mut edits = Vec::from_iter(edits.map(|event| &event.change));
         // A removal has replaced the additions that it had seen, so the others win over it.
         edits.sort_by_key(|edit| !matches!(edit, Change::Remove(_)));
         let replay = |value: Json| edits.iter().copied().fold(value, apply);
 
         let alive = self.values.iter().filter(|event| event.expires_at > now);
-        let mut shown =
-            Vec::from_iter(alive.filter_map(|event| Some((Some(event.id), replay(event.value()?.clone())))));
-        if !shown.iter().any(|(_, value)| is_number(value)) && edits.iter().any(|edit| matches!(edit, Change::Add(_))) {
+        let mut shown = Vec::from_iter(
+            alive.filter_map(|event| Some((Some(event.id), replay(event.value()?.clone())))),
+        );
+        if !shown.iter().any(|(_, value)| is_number(value))
+            && edits.iter().any(|edit| matches!(edit, Change::Add(_)))
+        {
             shown.push((None, replay(Json::Number(0))));
         }
         if !shown.iter().any(|(_, value)| is_array(value))
@@ -139,7 +153,9 @@ impl Field<'_> {
 fn apply(mut value: Json, edit: &Change) -> Json {
     match (&mut value, edit) {
         (Json::Number(number), Change::Add(by)) => *number += by,
-        (Json::Array(array), Change::Append(element)) if !array.contains(element) => array.push(element.clone()),
+        (Json::Array(array), Change::Append(element)) if !array.contains(element) => {
+            array.push(element.clone())
+        }
         (Json::Array(array), Change::Remove(element)) => array.retain(|other| other != element),
         (_, _) => {}
     }

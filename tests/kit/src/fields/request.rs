@@ -69,7 +69,11 @@ pub(super) fn child(parent: &[String], name: &str) -> Path {
 impl Json {
     /// Returns the fields of an object that has some.
     pub(super) fn fields(&self) -> Option<&BTreeMap<String, Json>> {
-        if let Self::Object(fields) = self { Some(fields).filter(|fields| !fields.is_empty()) } else { None }
+        if let Self::Object(fields) = self {
+            Some(fields).filter(|fields| !fields.is_empty())
+        } else {
+            None
+        }
     }
 
     /// Checks for `null` and `{}`, which an addition replaces.
@@ -85,10 +89,15 @@ impl fmt::Display for Json {
             Self::Number(number) => write!(out, "{number}"),
             Self::Text(text) => write!(out, "{text:?}"),
             Self::Array(elements) => {
-                write!(out, "[{}]", Vec::from_iter(elements.iter().map(|element| format!("{element:?}"))).join(","))
+                write!(
+                    out,
+                    "[{}]",
+                    Vec::from_iter(elements.iter().map(|element| format!("{element:?}"))).join(",")
+                )
             }
             Self::Object(fields) => {
-                let fields = Vec::from_iter(fields.iter().map(|(name, value)| format!("{name:?}:{value}")));
+                let fields =
+                    Vec::from_iter(fields.iter().map(|(name, value)| format!("{name:?}:{value}")));
                 write!(out, "{{{}}}", fields.join(","))
             }
         }

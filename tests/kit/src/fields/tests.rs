@@ -71,8 +71,9 @@ fn one_writer_sees_plain_json() {
     let length = crate::tier::count("requests in a row", [3, 3, 4]);
 
     for number in 0..requests.len().pow(length) {
-        let sequence =
-            Vec::from_iter((0..length).map(|at| &requests[number / requests.len().pow(at) % requests.len()]));
+        let sequence = Vec::from_iter(
+            (0..length).map(|at| &requests[number / requests.len().pow(at) % requests.len()]),
+        );
         let mut history = History::new(Mode::ALL[number % 3]);
         let mut plain = Plain::default();
         for (date, request) in (1..).zip([&request("put")].into_iter().chain(sequence.clone())) {
@@ -81,7 +82,8 @@ fn one_writer_sees_plain_json() {
             let Some(next) = next else { continue };
             plain = next;
             history.merge(&writer(date, &history).bind(request, &history));
-            let expected = Document { value: Json::Object(plain.fields.clone()), conflicts: BTreeMap::new() };
+            let expected =
+                Document { value: Json::Object(plain.fields.clone()), conflicts: BTreeMap::new() };
             assert_eq!(history.read(date), Some(expected), "{sequence:?}");
         }
     }
@@ -103,7 +105,9 @@ fn check(script: &str, expected: [&str; 3]) {
             let (writer, step) = match step.split_once(' ') {
                 Some(("racing", step)) => (away, step),
                 Some(("offline", step)) => (Writer { found: Some(&all), ..away }, step),
-                Some(("copyless", step)) => (Writer { found: Some(&all), seen: None, ..away }, step),
+                Some(("copyless", step)) => {
+                    (Writer { found: Some(&all), seen: None, ..away }, step)
+                }
                 Some(("expiring", step)) => (Writer { expires_at: Some(date + 2), ..online }, step),
                 _ => (online, step),
             };
@@ -129,7 +133,11 @@ fn request(text: &str) -> Request {
     for part in text.split(" & ") {
         let words = Vec::from_iter(part.split(' '));
         let change = match words[0] {
-            "put" => return Request::Put(words[1..].iter().map(|word| ("f".to_owned(), json(word))).collect()),
+            "put" => {
+                return Request::Put(
+                    words[1..].iter().map(|word| ("f".to_owned(), json(word))).collect(),
+                );
+            }
             "delete" => return Request::Delete,
             "write" => Change::Write(json(words[1])),
             "unset" => Change::Unset,
@@ -145,7 +153,9 @@ fn request(text: &str) -> Request {
 
 fn json(word: &str) -> Json {
     match word.strip_prefix('[') {
-        Some(elements) => Json::Array(elements.split_terminator([',', ']']).map(str::to_owned).collect()),
+        Some(elements) => {
+            Json::Array(elements.split_terminator([',', ']']).map(str::to_owned).collect())
+        }
         None if word == "null" => Json::Null,
         None => word.parse().map_or(Json::Text(word.to_owned()), Json::Number),
     }
@@ -162,7 +172,8 @@ struct Plain {
 impl Plain {
     /// Returns the next document, or `None` for a wrong type.
     fn after(&self, request: &Request) -> Option<Self> {
-        let mut next = if matches!(request, Request::Patch(_)) { self.clone() } else { Self::default() };
+        let mut next =
+            if matches!(request, Request::Patch(_)) { self.clone() } else { Self::default() };
         for (path, change) in request.parts() {
             change_in_place(&mut next.fields, &path, &change, &mut next.sets)?;
         }
@@ -182,7 +193,9 @@ fn change_in_place(
         (old, _) if path.len() > 1 => {
             let mut inner = match (old, change) {
                 (Some(Json::Object(inner)), _) => inner,
-                (None | Some(Json::Null), _) | (_, Change::Write(_) | Change::Unset) => BTreeMap::new(),
+                (None | Some(Json::Null), _) | (_, Change::Write(_) | Change::Unset) => {
+                    BTreeMap::new()
+                }
                 (_, _) => return None,
             };
             change_in_place(&mut inner, &path[1..], change, sets)?;

@@ -35,7 +35,11 @@ impl Writer<'_> {
 
         for seen in self.seen.into_iter().chain(&self.overtaken(request)) {
             for event in seen.known.values() {
-                if is_whole || parts.iter().any(|(path, change)| seen.replaces(path, change, event, self.date)) {
+                if is_whole
+                    || parts
+                        .iter()
+                        .any(|(path, change)| seen.replaces(path, change, event, self.date))
+                {
                     delta.replaced.insert(event.id);
                     if is_whole || event.is_addition() {
                         delta.known.insert(event.id, event.clone());
@@ -48,7 +52,8 @@ impl Writer<'_> {
             delta.merge(&read.expired_totals(request, self.actor, self.date));
         }
 
-        for (part, (path, change)) in parts.into_iter().enumerate().filter(|(_, (_, change))| *change != Change::Unset)
+        for (part, (path, change)) in
+            parts.into_iter().enumerate().filter(|(_, (_, change))| *change != Change::Unset)
         {
             let id = EventId { date: self.date, actor: self.actor, part };
             let event = Event { id, path, change, expires_at: self.expires_at.unwrap_or(u64::MAX) };
@@ -64,9 +69,13 @@ impl Writer<'_> {
         let mut delta = self.bind(request, earlier);
         let parts = request.parts();
         for (part, (path, change)) in (parts.len() + 1..).zip(parts) {
-            let (Change::Add(_) | Change::Append(_), Some(expires_at)) = (change, self.expires_at) else { continue };
+            let (Change::Add(_) | Change::Append(_), Some(expires_at)) = (change, self.expires_at)
+            else {
+                continue;
+            };
             if let Some(field) = self.seen.map(|seen| seen.field(&path)) {
-                let ends = |event: &&&Event| event.is_expiry_mark() || field.has_expired(event, self.date);
+                let ends =
+                    |event: &&&Event| event.is_expiry_mark() || field.has_expired(event, self.date);
                 delta.replaced.extend(field.events.iter().filter(ends).map(|event| event.id));
             }
             let id = EventId { date: self.date, actor: self.actor, part };
@@ -86,7 +95,8 @@ impl Writer<'_> {
         let mut older = found.clone();
         older.known.retain(|id, event| {
             changed.iter().any(|path| overlap(path, &event.path))
-                && (found.replaced.contains(id) || found.field(&event.path).is_older(event, self.date))
+                && (found.replaced.contains(id)
+                    || found.field(&event.path).is_older(event, self.date))
         });
         Some(older)
     }
@@ -96,10 +106,15 @@ impl History {
     /// Returns the delta that resets the expired totals of `actor` to which `request` adds. They must not count again under the new `date`.
     pub fn expired_totals(&self, request: &Request, actor: u64, date: u64) -> Self {
         let mut delta = Self::new(self.mode);
-        for (path, _) in request.parts().iter().filter(|(_, change)| matches!(change, Change::Add(_))) {
+        for (path, _) in
+            request.parts().iter().filter(|(_, change)| matches!(change, Change::Add(_)))
+        {
             let field = self.field(path);
-            let total = field.events.iter().filter(|event| event.is_addition() && event.id.actor == actor);
-            delta.replaced.extend(total.filter(|event| field.has_expired(event, date)).map(|event| event.id));
+            let total =
+                field.events.iter().filter(|event| event.is_addition() && event.id.actor == actor);
+            delta
+                .replaced
+                .extend(total.filter(|event| field.has_expired(event, date)).map(|event| event.id));
         }
         delta
     }
@@ -125,25 +140,34 @@ impl History {
         }
     }
 
-    fn changed_inside(&self, parent: &[String], written: &BTreeMap<String, Json>, now: u64) -> Vec<Path> {
+    fn changed_inside(
+        &self,
+        parent: &[String],
+        written: &BTreeMap<String, Json>,
+        now: u64,
+    ) -> Vec<Path> {
         let held = self.live().filter_map(|event| event.path.strip_prefix(parent)?.first());
-        let changed = BTreeSet::from_iter(held.chain(written.keys())).into_iter().flat_map(|name| {
-            let path = child(parent, name);
-            let value = written.get(name);
-            match value.and_then(Json::fields) {
-                Some(fields) if self.show(&path, now).iter().all(|shown| shown.fields().is_some()) => {
-                    self.changed_inside(&path, fields, now)
+        let changed =
+            BTreeSet::from_iter(held.chain(written.keys())).into_iter().flat_map(|name| {
+                let path = child(parent, name);
+                let value = written.get(name);
+                match value.and_then(Json::fields) {
+                    Some(fields)
+                        if self.show(&path, now).iter().all(|shown| shown.fields().is_some()) =>
+                    {
+                        self.changed_inside(&path, fields, now)
+                    }
+                    None if self.is_unchanged(&path, value, now) => Vec::new(),
+                    Some(_) | None => vec![path],
                 }
-                None if self.is_unchanged(&path, value, now) => Vec::new(),
-                Some(_) | None => vec![path],
-            }
-        });
+            });
         changed.collect()
     }
 
     fn is_unchanged(&self, path: &[String], written: Option<&Json>, now: u64) -> bool {
         match &self.show(path, now)[..] {
-            [] => written.is_none_or(|value| [Json::Number(0), Json::Array(Vec::new())].contains(value)),
+            [] => written
+                .is_none_or(|value| [Json::Number(0), Json::Array(Vec::new())].contains(value)),
             [shown] => written == Some(shown),
             [..] => false,
         }
@@ -159,7 +183,8 @@ impl History {
                 here().filter(|other| other.change == *change).skip(1).any(|other| other == event)
             }
             Change::Add(_) | Change::Append(_) => {
-                let values = || here().filter(|other| other.expires_at > date).filter_map(Event::value);
+                let values =
+                    || here().filter(|other| other.expires_at > date).filter_map(Event::value);
                 event.value().is_some()
                     && path.starts_with(&event.path)
                     && values().next().is_some()
@@ -174,7 +199,10 @@ impl History {
 }
 
 fn is_same_total(one: &Event, other: &Event) -> bool {
-    one.is_addition() && other.is_addition() && one.id.actor == other.id.actor && one.path == other.path
+    one.is_addition()
+        && other.is_addition()
+        && one.id.actor == other.id.actor
+        && one.path == other.path
 }
 
 fn overlap(one: &[String], other: &[String]) -> bool {

@@ -26,7 +26,11 @@ fn main() -> io::Result<ExitCode> {
     let mut out = io::stdout().lock();
     let mut broken_count = 0;
     for seed in seed..seed + count {
-        let findings = if consistent { conditional::model::run(seed, None) } else { days::model::run(seed, None) };
+        let findings = if consistent {
+            conditional::model::run(seed, None)
+        } else {
+            days::model::run(seed, None)
+        };
         if let Some(finding) = findings.first() {
             writeln!(out, "seed {seed}: {finding}")?;
             broken_count += 1;

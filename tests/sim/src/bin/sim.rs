@@ -86,7 +86,8 @@ fn story(name: &str) -> Result<&'static Story, String> {
 }
 
 fn workload(name: &str) -> Result<&'static str, String> {
-    let all = || WORKLOADS.iter().map(|known| known.name).chain(SPIKES.iter().map(|known| known.name));
+    let all =
+        || WORKLOADS.iter().map(|known| known.name).chain(SPIKES.iter().map(|known| known.name));
     let names = || all().map(|known| format!("\n  {known}")).collect::<String>();
     all().find(|known| *known == name).ok_or_else(|| format!("the workloads are{}", names()))
 }
@@ -111,7 +112,9 @@ fn measure(named: &[&str], seed: Option<u64>, out: &mut impl Write) -> io::Resul
     let is_chosen = |name: &'static str| named.is_empty() || named.contains(&name);
     let mut workloads = WORKLOADS.iter().filter(|workload| is_chosen(workload.name));
     if let Some(seed) = seed {
-        workloads.try_for_each(|workload| writeln!(out, "{}: {:.2?}", workload.name, workload.alone(seed)))?;
+        workloads.try_for_each(|workload| {
+            writeln!(out, "{}: {:.2?}", workload.name, workload.alone(seed))
+        })?;
         return Ok(0);
     }
     let mut broken_count = 0;
@@ -122,7 +125,11 @@ fn measure(named: &[&str], seed: Option<u64>, out: &mut impl Write) -> io::Resul
         let figures = workload.measure();
         writeln!(out, "{figures}")?;
         if !named.is_empty() {
-            writeln!(out, "  {:.2?}\n  {:.2?}\n  {:.2?}", figures.alone, figures.beside_light, figures.beside_busy)?;
+            writeln!(
+                out,
+                "  {:.2?}\n  {:.2?}\n  {:.2?}",
+                figures.alone, figures.beside_light, figures.beside_busy
+            )?;
         }
         broken_count += u64::from(!figures.findings.is_empty());
     }
@@ -185,9 +192,11 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
             let next = &next;
             let sender = sender.clone();
             scope.spawn(move || {
-                let indices = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < count);
+                let indices =
+                    || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < count);
                 // Sending fails when the output was closed. Then the thread ends.
-                std::iter::from_fn(indices).try_for_each(|index| sender.send(run(seed + index, options)).ok())
+                std::iter::from_fn(indices)
+                    .try_for_each(|index| sender.send(run(seed + index, options)).ok())
             });
         }
         drop(sender);

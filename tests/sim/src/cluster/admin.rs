@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceInfo, KeyspaceLayout,
-    KeyspaceRequest, KeyspaceSpec, Operate, SessionGrant,
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceInfo,
+    KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate, SessionGrant,
 };
 use shoal_protocol::cluster::{LayoutChange, LayoutNode, RoleChange};
 use shoal_protocol::error::RequestError;
@@ -87,7 +87,8 @@ impl Sim {
             // Further keyspaces share the area, whatever regions it has by now.
             area.regions.clear();
         }
-        let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area });
+        let create =
+            ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area });
         match self.request(node, create, Duration::from_secs(3)) {
             Some(Ok(ClientResponse::Keyspace(info))) => {
                 self.use_elsewhere(&info);
@@ -97,7 +98,8 @@ impl Sim {
                 self.world.find("honest responses", format!("{other:?} to a creation"));
                 None
             }
-            Some(Err(RequestError::KeyspaceExists { .. } | RequestError::Unknown { .. })) | None => {
+            Some(Err(RequestError::KeyspaceExists { .. } | RequestError::Unknown { .. }))
+            | None => {
                 match self.request(
                     node,
                     ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() }),
@@ -123,13 +125,22 @@ impl Sim {
             KeyspaceLayout::Key => Bytes::new(),
         };
         let place = Place { keyspace: info.id, collection, key: Bytes::from_static(b"nothing") };
-        let by_id = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None, level: None }));
+        let by_id = ClientRequest::Data(DataRequest::Get(Get {
+            place,
+            r: None,
+            min_ctx: None,
+            level: None,
+        }));
         for request in [by_name, by_id] {
             let response = self.request(node, request, Duration::from_secs(1));
-            if let Some(Err(error @ (RequestError::UnknownKeyspace { .. } | RequestError::KeyspaceGone { .. }))) =
-                response
+            if let Some(Err(
+                error @ (RequestError::UnknownKeyspace { .. } | RequestError::KeyspaceGone { .. }),
+            )) = response
             {
-                self.world.find("keyspaces", format!("`{}` was made and node {node} says: {error}", info.name));
+                self.world.find(
+                    "keyspaces",
+                    format!("`{}` was made and node {node} says: {error}", info.name),
+                );
             }
         }
     }
@@ -146,7 +157,11 @@ impl Sim {
             Err(error) => return Some(Err(error)),
         };
         let deadline_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-        match self.attempt(node, ClientMessage::Call(grant, Box::new(ClientCall { deadline_ms, request })), wait)? {
+        match self.attempt(
+            node,
+            ClientMessage::Call(grant, Box::new(ClientCall { deadline_ms, request })),
+            wait,
+        )? {
             Outcome::Response(response) => {
                 self.admin.grant.take_if(|_| response == Err(RequestError::SessionExpired));
                 Some(response)
@@ -161,7 +176,11 @@ impl Sim {
     }
 
     /// Returns the session for requests. Asks the node for one if there is none.
-    pub(super) fn grant(&mut self, node: usize, wait: Duration) -> Option<Result<SessionGrant, RequestError>> {
+    pub(super) fn grant(
+        &mut self,
+        node: usize,
+        wait: Duration,
+    ) -> Option<Result<SessionGrant, RequestError>> {
         if let Some(grant) = self.admin.grant {
             return Some(Ok(grant));
         }
@@ -172,7 +191,12 @@ impl Sim {
         }
     }
 
-    pub(super) fn attempt(&mut self, node: usize, message: ClientMessage, wait: Duration) -> Option<Outcome> {
+    pub(super) fn attempt(
+        &mut self,
+        node: usize,
+        message: ClientMessage,
+        wait: Duration,
+    ) -> Option<Outcome> {
         let attempt = self.send(node, message);
         let until = self.world.now + wait + Duration::from_millis(100);
         self.run_until(until, |sim| sim.admin.inbox.contains_key(&attempt));
@@ -193,21 +217,29 @@ impl Sim {
         let change = LayoutChange::Set { node: self.world.id(node), role, staged: false };
 
         // Clients need three replicas, so at least three nodes must stay.
-        let Some(Ok(ClientResponse::Layouts(now))) =
-            self.request(via, ClientRequest::Cluster(ClusterRequest::Layouts), Duration::from_secs(2))
-        else {
+        let Some(Ok(ClientResponse::Layouts(now))) = self.request(
+            via,
+            ClientRequest::Cluster(ClusterRequest::Layouts),
+            Duration::from_secs(2),
+        ) else {
             return false;
         };
-        let leaves: Vec<NodeId> = self.admin.leaving.iter().chain([&node]).map(|node| self.world.id(*node)).collect();
+        let leaves: Vec<NodeId> =
+            self.admin.leaving.iter().chain([&node]).map(|node| self.world.id(*node)).collect();
         let stays = |known: &&LayoutNode| {
-            !leaves.contains(&known.node) && known.role.as_ref().is_some_and(|role| role.state == NodeState::Active)
+            !leaves.contains(&known.node)
+                && known.role.as_ref().is_some_and(|role| role.state == NodeState::Active)
         };
         if now.nodes.iter().filter(stays).count() < 3 {
             return false;
         }
 
         self.admin.leaving.insert(node);
-        match self.request(via, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(2)) {
+        match self.request(
+            via,
+            ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)),
+            Duration::from_secs(2),
+        ) {
             Some(Ok(ClientResponse::Layouts(_))) => {
                 self.world.count("leaves");
                 true
@@ -233,20 +265,28 @@ impl Sim {
     fn rivals(&mut self) {
         let Some(grant) = self.admin.grant else { return };
         self.world.count("competing keyspaces");
-        let name = KeyspaceName::new(format!("rival-{}", self.history.fresh_value())).expect("a name");
+        let name =
+            KeyspaceName::new(format!("rival-{}", self.history.fresh_value())).expect("a name");
         let spec = self.scenario.keyspaces[0].1;
         let call = |name: &KeyspaceName| ClientCall {
             deadline_ms: 3_000,
-            request: ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area: None }),
+            request: ClientRequest::Keyspace(KeyspaceRequest::Create {
+                name: name.clone(),
+                spec,
+                area: None,
+            }),
         };
 
         let nodes = self.world.nodes();
-        let attempts = [0, 1].map(|node| self.send(node % nodes, ClientMessage::Call(grant, Box::new(call(&name)))));
+        let attempts = [0, 1]
+            .map(|node| self.send(node % nodes, ClientMessage::Call(grant, Box::new(call(&name)))));
         self.run_for(Duration::from_millis(3_200));
 
         let mut made = Vec::new();
         for attempt in attempts {
-            if let Some(Outcome::Response(Ok(ClientResponse::Keyspace(info)))) = self.admin.inbox.remove(&attempt) {
+            if let Some(Outcome::Response(Ok(ClientResponse::Keyspace(info)))) =
+                self.admin.inbox.remove(&attempt)
+            {
                 made.push(info.id);
             }
         }
@@ -258,20 +298,38 @@ impl Sim {
     /// Creates a keyspace, writes to it, drops it, and creates it again.
     fn drop_and_make_again(&mut self) {
         self.world.count("drops");
-        let name = KeyspaceName::new(format!("temporary-{}", self.history.fresh_value())).expect("a name");
+        let name =
+            KeyspaceName::new(format!("temporary-{}", self.history.fresh_value())).expect("a name");
         let spec = self.scenario.keyspaces[0].1;
         let node = self.world.dice.index(self.world.nodes());
         let Some(first) = self.make(&name, spec) else { return };
 
-        let place = |id| Place { keyspace: id, collection: COLLECTION.into(), key: Bytes::from_static(b"key") };
+        let place = |id| Place {
+            keyspace: id,
+            collection: COLLECTION.into(),
+            key: Bytes::from_static(b"key"),
+        };
         let operation = Operation::AddSibling { value: Value::json("1") };
-        let operate = Operate { place: place(first.id), operation, context: None, w: None, quorum: None, level: None };
+        let operate = Operate {
+            place: place(first.id),
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         for _ in 0..3 {
             let other = self.world.dice.index(self.world.nodes());
-            let done =
-                self.request(other, ClientRequest::Data(DataRequest::Operate(operate.clone())), Duration::from_secs(1));
+            let done = self.request(
+                other,
+                ClientRequest::Data(DataRequest::Operate(operate.clone())),
+                Duration::from_secs(1),
+            );
             if let Some(Err(error @ RequestError::KeyspaceGone { .. })) = done {
-                self.world.find("honest responses", format!("node {other} of a keyspace just made: {error}"));
+                self.world.find(
+                    "honest responses",
+                    format!("node {other} of a keyspace just made: {error}"),
+                );
             }
         }
 
@@ -284,7 +342,9 @@ impl Sim {
         self.admin.dropped.push(info.id);
 
         // A node that has not heard of the drop yet still shows the first one.
-        let Some(second) = self.make(&name, spec).filter(|second| second.id != first.id) else { return };
+        let Some(second) = self.make(&name, spec).filter(|second| second.id != first.id) else {
+            return;
+        };
         let get = Get { place: place(second.id), r: None, min_ctx: None, level: None };
         if let Some(Ok(ClientResponse::Got(got))) =
             self.request(node, ClientRequest::Data(DataRequest::Get(get)), Duration::from_secs(1))
@@ -300,9 +360,15 @@ impl Sim {
     pub(super) fn check_keyspaces(&mut self) {
         let mut lists = Vec::new();
         for node in 0..self.world.nodes() {
-            match self.request(node, ClientRequest::Keyspace(KeyspaceRequest::List), Duration::from_secs(2)) {
+            match self.request(
+                node,
+                ClientRequest::Keyspace(KeyspaceRequest::List),
+                Duration::from_secs(2),
+            ) {
                 Some(Ok(ClientResponse::Keyspaces(list))) => lists.push(list),
-                other => self.world.find("progress", format!("node {node} does not list keyspaces: {other:?}")),
+                other => self
+                    .world
+                    .find("progress", format!("node {node} does not list keyspaces: {other:?}")),
             }
         }
         if lists.windows(2).any(|pair| pair[0] != pair[1]) {
@@ -310,7 +376,8 @@ impl Sim {
         }
 
         let first = lists.into_iter().next().unwrap_or_default();
-        let missing = self.history.spaces.iter().filter(|space| first.iter().all(|info| info.id != space.id));
+        let missing =
+            self.history.spaces.iter().filter(|space| first.iter().all(|info| info.id != space.id));
         let missing: Vec<String> = missing.map(|space| space.name.to_string()).collect();
         let back: Vec<KeyspaceId> =
             first.iter().map(|info| info.id).filter(|id| self.admin.dropped.contains(id)).collect();

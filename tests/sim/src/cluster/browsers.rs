@@ -67,7 +67,9 @@ pub fn on_a_quiet_cluster(seeds: Range<u64>, is_crowded: bool) -> World {
     let keyspace = sim.make_browsers_keyspace().expect("a quiet cluster creates a keyspace");
     for seed in seeds {
         sim.open_browsers(&keyspace, seed, Backdrop::Quiet);
-        let is_done = |sim: &Sim| sim.browsers.iter().flat_map(|browsers| &browsers.visits).all(Visit::is_over);
+        let is_done = |sim: &Sim| {
+            sim.browsers.iter().flat_map(|browsers| &browsers.visits).all(Visit::is_over)
+        };
         sim.run_until(sim.world.now + SETTLE_MAX, is_done);
         sim.check_browsers();
         if !sim.world.findings.is_empty() {
@@ -87,7 +89,10 @@ impl Browsers {
     /// Ends the users' steps. The browsers stay online or offline from now on.
     pub(super) fn rest(&mut self, world: &mut World, is_online: bool) {
         for visit in &mut self.visits {
-            visit.rest(&mut BrowserContext { world: &mut *world, ledger: &mut self.ledger }, is_online);
+            visit.rest(
+                &mut BrowserContext { world: &mut *world, ledger: &mut self.ledger },
+                is_online,
+            );
         }
     }
 
@@ -98,10 +103,14 @@ impl Browsers {
             for (key, stored) in stored.iter().enumerate() {
                 let place = self.ledger.place(key);
                 let copy = visit.device.view(place);
-                let agrees =
-                    |copy: &View| copy == stored || may_lose && self.ledger.agree_on_certain(key, copy, stored);
-                let is_right =
-                    if visit.device.holds(place) { copy.as_ref().is_some_and(agrees) } else { copy.is_none() };
+                let agrees = |copy: &View| {
+                    copy == stored || may_lose && self.ledger.agree_on_certain(key, copy, stored)
+                };
+                let is_right = if visit.device.holds(place) {
+                    copy.as_ref().is_some_and(agrees)
+                } else {
+                    copy.is_none()
+                };
                 if !is_right {
                     return Some(format!(
                         "the copy of {place:?} in browser {index} shows {copy:?}, the cluster {stored:?}"
@@ -124,7 +133,8 @@ impl Sim {
     fn make_browsers_keyspace(&mut self) -> Option<KeyspaceInfo> {
         let class = self.scenario.keyspaces[0].1.class;
         // The ledger allows the loss of no acknowledged write.
-        let level = if self.scenario.doomed_region().is_some() { Level::Global } else { Level::Local };
+        let level =
+            if self.scenario.doomed_region().is_some() { Level::Global } else { Level::Local };
         let spec = KeyspaceSpec { class, level, layout: KeyspaceLayout::Collection, ..USUAL };
         let name = KeyspaceName::new("browsers").expect("a name");
         (0..TRIES_MAX).find_map(|_| self.make(&name, spec))
@@ -132,7 +142,8 @@ impl Sim {
 
     fn open_browsers(&mut self, keyspace: &KeyspaceInfo, seed: u64, backdrop: Backdrop) {
         let mut dice = Dice::new(seed ^ STREAM);
-        let is_crowded = self.scenario.limits.crowd_sessions_max < Limits::default().crowd_sessions_max;
+        let is_crowded =
+            self.scenario.limits.crowd_sessions_max < Limits::default().crowd_sessions_max;
         let collections = ledger::collections(keyspace.id, seed);
         let mut ledger = BrowserLedger::draw(&mut dice, &collections, backdrop, is_crowded);
         let pace_ms = match backdrop {
@@ -145,7 +156,13 @@ impl Sim {
         let mut cx = BrowserContext { world: &mut self.world, ledger: &mut ledger };
         let visits = [0, 1].map(|index: usize| {
             let held = collections[..2 - index].to_vec();
-            let device = BrowserDevice::open(&mut cx, index, keyspace.clone(), held, Dice::new(dice.number()));
+            let device = BrowserDevice::open(
+                &mut cx,
+                index,
+                keyspace.clone(),
+                held,
+                Dice::new(dice.number()),
+            );
             Visit::begin(&mut cx, device, pace_ms)
         });
         self.browsers = Some(Browsers { visits, ledger });
@@ -153,7 +170,10 @@ impl Sim {
 
     /// Brings the browsers back to a cluster without faults, and checks the rules.
     pub(super) fn check_browsers(&mut self) {
-        let Some(browsers) = self.browsers.as_mut().filter(|_| self.world.findings.is_empty()) else { return };
+        let Some(browsers) = self.browsers.as_mut().filter(|_| self.world.findings.is_empty())
+        else {
+            return;
+        };
         self.world.prolong();
         browsers.rest(&mut self.world, true);
         let stored = self.await_copies();
@@ -171,7 +191,9 @@ impl Sim {
     /// Waits until no write is pending and the copies equal the cluster. Returns what the cluster shows of each key.
     fn await_copies(&mut self) -> Option<Vec<View>> {
         let until = self.world.now + SETTLE_MAX;
-        let is_idle = |sim: &Self| sim.browsers.iter().flat_map(|all| &all.visits).all(|visit| visit.device.is_idle());
+        let is_idle = |sim: &Self| {
+            sim.browsers.iter().flat_map(|all| &all.visits).all(|visit| visit.device.is_idle())
+        };
         if !self.run_until(until, is_idle) {
             self.world.find("browsers", "writes are still pending, long after the faults stopped");
             return None;
@@ -184,7 +206,11 @@ impl Sim {
             for key in 0..self.browsers.as_ref()?.ledger.keys_count() {
                 let place = self.browsers.as_ref()?.ledger.place(key).clone();
                 // A region can have fewer than N replicas.
-                let r = self.scenario.regions.is_empty().then_some(self.scenario.keyspaces[0].1.class.n);
+                let r = self
+                    .scenario
+                    .regions
+                    .is_empty()
+                    .then_some(self.scenario.keyspaces[0].1.class.n);
                 let level = r.is_none().then_some(Level::Each);
                 let (_, got) = self.read_patiently(Get { place, r, min_ctx: None, level })?;
                 let object = Object::decode(&got.object).expect("nodes send canonical objects");
@@ -193,7 +219,8 @@ impl Sim {
                 }
                 stored.push(view(&object));
             }
-            let Some(fault) = self.browsers.as_ref()?.difference(&stored, self.world.is_risky()) else {
+            let Some(fault) = self.browsers.as_ref()?.difference(&stored, self.world.is_risky())
+            else {
                 return Some(stored);
             };
             if self.world.now > until {

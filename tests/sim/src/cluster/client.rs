@@ -14,7 +14,9 @@ use std::time::Duration;
 use shoal_client::retry::{Attempts, End, Repeat, RetryBudget, Step};
 use shoal_client::session::{self, BindError, BoundOperation, Observed, Session};
 use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{self, BatchItem, ClientCall, ClientRequest, DataRequest, Get, Operate, Scan};
+use shoal_protocol::client::{
+    self, BatchItem, ClientCall, ClientRequest, DataRequest, Get, Operate, Scan,
+};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Object, Operation, View};
 use shoal_protocol::time::Now;
@@ -66,7 +68,11 @@ pub(super) struct BoundWrite {
 
 impl BoundWrite {
     fn request(&self) -> client::Write {
-        if self.can_fall_back { self.bound.request_with_fallback(true) } else { self.bound.request() }
+        if self.can_fall_back {
+            self.bound.request_with_fallback(true)
+        } else {
+            self.bound.request()
+        }
     }
 }
 
@@ -167,7 +173,13 @@ impl Client {
     }
 
     /// Handles the end of an attempt.
-    pub(super) fn on_response(&mut self, world: &mut World, history: &mut History, attempt: u64, outcome: Outcome) {
+    pub(super) fn on_response(
+        &mut self,
+        world: &mut World,
+        history: &mut History,
+        attempt: u64,
+        outcome: Outcome,
+    ) {
         let end = match outcome {
             Outcome::Welcome(welcome) => {
                 self.sessions.insert(welcome.session.actor, Session::new(welcome.session));
@@ -175,7 +187,9 @@ impl Client {
                 return;
             }
             Outcome::Response(Ok(response)) => {
-                if let Some(running) = self.attempts.remove(&attempt).and_then(|op| self.running.remove(&op)) {
+                if let Some(running) =
+                    self.attempts.remove(&attempt).and_then(|op| self.running.remove(&op))
+                {
                     self.complete(world, history, running.task, response);
                 }
                 return;
@@ -217,8 +231,12 @@ impl Client {
                     self.attempts.insert(attempt, op);
                     let text = || format!("{attempt} to {node}: {:?}", running.request);
                     world.trace_event(CLIENTS + self.index, "sends", &attempt.to_le_bytes(), text);
-                    let left =
-                        world.send_request(self.index, node, attempt, ClientMessage::Call(grant, Box::new(call)));
+                    let left = world.send_request(
+                        self.index,
+                        node,
+                        attempt,
+                        ClientMessage::Call(grant, Box::new(call)),
+                    );
                     running.open.insert(attempt, left);
                 }
                 Step::Wait(until) => {
@@ -242,7 +260,12 @@ impl Client {
         }
     }
 
-    fn bound(&mut self, world: &mut World, history: &mut History, intent: Intent) -> Option<BoundWrite> {
+    fn bound(
+        &mut self,
+        world: &mut World,
+        history: &mut History,
+        intent: Intent,
+    ) -> Option<BoundWrite> {
         let now = self.clock(world);
         let session = self.current.and_then(|current| self.sessions.get_mut(&current));
         let Some(session) = session else {
@@ -253,8 +276,10 @@ impl Client {
         let Intent { key, operation, observed, w } = &intent;
         let place = &history.keys[*key].place;
         let spec = &history.space_of(*key).spec;
-        match session.bind(now, &session::Intent { place, spec, operation, observed, w: *w, quorum: None, level: None })
-        {
+        match session.bind(
+            now,
+            &session::Intent { place, spec, operation, observed, w: *w, quorum: None, level: None },
+        ) {
             Ok(bound) => {
                 let delta = Object::decode(&bound.delta).expect("a session binds canonical deltas");
                 let write = Write {
@@ -264,9 +289,22 @@ impl Client {
                     fate: Fate::Open,
                 };
                 let write = history.begin_write(*key, write);
-                let text = || format!("{} of {:?}: {:?} as {:?}", write, place_text(&bound), operation, bound.dot);
+                let text = || {
+                    format!(
+                        "{} of {:?}: {:?} as {:?}",
+                        write,
+                        place_text(&bound),
+                        operation,
+                        bound.dot
+                    )
+                };
                 world.trace_event(CLIENTS + self.index, "binds", &bound.delta, text);
-                Some(BoundWrite { key: *key, write, bound, can_fall_back: history.keys[*key].kind.is_loose() })
+                Some(BoundWrite {
+                    key: *key,
+                    write,
+                    bound,
+                    can_fall_back: history.keys[*key].kind.is_loose(),
+                })
             }
             Err(BindError::EarlierOpen) => {
                 world.count("intents");
@@ -286,12 +324,23 @@ impl Client {
         if world.mutant == Some(Mutant::FreshDot) {
             let now = self.clock(world);
             let record = &history.keys[write.key].writes[write.write];
-            let observed = Observed { object: record.observed.clone(), contexts: write.bound.contexts.clone() };
+            let observed = Observed {
+                object: record.observed.clone(),
+                contexts: write.bound.contexts.clone(),
+            };
             let spec = &history.space_of(write.key).spec;
             let place = &write.bound.place;
             let operation = &record.operation;
             let w = write.bound.w;
-            let intent = session::Intent { place, spec, operation, observed: &observed, w, quorum: None, level: None };
+            let intent = session::Intent {
+                place,
+                spec,
+                operation,
+                observed: &observed,
+                w,
+                quorum: None,
+                level: None,
+            };
             if let Some(session) = self.sessions.get_mut(&write.bound.grant.actor)
                 && let Ok(fresh) = session.bind(now, &intent)
             {
@@ -331,8 +380,15 @@ impl Client {
         let nodes = u32::try_from(world.nodes()).unwrap_or(1);
         let attempts = Attempts::new(repeat, world.now, deadline, nodes);
         let rotation = world.dice.index(world.nodes());
-        let running =
-            Running { request: request(&task), task, session, attempts, deadline, rotation, open: BTreeMap::new() };
+        let running = Running {
+            request: request(&task),
+            task,
+            session,
+            attempts,
+            deadline,
+            rotation,
+            open: BTreeMap::new(),
+        };
         (self.fresh(), running)
     }
 
@@ -363,7 +419,9 @@ fn request(task: &Task) -> ClientRequest {
     match task {
         Task::Read { get, .. } => ClientRequest::Data(DataRequest::Get(get.clone())),
         Task::Write(write) => ClientRequest::Data(DataRequest::Write(write.request())),
-        Task::Operate { operate, .. } => ClientRequest::Data(DataRequest::Operate((**operate).clone())),
+        Task::Operate { operate, .. } => {
+            ClientRequest::Data(DataRequest::Operate((**operate).clone()))
+        }
         Task::Scan { scan, .. } => ClientRequest::Data(DataRequest::Scan(scan.clone())),
         Task::Batch(tasks) => ClientRequest::Batch(tasks.iter().map(batch_item).collect()),
     }

@@ -34,7 +34,11 @@ pub(super) struct WrongClocks {
 impl Sim {
     /// Starts some nodes with wrong clocks, lets `work` go on for some seconds, and corrects the clocks. They are behind
     /// only if they `may_lag`, because nodes then refuse the dates of simulated clients.
-    pub(super) fn start_with_wrong_clocks(&mut self, may_lag: bool, mut work: impl FnMut(&mut Self)) {
+    pub(super) fn start_with_wrong_clocks(
+        &mut self,
+        may_lag: bool,
+        mut work: impl FnMut(&mut Self),
+    ) {
         // A second process would take the place of an original that restarts.
         if !self.scenario.duplicates.is_empty() {
             return;
@@ -44,7 +48,8 @@ impl Sim {
         let spec = KeyspaceSpec { class: self.scenario.keyspaces[0].1.class, level, ..LWW };
         let name = KeyspaceName::new("clocks").expect("a name");
         let Some(info) = (0..TRIES_MAX).find_map(|_| self.make(&name, spec)) else { return };
-        let has_lasting = self.operate(&place(info.id, LASTING), put(LASTING), None) == Outcome::Acked;
+        let has_lasting =
+            self.operate(&place(info.id, LASTING), put(LASTING), None) == Outcome::Acked;
         self.wrong_clocks = Some(WrongClocks { keyspace: info.id, has_lasting });
         self.world.count("starts with wrong clocks");
 
@@ -56,7 +61,8 @@ impl Sim {
         } else {
             wrong.truncate(self.world.dice.pick(&[1, wrong.len() / 2 + 1, wrong.len()]));
         }
-        let set = if may_lag && self.world.dice.percent(30) { Act::SetClockBack } else { Act::SetClock };
+        let set =
+            if may_lag && self.world.dice.percent(30) { Act::SetClockBack } else { Act::SetClock };
         for (error, restarts) in [(ERROR, true), (Duration::ZERO, self.world.dice.percent(50))] {
             for node in wrong.iter().filter(|_| restarts) {
                 self.world.act(Act::Crash(*node));
@@ -97,9 +103,13 @@ impl Sim {
                     break;
                 }
                 self.world.count("blind puts after wrong clocks");
-                let wanted = View::Register { values: put(number).value().into_iter().cloned().collect() };
+                let wanted =
+                    View::Register { values: put(number).value().into_iter().cloned().collect() };
                 if let Some(shown) = self.shown(&place).filter(|shown| *shown != wanted) {
-                    self.world.find("clocks", format!("put {number} was acknowledged, and a read shows {shown:?}"));
+                    self.world.find(
+                        "clocks",
+                        format!("put {number} was acknowledged, and a read shows {shown:?}"),
+                    );
                 }
                 self.run_for(Duration::from_millis(500));
             }
@@ -120,7 +130,15 @@ impl Sim {
     ) -> Result<(), RequestError> {
         let operation = put(number);
         let observed = &Observed::default();
-        let intent = Intent { place, spec: &LWW, operation: &operation, observed, w: None, quorum: None, level: None };
+        let intent = Intent {
+            place,
+            spec: &LWW,
+            operation: &operation,
+            observed,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         self.write_as_visitor(node, &intent, skew_ms).map(drop)
     }
 
@@ -129,7 +147,9 @@ impl Sim {
         let Some((observed, _)) = self.read(place) else { return };
         if self.operate(place, Operation::CounterAdd { by: 1 }, None) == Outcome::Acked {
             self.operate(place, Operation::CounterReset, Some(&observed));
-            if let Some(shown) = self.shown(place).filter(|shown| !matches!(shown, View::Counter(1 | 5))) {
+            if let Some(shown) =
+                self.shown(place).filter(|shown| !matches!(shown, View::Counter(1 | 5)))
+            {
                 self.world.find("clocks", format!("a reset has taken a later addition: {shown:?}"));
             }
         }

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest};
+use shoal_protocol::client::{
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest,
+};
 use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Limits, Object, Versioned};
@@ -30,8 +32,12 @@ impl Scenario {
         // Node 0 is the seed, without which empty nodes would form a cluster of their own.
         for node in [1, 2] {
             let back = at + dice.millis((1_000, 7_000));
-            self.script.extend([(at, Act::Unmount(node)), (at + dice.millis((1, 500)), Act::Boot(node))]);
-            self.script.extend([(back, Act::Mount(node)), (back + dice.millis((1, 500)), Act::Boot(node))]);
+            self.script
+                .extend([(at, Act::Unmount(node)), (at + dice.millis((1, 500)), Act::Boot(node))]);
+            self.script.extend([
+                (back, Act::Mount(node)),
+                (back + dice.millis((1, 500)), Act::Boot(node)),
+            ]);
         }
     }
 
@@ -81,7 +87,8 @@ impl Sim {
     }
 
     pub(super) fn accept_data_loss(&mut self) -> Result<(), RequestError> {
-        let request = ClientRequest::Cluster(ClusterRequest::ChangeLayout(LayoutChange::AcceptDataLoss));
+        let request =
+            ClientRequest::Cluster(ClusterRequest::ChangeLayout(LayoutChange::AcceptDataLoss));
         self.admin.forget_session();
         self.insist(0, &request).expect("node 0 runs").map(drop)
     }
@@ -95,7 +102,9 @@ impl Sim {
                 continue;
             };
 
-            for (attempt, proposal) in callers.due(&mut self.world.dice, client_clock(self.world.now, 0)) {
+            for (attempt, proposal) in
+                callers.due(&mut self.world.dice, client_clock(self.world.now, 0))
+            {
                 let call = ClientCall {
                     deadline_ms: DEADLINE_MS,
                     request: ClientRequest::Data(DataRequest::Propose(proposal)),
@@ -104,11 +113,17 @@ impl Sim {
                 sent.push((attempt, self.send(node, ClientMessage::Call(grant, Box::new(call)))));
             }
 
-            let has_response = |sim: &Self| sent.iter().any(|(_, id)| sim.admin.inbox.contains_key(id));
+            let has_response =
+                |sim: &Self| sent.iter().any(|(_, id)| sim.admin.inbox.contains_key(id));
             self.run_until(wake.max(self.world.now + Duration::from_micros(1)), has_response);
             sent.retain(|(attempt, id)| {
                 let Some(outcome) = self.admin.inbox.remove(id) else { return true };
-                callers.on_response(&mut self.world.dice, self.world.now, *attempt, to_response(outcome));
+                callers.on_response(
+                    &mut self.world.dice,
+                    self.world.now,
+                    *attempt,
+                    to_response(outcome),
+                );
                 false
             });
         }

@@ -11,7 +11,8 @@ use std::time::Duration;
 use shoal_client::session::{Intent, Observed, Session, Verdict};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceKind, KeyspaceRequest, KeyspaceSpec,
+    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceKind, KeyspaceRequest,
+    KeyspaceSpec,
 };
 use shoal_protocol::object::{Conflict, Element, Operation, Value};
 
@@ -45,10 +46,16 @@ pub fn table(allocations: fn() -> u64) -> String {
     }
 
     for (name, operate) in [
-        ("put of 256 B", &|bench: &mut Bench, n| bench.write("key", n % KEYS, Operation::Put { value: value(n) })),
+        ("put of 256 B", &|bench: &mut Bench, n| {
+            bench.write("key", n % KEYS, Operation::Put { value: value(n) })
+        }),
         ("get", &|bench: &mut Bench, n| bench.read("key", n % KEYS)),
-        ("counter add", &|bench: &mut Bench, n| bench.write("counter", n % KEYS, Operation::CounterAdd { by: 1 })),
-        ("add to 1,000", &|bench: &mut Bench, n| bench.write("set", 0, Operation::SetAdd { element: element(n) })),
+        ("counter add", &|bench: &mut Bench, n| {
+            bench.write("counter", n % KEYS, Operation::CounterAdd { by: 1 })
+        }),
+        ("add to 1,000", &|bench: &mut Bench, n| {
+            bench.write("set", 0, Operation::SetAdd { element: element(n) })
+        }),
     ] as [(&str, &dyn Fn(&mut Bench, u64)); 4]
     {
         let before = bench.used();
@@ -93,8 +100,10 @@ pub fn metadata_bytes(nodes_count: usize, keyspaces_count: usize) -> [u64; 2] {
     let create = |sim: &mut Sim, number: usize| {
         let name = KeyspaceName::new(format!("tenant-{number:05}")).expect("a name");
         sim.admin.forget_session();
-        let response =
-            sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: SPEC, area: None }));
+        let response = sim.insist(
+            0,
+            &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: SPEC, area: None }),
+        );
         assert!(matches!(response, Some(Ok(_))), "no keyspace: {response:?}");
     };
     let grow = |sim: &mut Sim, from: usize, to: usize| {
@@ -102,7 +111,8 @@ pub fn metadata_bytes(nodes_count: usize, keyspaces_count: usize) -> [u64; 2] {
             sim.world.act(Act::Boot(node));
         }
         let until = sim.world.now + 5 * PATIENCE;
-        while !(0..to).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, to))) {
+        while !(0..to).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, to)))
+        {
             assert!(sim.world.now < until, "{to} nodes do not come to rest");
             sim.world.prolong();
             sim.run_for(Duration::from_secs(1));
@@ -136,10 +146,13 @@ struct Bench {
 
 impl Bench {
     fn begin(allocations: fn() -> u64, workers: u8) -> Self {
-        let mut sim = quiet_with(3, 0, |scenario| (scenario.workers, scenario.stores) = (workers, workers));
+        let mut sim =
+            quiet_with(3, 0, |scenario| (scenario.workers, scenario.stores) = (workers, workers));
         sim.world.work.allocations_count = allocations;
         let until = sim.world.now + PATIENCE;
-        let is_ready = |sim: &Sim| (0..3).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, 3)));
+        let is_ready = |sim: &Sim| {
+            (0..3).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, 3)))
+        };
         assert!(sim.run_until(until, is_ready), "the cluster does not come to rest");
         let create = ClientRequest::Keyspace(KeyspaceRequest::Create {
             name: KeyspaceName::new("cache").expect("a name"),
@@ -147,14 +160,20 @@ impl Bench {
             area: None,
         });
         let response = sim.insist(0, &create);
-        let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else { panic!("no keyspace: {response:?}") };
+        let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else {
+            panic!("no keyspace: {response:?}")
+        };
         sim.run_for(Duration::from_secs(5));
         let grant = sim.grant(0, MOMENT).expect("a response").expect("a session");
         Self { sim, keyspace, session: Session::new(grant) }
     }
 
     fn place(&self, kind: &str, n: u64) -> Place {
-        Place { keyspace: self.keyspace.id, collection: "".into(), key: format!("{kind}-{n:08}").into() }
+        Place {
+            keyspace: self.keyspace.id,
+            collection: "".into(),
+            key: format!("{kind}-{n:08}").into(),
+        }
     }
 
     fn write(&mut self, kind: &str, n: u64, operation: Operation) {
@@ -162,8 +181,19 @@ impl Bench {
         let observed = Observed::default();
         let spec = &self.keyspace.spec;
         let operation = &operation;
-        let intent = Intent { place: &place, spec, operation, observed: &observed, w: None, quorum: None, level: None };
-        let bound = self.session.bind(client_clock(self.sim.world.now, 0), &intent).expect("it can be bound");
+        let intent = Intent {
+            place: &place,
+            spec,
+            operation,
+            observed: &observed,
+            w: None,
+            quorum: None,
+            level: None,
+        };
+        let bound = self
+            .session
+            .bind(client_clock(self.sim.world.now, 0), &intent)
+            .expect("it can be bound");
         self.request(ClientRequest::Data(DataRequest::Write(bound.request())));
         self.session.verdict(bound.dot, Verdict::Applied);
     }
@@ -188,7 +218,8 @@ impl Bench {
     fn used(&self) -> [u64; 5] {
         let work = self.sim.world.work;
         let disks = (0..3).map(|node| self.sim.world.disk_usage(node));
-        let (syncs, bytes) = disks.fold((0, 0), |sum, disk| (sum.0 + disk.syncs, sum.1 + disk.bytes));
+        let (syncs, bytes) =
+            disks.fold((0, 0), |sum, disk| (sum.0 + disk.syncs, sum.1 + disk.bytes));
         [work.messages, work.message_bytes, syncs, bytes, work.allocations]
     }
 }

@@ -9,7 +9,9 @@ use shoal_client::retry::GiveUp;
 use shoal_client::session::{Intent, Observed, Session, Verdict};
 use shoal_client::write::{NextForm, next_form};
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceRequest, Written};
+use shoal_protocol::client::{
+    ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceRequest, Written,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Object, Operation, View};
 use shoal_protocol::time::WallTime;
@@ -45,14 +47,23 @@ impl Crowd {
     pub fn gather() -> Self {
         let mut sim = quiet(NODES_COUNT, 0);
         let is_ready = |sim: &Sim| {
-            (0..NODES_COUNT).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, NODES_COUNT)))
+            (0..NODES_COUNT).all(|node| {
+                sim.world.status(node).is_some_and(|said| is_at_rest(&said, NODES_COUNT))
+            })
         };
-        assert!(sim.run_until(sim.world.now + PATIENCE, is_ready), "the cluster does not come to rest");
+        assert!(
+            sim.run_until(sim.world.now + PATIENCE, is_ready),
+            "the cluster does not come to rest"
+        );
 
         let name = KeyspaceName::new("pages").expect("a name");
-        let response =
-            sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: USUAL, area: None }));
-        let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else { panic!("no keyspace: {response:?}") };
+        let response = sim.insist(
+            0,
+            &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: USUAL, area: None }),
+        );
+        let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else {
+            panic!("no keyspace: {response:?}")
+        };
         sim.run_for(Duration::from_secs(5));
         let place = Place { keyspace: keyspace.id, collection: "".into(), key: "likes".into() };
         Self { sim, place, visitors_count: 0, exact_count: 0 }
@@ -65,14 +76,25 @@ impl Crowd {
         let mut observed = Observed::default();
         if operation.observes() {
             let Got { object, context, .. } = self.read();
-            observed = Observed { object: Object::decode(&object).expect("an object"), contexts: vec![context] };
+            observed = Observed {
+                object: Object::decode(&object).expect("an object"),
+                contexts: vec![context],
+            };
         }
 
         let place = self.place.clone();
-        let intent =
-            Intent { place: &place, spec: &USUAL, operation, observed: &observed, w: None, quorum: None, level: None };
+        let intent = Intent {
+            place: &place,
+            spec: &USUAL,
+            operation,
+            observed: &observed,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         let written = self.sim.write_as_visitor(self.visitors_count % NODES_COUNT, &intent, 0);
-        self.exact_count += usize::from(!written.expect("a crowded key takes writes").at_least_once);
+        self.exact_count +=
+            usize::from(!written.expect("a crowded key takes writes").at_least_once);
     }
 
     /// Reads the key.
@@ -87,15 +109,21 @@ impl Crowd {
     }
 
     fn read(&mut self) -> Got {
-        let response =
-            self.request(DataRequest::Get(Get { place: self.place.clone(), r: None, min_ctx: None, level: None }));
+        let response = self.request(DataRequest::Get(Get {
+            place: self.place.clone(),
+            r: None,
+            min_ctx: None,
+            level: None,
+        }));
         let Ok(ClientResponse::Got(got)) = response else { panic!("{response:?} to a read") };
         got
     }
 
     fn request(&mut self, request: DataRequest) -> Result<ClientResponse, RequestError> {
         let node = self.visitors_count % NODES_COUNT;
-        self.sim.request(node, ClientRequest::Data(request), Duration::from_secs(1)).expect("a response")
+        self.sim
+            .request(node, ClientRequest::Data(request), Duration::from_secs(1))
+            .expect("a response")
     }
 }
 
@@ -111,22 +139,32 @@ impl Sim {
         let mut session = Session::new(self.grant(node, WAIT).ok_or(SILENCE)??);
         let mut must_win = true;
         loop {
-            let bound =
-                session.bind(client_clock(self.world.now, skew_ms), intent).or(Err(RequestError::SessionExpired))?;
-            let refusal = match self.send_form(node, DataRequest::Write(bound.request_with_fallback(must_win))) {
+            let bound = session
+                .bind(client_clock(self.world.now, skew_ms), intent)
+                .or(Err(RequestError::SessionExpired))?;
+            let refusal = match self
+                .send_form(node, DataRequest::Write(bound.request_with_fallback(must_win)))
+            {
                 Err(error) if !error.may_have_happened() => error,
                 result => return result,
             };
             session.verdict(bound.dot, Verdict::Refused);
 
-            let why = GiveUp { may_have_happened: false, response: Some(refusal.clone()), sent: true };
+            let why =
+                GiveUp { may_have_happened: false, response: Some(refusal.clone()), sent: true };
             let now = client_clock(self.world.now, skew_ms);
-            let next = next_form(intent, &why, |hlc| must_win && session.date_after(now, intent.place, hlc));
+            let next = next_form(intent, &why, |hlc| {
+                must_win && session.date_after(now, intent.place, hlc)
+            });
             match next.ok_or(refusal)? {
                 NextForm::Rebound => must_win = false,
-                NextForm::Repeated => return self.send_form(node, DataRequest::Write(bound.request())),
+                NextForm::Repeated => {
+                    return self.send_form(node, DataRequest::Write(bound.request()));
+                }
                 NextForm::WithoutSession(operate) => {
-                    return self.send_form(node, DataRequest::Operate(*operate)).map(Written::without_session);
+                    return self
+                        .send_form(node, DataRequest::Operate(*operate))
+                        .map(Written::without_session);
                 }
             }
         }

@@ -11,7 +11,8 @@ use shoal_client::session::{BoundOperation, Observed};
 use shoal_core::gc::GcConfig;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, Operate, QuorumMode, SessionGrant,
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, Operate,
+    QuorumMode, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
@@ -57,7 +58,8 @@ impl Scenario {
     /// Returns the links that cut a node off, alone or with a second one.
     pub(super) fn draw_split(&self, dice: &mut Dice, node: usize) -> Vec<(usize, usize)> {
         let side = [node, if dice.percent(50) { node } else { dice.index(self.nodes) }];
-        let pairs = (0..self.hosts()).flat_map(|one| (0..self.hosts()).map(move |other| (one, other)));
+        let pairs =
+            (0..self.hosts()).flat_map(|one| (0..self.hosts()).map(move |other| (one, other)));
         pairs.filter(|(one, other)| side.contains(one) != side.contains(other)).collect()
     }
 
@@ -102,15 +104,25 @@ impl Sim {
     /// Runs until the horizon of every member has passed the day that is `days` from today. Returns whether it has.
     pub(super) fn await_horizon(&mut self, days: u16) -> bool {
         let reports = |sim: &Self| {
-            let members = (0..sim.world.nodes()).filter(|node| !sim.scenario.leavers.contains(node));
-            members.filter_map(|node| sim.world.status(node)).map(|status| status.tombstone_gc).collect::<Vec<_>>()
+            let members =
+                (0..sim.world.nodes()).filter(|node| !sim.scenario.leavers.contains(node));
+            members
+                .filter_map(|node| sim.world.status(node))
+                .map(|status| status.tombstone_gc)
+                .collect::<Vec<_>>()
         };
-        let goal = reports(self).iter().map(|report| report.today).max().unwrap_or_default().plus(days);
+        let goal =
+            reports(self).iter().map(|report| report.today).max().unwrap_or_default().plus(days);
         let day = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64);
-        let until = self.world.now.max(self.world.repair_deadline) + day * (u32::from(days) + 2) + ROUND_MAX;
+        let until = self.world.now.max(self.world.repair_deadline)
+            + day * (u32::from(days) + 2)
+            + ROUND_MAX;
         while reports(self).iter().any(|report| report.horizon <= goal) {
             if self.world.now > until {
-                self.world.find("progress", format!("the horizon does not pass {goal:?}: {:?}", reports(self)));
+                self.world.find(
+                    "progress",
+                    format!("the horizon does not pass {goal:?}: {:?}", reports(self)),
+                );
                 return false;
             }
             self.run_for(day / 4);
@@ -137,7 +149,8 @@ impl Sim {
     }
 
     fn end_days(&mut self, users: &mut Users) {
-        if self.scenario.keeps_disks() && self.world.dice.percent(50) && !self.split_for_days(users) {
+        if self.scenario.keeps_disks() && self.world.dice.percent(50) && !self.split_for_days(users)
+        {
             return;
         }
         if self.scenario.keeps_disks() {
@@ -146,7 +159,10 @@ impl Sim {
                 (0..TRIES_MAX).any(|_| users.read(self, key).is_some());
             }
             if self.world.metrics.contains_key("directories set aside") {
-                self.world.find("no damage", "a node has set its files aside, although no disk was replaced");
+                self.world.find(
+                    "no damage",
+                    "a node has set its files aside, although no disk was replaced",
+                );
             }
         }
         for key in (0..users.keys.len()).step_by(2) {
@@ -172,7 +188,9 @@ impl Sim {
     /// Describes a key whose replicas differ, or keep a row that shows nothing.
     fn unsettled(&mut self, keys: &[Key]) -> Option<String> {
         let nodes = 0..self.world.nodes();
-        let probes = |key: &Key| nodes.clone().map(|node| self.world.probe(node, &key.place)).collect::<Vec<_>>();
+        let probes = |key: &Key| {
+            nodes.clone().map(|node| self.world.probe(node, &key.place)).collect::<Vec<_>>()
+        };
         let requests: Vec<_> = keys.iter().map(probes).collect();
         self.run_for(Duration::from_secs(1));
         keys.iter().zip(requests).find_map(|(key, requests)| {
@@ -181,7 +199,8 @@ impl Sim {
                 _ => None,
             });
             let rows: Vec<Object> = rows.collect();
-            let is_left = |row: &Object| *row != rows[0] || key.items(row) == 0 && *row != Object::default();
+            let is_left =
+                |row: &Object| *row != rows[0] || key.items(row) == 0 && *row != Object::default();
             rows.iter().any(is_left).then(|| format!("the rows of {:?} are {rows:?}", key.place))
         })
     }
@@ -190,8 +209,13 @@ impl Sim {
         let count = self.world.dice.pick(&[4, 8, 24]);
         let key = |index: usize| {
             let space = &self.history.spaces[self.world.dice.index(self.history.spaces.len())];
-            let collection = if space.spec.layout == KeyspaceLayout::Key { &[] } else { COLLECTION };
-            let place = Place { keyspace: space.id, collection: collection.into(), key: format!("key-{index}").into() };
+            let collection =
+                if space.spec.layout == KeyspaceLayout::Key { &[] } else { COLLECTION };
+            let place = Place {
+                keyspace: space.id,
+                collection: collection.into(),
+                key: format!("key-{index}").into(),
+            };
             Key::new(place, space.spec, self.world.dice.pick(&Kind::ALL))
         };
         (0..count).map(key).collect()
@@ -204,10 +228,19 @@ impl Sim {
     }
 
     /// Sends a request of a session to a node that runs.
-    fn send_as(&mut self, grant: SessionGrant, request: DataRequest) -> Option<Result<ClientResponse, RequestError>> {
+    fn send_as(
+        &mut self,
+        grant: SessionGrant,
+        request: DataRequest,
+    ) -> Option<Result<ClientResponse, RequestError>> {
         let node = self.running_node()?;
-        let call = ClientCall { deadline_ms: WAIT.as_millis() as u32, request: ClientRequest::Data(request) };
-        let Ending::Response(response) = self.attempt(node, ClientMessage::Call(grant, Box::new(call)), WAIT)? else {
+        let call = ClientCall {
+            deadline_ms: WAIT.as_millis() as u32,
+            request: ClientRequest::Data(request),
+        };
+        let Ending::Response(response) =
+            self.attempt(node, ClientMessage::Call(grant, Box::new(call)), WAIT)?
+        else {
             return None;
         };
         if response == Err(RequestError::SessionExpired) {
@@ -225,14 +258,19 @@ impl Sim {
     }
 
     pub(super) fn running_node(&mut self) -> Option<usize> {
-        let running: Vec<usize> = (0..self.world.nodes()).filter(|node| self.world.is_running(*node)).collect();
+        let running: Vec<usize> =
+            (0..self.world.nodes()).filter(|node| self.world.is_running(*node)).collect();
         (!running.is_empty()).then(|| self.world.dice.pick(&running))
     }
 
     fn outcome(&mut self, response: Option<Result<ClientResponse, RequestError>>) -> Outcome {
         let (name, outcome) = match response {
-            Some(Ok(ClientResponse::Written(written))) if written.weak => ("weak acks", Outcome::Weak),
-            Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 => ("acks", Outcome::Acked),
+            Some(Ok(ClientResponse::Written(written))) if written.weak => {
+                ("weak acks", Outcome::Weak)
+            }
+            Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 => {
+                ("acks", Outcome::Acked)
+            }
             Some(Ok(_)) => ("acks of fallbacks", Outcome::Weak),
             Some(Err(RequestError::SessionExpired)) => ("writes refused", Outcome::Expired),
             Some(Err(error)) => (error.code(), Outcome::Unknown),
@@ -260,14 +298,23 @@ impl Cluster for Sim {
 
     fn read(&mut self, place: &Place) -> Option<(Observed, Day)> {
         let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
-        let Ok(ClientResponse::Got(got)) = self.send_any(DataRequest::Get(get))? else { return None };
+        let Ok(ClientResponse::Got(got)) = self.send_any(DataRequest::Get(get))? else {
+            return None;
+        };
         let object = Object::decode(&got.object).expect("nodes send canonical objects");
-        self.world.count(if object.context().floor().is_none() { "reads" } else { "reads with a floor" });
+        self.world.count(if object.context().floor().is_none() {
+            "reads"
+        } else {
+            "reads with a floor"
+        });
         Some((Observed { object, contexts: vec![got.context] }, got.horizon))
     }
 
     fn draw_quorum(&mut self) -> (Option<u8>, Option<QuorumMode>) {
-        (self.world.dice.percent(30).then_some(1), self.world.dice.percent(30).then_some(QuorumMode::Sloppy))
+        (
+            self.world.dice.percent(30).then_some(1),
+            self.world.dice.percent(30).then_some(QuorumMode::Sloppy),
+        )
     }
 
     fn write_bound(&mut self, bound: &BoundOperation) -> Outcome {
@@ -280,16 +327,23 @@ impl Cluster for Sim {
     }
 
     fn write_numbered(&mut self, grant: SessionGrant, number: u32, operate: Operate) -> Outcome {
-        let response = self.send_as(grant, DataRequest::Numbered { operate: Box::new(operate), number });
+        let response =
+            self.send_as(grant, DataRequest::Numbered { operate: Box::new(operate), number });
         if let Some(Err(error @ RequestError::NumberReused { .. })) = &response {
-            self.world.find("honest responses", format!("a correct numbered write was told: {error}"));
+            self.world
+                .find("honest responses", format!("a correct numbered write was told: {error}"));
         } else if matches!(response, Some(Ok(_))) {
             self.world.count("numbered writes");
         }
         self.outcome(response)
     }
 
-    fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome {
+    fn operate(
+        &mut self,
+        place: &Place,
+        operation: Operation,
+        observed: Option<&Observed>,
+    ) -> Outcome {
         let context = observed.and_then(|observed| observed.contexts.first().cloned());
         let (w, quorum) = if observed.is_some() { (None, None) } else { self.draw_quorum() };
         // A region that is cut off takes weak writes, for which the horizon must wait.

@@ -46,7 +46,8 @@ pub enum Survival {
 }
 
 impl Survival {
-    pub const ALL: [Self; 4] = [Self::Nothing, Self::Everything, Self::SomeWrites, Self::SomeSectors];
+    pub const ALL: [Self; 4] =
+        [Self::Nothing, Self::Everything, Self::SomeWrites, Self::SomeSectors];
 }
 
 /// Work that a disk has done.
@@ -182,8 +183,10 @@ impl SimDisk {
     pub fn crash_copy(&self, survival: Survival, seed: u64) -> Self {
         let state = self.state();
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let files =
-            state.files.iter().map(|(name, content)| (name.clone(), content.after_crash(survival, &mut random)));
+        let files = state
+            .files
+            .iter()
+            .map(|(name, content)| (name.clone(), content.after_crash(survival, &mut random)));
         Self::of(files.collect())
     }
 
@@ -192,14 +195,21 @@ impl SimDisk {
     #[must_use]
     pub fn copy(&self) -> Self {
         let state = self.state();
-        let files = state.files.iter().map(|(name, content)| (name.clone(), Content::synced(content.seen.clone())));
+        let files = state
+            .files
+            .iter()
+            .map(|(name, content)| (name.clone(), Content::synced(content.seen.clone())));
         Self::of(files.collect())
     }
 
     /// Returns the files' names and lengths.
     #[must_use]
     pub fn files(&self) -> Vec<(String, usize)> {
-        self.state().files.iter().map(|(name, content)| (name.clone(), content.seen.len())).collect()
+        self.state()
+            .files
+            .iter()
+            .map(|(name, content)| (name.clone(), content.seen.len()))
+            .collect()
     }
 
     /// Returns the content of a file.
@@ -222,7 +232,10 @@ impl SimDisk {
     }
 
     fn of(files: BTreeMap<String, Content>) -> Self {
-        Self { state: Arc::new(Mutex::new(State { files, ..State::default() })), prefix: String::new() }
+        Self {
+            state: Arc::new(Mutex::new(State { files, ..State::default() })),
+            prefix: String::new(),
+        }
     }
 
     /// Returns a file's name together with its directory.
@@ -282,7 +295,8 @@ impl State {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
-        let content = self.files.remove(from).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+        let content =
+            self.files.remove(from).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         self.unlink(to);
         self.files.insert(to.to_owned(), content);
         self.follow(from, to);
@@ -361,7 +375,8 @@ impl Change {
                 let first = (SECTOR_BYTES - index(*offset) % SECTOR_BYTES).min(bytes.len());
                 let starts = std::iter::once(0).chain((first..bytes.len()).step_by(SECTOR_BYTES));
                 Box::new(starts.map(move |start| {
-                    let end = if start == 0 { first } else { (start + SECTOR_BYTES).min(bytes.len()) };
+                    let end =
+                        if start == 0 { first } else { (start + SECTOR_BYTES).min(bytes.len()) };
                     Self::Write { offset: offset + start as u64, bytes: bytes[start..end].to_vec() }
                 }))
             }
@@ -383,7 +398,10 @@ impl Disk for SimDisk {
     fn allocated_bytes(&self, name: &str) -> io::Result<u64> {
         let mut state = self.state();
         let blocks = state.file(&self.full(name))?.seen.chunks(4096);
-        Ok(blocks.filter(|block| !block.starts_with(&[0; 16])).map(|block| block.len() as u64).sum())
+        Ok(blocks
+            .filter(|block| !block.starts_with(&[0; 16]))
+            .map(|block| block.len() as u64)
+            .sum())
     }
 
     fn doubts(&self) -> FileDoubts {
@@ -528,7 +546,11 @@ mod tests {
         let (disk, file) = written();
         disk.crash_at(disk.operations() + 1);
         assert!(file.write(0, &[3]).is_err());
-        assert!(file.read(0, &mut [0]).is_err() && file.sync_data().is_err() && disk.open("file").is_err());
+        assert!(
+            file.read(0, &mut [0]).is_err()
+                && file.sync_data().is_err()
+                && disk.open("file").is_err()
+        );
         assert_eq!(disk.crash(Survival::Everything, 1).bytes("file")[0], 3);
         assert_eq!(disk.crash(Survival::Nothing, 1).bytes("file")[0], 1);
     }

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use shoal_client::session::{BoundOperation, Observed, Session};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceKind, KeyspaceLayout, KeyspaceRequest,
-    KeyspaceSpec, Page, Scan, ScanScope, SessionGrant,
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceKind, KeyspaceLayout,
+    KeyspaceRequest, KeyspaceSpec, Page, Scan, ScanScope, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, PARTITIONS_COUNT};
@@ -71,7 +71,10 @@ impl Scenario {
             let links = self.draw_split(dice, node);
             let until = from + dice.millis((300, 2_000));
             self.script.extend([(from, Act::Stop(links.clone())), (until, Act::Free(links))]);
-            self.script.extend([(from, Act::Hush(node, Talk::Handoff)), (until + WORK / 4, Act::Hear(node))]);
+            self.script.extend([
+                (from, Act::Hush(node, Talk::Handoff)),
+                (until + WORK / 4, Act::Hear(node)),
+            ]);
         }
     }
 }
@@ -102,7 +105,10 @@ impl Sim {
         application.drain();
         let sim = &mut *application.sim;
         sim.admin.forget_session();
-        if sim.see_leavers_off() && sim.wait_until_serving() && (!has_days || sim.await_horizon(Actor::BIND_DAYS)) {
+        if sim.see_leavers_off()
+            && sim.wait_until_serving()
+            && (!has_days || sim.await_horizon(Actor::BIND_DAYS))
+        {
             application.work(WORK / 10, STEPS_COUNT / 10);
             application.drain();
             // The first pass may have to repeat writes.
@@ -120,7 +126,11 @@ impl Sim {
         let Application { documents, reads, searches, .. } = application;
         for (index, window, object) in reads {
             match explain(&documents[index], &window, &object) {
-                Ok(readings) => self.world.count(if readings.is_empty() { "reads not judged" } else { "reads judged" }),
+                Ok(readings) => self.world.count(if readings.is_empty() {
+                    "reads not judged"
+                } else {
+                    "reads judged"
+                }),
                 Err(fault) => self.world.find("documents", fault),
             }
         }
@@ -134,9 +144,14 @@ impl Sim {
         let collection = COLLECTIONS[index % COLLECTIONS.len()];
         let dice = &mut self.world.dice;
         let space = &self.history.spaces[usize::from(collection.is_empty())];
-        let form = dice.pick(&[Form::Plain, Form::Register, Form::Register, Form::Counter, Form::Set]);
+        let form =
+            dice.pick(&[Form::Plain, Form::Register, Form::Register, Form::Counter, Form::Set]);
         Document {
-            place: Place { keyspace: space.id, collection: collection.into(), key: index.to_string().into() },
+            place: Place {
+                keyspace: space.id,
+                collection: collection.into(),
+                key: index.to_string().into(),
+            },
             spec: space.spec,
             form: if space.spec.kind.has_versions() { Form::Plain } else { form },
             writes_max: dice.pick(&[3, 60, 60, 60, 60]),
@@ -187,10 +202,12 @@ enum Awaited {
 
 impl Application<'_> {
     fn work(&mut self, time: Duration, steps_count: u32) {
-        let mut leavers = if self.sim.is_stormy { self.sim.scenario.leavers.clone() } else { Vec::new() };
+        let mut leavers =
+            if self.sim.is_stormy { self.sim.scenario.leavers.clone() } else { Vec::new() };
         for step in 0..steps_count {
             self.step();
-            let pause = self.sim.world.dice.micros((0, (2 * time / steps_count).as_micros() as u64));
+            let pause =
+                self.sim.world.dice.micros((0, (2 * time / steps_count).as_micros() as u64));
             self.receive_for(pause);
             if step > steps_count / 4 && self.sim.world.dice.percent(1) {
                 self.sim.admin.forget_session();
@@ -216,10 +233,13 @@ impl Application<'_> {
             6..=9 => self.change_index(),
             10..=25 => self.repeat(),
             // After an unknown outcome of such a write, its document cannot be judged.
-            26..=58 if index % 5 == 0 && !document.spec.kind.has_versions() => self.write_without_session(index),
+            26..=58 if index % 5 == 0 && !document.spec.kind.has_versions() => {
+                self.write_without_session(index)
+            }
             26..=33 => self.write(index, &Observed::default(), 0),
             34..=67 => {
-                let get = Get { place: document.place.clone(), r: None, min_ctx: None, level: None };
+                let get =
+                    Get { place: document.place.clone(), r: None, min_ctx: None, level: None };
                 self.send(DataRequest::Get(get), Awaited::Read(index));
             }
             _ if document.spec.layout == KeyspaceLayout::Key && dice.percent(75) => {}
@@ -250,7 +270,8 @@ impl Application<'_> {
     fn change_index(&mut self) {
         let dice = &mut self.sim.world.dice;
         let space = dice.pick(&[0, 0, 1]);
-        let paths = if dice.percent(35) { dice.pick(&COMPOUNDS).to_vec() } else { vec![dice.pick(&PATHS)] };
+        let paths =
+            if dice.percent(35) { dice.pick(&COMPOUNDS).to_vec() } else { vec![dice.pick(&PATHS)] };
         let scopes = [("", true), ("", false), ("room", false)];
         let (collection, across) = if space == 0 { dice.pick(&scopes) } else { scopes[0] };
         let name = format!("{}-{collection}-{across}", paths.join("_"));
@@ -265,7 +286,10 @@ impl Application<'_> {
     }
 
     fn about_indexes(&self, space: usize, request: IndexRequest) -> ClientRequest {
-        ClientRequest::Keyspace(KeyspaceRequest::Indexes { name: self.sim.history.spaces[space].name.clone(), request })
+        ClientRequest::Keyspace(KeyspaceRequest::Indexes {
+            name: self.sim.history.spaces[space].name.clone(),
+            request,
+        })
     }
 
     /// Waits until the indexes of a keyspace are built, and reads each one whole.
@@ -274,25 +298,32 @@ impl Application<'_> {
             self.sim.run_for(Duration::from_secs(1));
             self.sim.admin.forget_session();
             match self.sim.insist(0, &self.about_indexes(space, IndexRequest::List))? {
-                Ok(ClientResponse::Indexes(all)) if all.iter().all(IndexInfo::is_ready) => Some(all),
+                Ok(ClientResponse::Indexes(all)) if all.iter().all(IndexInfo::is_ready) => {
+                    Some(all)
+                }
                 _ => None,
             }
         });
-        let Some(built) = built else { return self.sim.world.find("progress", "an index is not built") };
+        let Some(built) = built else {
+            return self.sim.world.find("progress", "an index is not built");
+        };
 
         for IndexInfo { index, .. } in built {
             let is_wide = index.spec.across && self.must_read_keyspaces();
-            let scope = if is_wide { ScanScope::Keyspace } else { ScanScope::Collection("room".into()) };
+            let scope =
+                if is_wide { ScanScope::Keyspace } else { ScanScope::Collection("room".into()) };
             self.deadline = if is_wide { WIDE_DEADLINE } else { DEADLINE };
             let names = index.spec.paths.iter().map(ToString::to_string);
-            let paths: Vec<_> = names.filter_map(|name| PATHS.into_iter().find(|path| *path == name)).collect();
+            let paths: Vec<_> =
+                names.filter_map(|name| PATHS.into_iter().find(|path| *path == name)).collect();
             if paths.len() == 1 && index.stage == IndexStage::Merged {
                 self.sim.world.count("indexes with sums");
             }
             let scan = Scan::new(self.sim.history.spaces[space].id, scope, 100);
             let is_used = (0..TRIES_MAX).any(|attempt| {
                 // With regions, an index of merged values serves only `local` queries.
-                let level = (attempt % 2 == 1 && !self.sim.scenario.regions.is_empty()).then_some(Level::Local);
+                let level = (attempt % 2 == 1 && !self.sim.scenario.regions.is_empty())
+                    .then_some(Level::Local);
                 let filter = Filter::served_by(&mut self.sim.world.dice, &paths);
                 let scan = Scan { level, ..scan.clone() };
                 let number = self.searches.len();
@@ -301,7 +332,8 @@ impl Application<'_> {
                 self.ask(number);
                 self.drain();
                 let search = &mut self.searches[number];
-                let is_served = search.is_finished() && search.pages.iter().all(|(_, page)| page.index.is_some());
+                let is_served = search.is_finished()
+                    && search.pages.iter().all(|(_, page)| page.index.is_some());
                 if level.is_some() {
                     // The ledger expects the writes of all regions, which this level does not promise.
                     search.pages.clear();
@@ -309,7 +341,10 @@ impl Application<'_> {
                 is_served
             });
             if !is_used {
-                self.sim.world.find("progress", format!("{index:?} serves no query, long after the faults stopped"));
+                self.sim.world.find(
+                    "progress",
+                    format!("{index:?} serves no query, long after the faults stopped"),
+                );
             }
         }
     }
@@ -369,13 +404,18 @@ impl Application<'_> {
         let response = match outcome {
             Outcome::Welcome(welcome) => return self.sessions.push(Session::new(welcome.session)),
             Outcome::Response(response) => Some(response),
-            Outcome::NotSent => Some(Err(RequestError::Unavailable { replied: 0, needed: 1, region: None })),
+            Outcome::NotSent => {
+                Some(Err(RequestError::Unavailable { replied: 0, needed: 1, region: None }))
+            }
             Outcome::Lost => None,
         };
         let world = &mut self.sim.world;
         if let Some(Err(error)) = &response {
             world.count(error.code());
-            if !error.is_retryable() && !REFUSALS.contains(&error.code()) && !matches!(awaited, Awaited::Indexes(_)) {
+            if !error.is_retryable()
+                && !REFUSALS.contains(&error.code())
+                && !matches!(awaited, Awaited::Indexes(_))
+            {
                 world.find("honest responses", format!("{error:?} to {awaited:?}"));
             }
         }
@@ -384,8 +424,12 @@ impl Application<'_> {
         match (awaited, response) {
             (Awaited::Write(unsettled), response) => self.on_written(unsettled, response),
             (Awaited::Decision(index, write), response) => self.on_decided(index, write, response),
-            (Awaited::HotRead { index, is_last }, response) => self.on_hot_read(index, is_last, response),
-            (Awaited::HotWrite(index, bound), response) => self.on_hot_written(index, bound, response),
+            (Awaited::HotRead { index, is_last }, response) => {
+                self.on_hot_read(index, is_last, response)
+            }
+            (Awaited::HotWrite(index, bound), response) => {
+                self.on_hot_written(index, bound, response)
+            }
             (Awaited::Read(index), Some(Ok(ClientResponse::Got(got)))) => {
                 let object = Object::decode(&got.object).expect("nodes send canonical objects");
                 self.reads.push((index, Window { time }, got.object));
@@ -424,7 +468,11 @@ impl Application<'_> {
     fn count_circumstances(&mut self, search: usize, page: &Page) {
         let world = &mut self.sim.world;
         let search = &self.searches[search];
-        if search.pages.last().is_some_and(|(_, before)| before.index.is_some() != page.index.is_some()) {
+        if search
+            .pages
+            .last()
+            .is_some_and(|(_, before)| before.index.is_some() != page.index.is_some())
+        {
             world.count("cursors between index and scan");
         }
         if page.index.as_ref().is_some_and(|name| name.contains('_')) {
@@ -451,7 +499,10 @@ impl Application<'_> {
                 ("indexed pages while replicas differ", metric(&status, "pending_handoffs") > 0),
                 ("indexed pages while hints wait", metric(&status, "hints_pending") > 0),
                 ("indexed pages during rebalancing", metric(&status, "layouts") > 1),
-                ("indexed pages while a node catches up", status.members.iter().any(|member| member.catching_up)),
+                (
+                    "indexed pages while a node catches up",
+                    status.members.iter().any(|member| member.catching_up),
+                ),
                 ("indexed pages after a purge", metric(&status, "gc_purged_rows") > 0),
             ];
             for (event, _) in circumstances.into_iter().filter(|(_, holds)| *holds) {
@@ -474,7 +525,8 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// Time for a page of a whole keyspace that must succeed. The slowest simulated store needs 2 s for its 256 lookups alone.
 const WIDE_DEADLINE: Duration = Duration::from_secs(10);
 /// The final errors that a correct application can get for its data.
-const REFUSALS: [&str; 5] = ["conflict", "session_expired", "not_found", "counter_changed", "superseded"];
+const REFUSALS: [&str; 5] =
+    ["conflict", "session_expired", "not_found", "counter_changed", "superseded"];
 /// Time in which a cluster without faults builds its indexes.
 const BUILD_S_MAX: usize = 120;
 /// Limit on the attempts of a query when the faults have ended.

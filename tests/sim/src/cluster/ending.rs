@@ -8,7 +8,8 @@
 use std::time::Duration;
 
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, Got, MemberStatus, Row, Scan, ScanScope, Status,
+    ClientRequest, ClientResponse, DataRequest, Get, Got, MemberStatus, Row, Scan, ScanScope,
+    Status,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
@@ -38,7 +39,11 @@ impl Sim {
             self.demand_progress_of_two();
         }
         let keeps_hints = self.scenario.handoff.hint_bytes_max > 0;
-        if self.scenario.nodes == 5 && self.scenario.newcomers == 0 && self.scenario.loser.is_none() && keeps_hints {
+        if self.scenario.nodes == 5
+            && self.scenario.newcomers == 0
+            && self.scenario.loser.is_none()
+            && keeps_hints
+        {
             self.demand_handoff();
         }
 
@@ -64,7 +69,10 @@ impl Sim {
         for (key, object) in objects.iter().enumerate() {
             oracle::judge(&mut self.world, &self.history, key, object);
             if held[key].as_ref().is_some_and(|held| held != object) {
-                self.world.find("convergence", format!("{:?}: reads show other content", self.history.keys[key].place));
+                self.world.find(
+                    "convergence",
+                    format!("{:?}: reads show other content", self.history.keys[key].place),
+                );
             }
         }
 
@@ -92,7 +100,9 @@ impl Sim {
         }
         let until = self.world.now + 2 * ANTI_ENTROPY_PERIOD;
         while self.world.now < until {
-            if self.probe_replicas().iter().all(|responses| Self::is_one(responses)) && self.is_refilled() {
+            if self.probe_replicas().iter().all(|responses| Self::is_one(responses))
+                && self.is_refilled()
+            {
                 self.world.count("equal without reads");
                 return;
             }
@@ -100,7 +110,8 @@ impl Sim {
         }
         self.compare_replicas();
         if !self.is_refilled() {
-            self.world.find("wiped", "a new store did not pull what its node holds from all others");
+            self.world
+                .find("wiped", "a new store did not pull what its node holds from all others");
         }
     }
 
@@ -115,7 +126,10 @@ impl Sim {
 
     /// Returns whether all replicas that hold an object hold the same one.
     fn is_one(responses: &[Option<PeerResponse>]) -> bool {
-        let mut states = responses.iter().flatten().filter(|response| matches!(response, PeerResponse::State { .. }));
+        let mut states = responses
+            .iter()
+            .flatten()
+            .filter(|response| matches!(response, PeerResponse::State { .. }));
         let first = states.next();
         states.all(|state| Some(state) == first)
     }
@@ -127,7 +141,10 @@ impl Sim {
             let until = self.world.now + SERVE_MAX;
             while !self.let_any_leave(node) {
                 if self.world.now > until {
-                    self.world.find("progress", format!("node {node} may not leave, long after the faults stopped"));
+                    self.world.find(
+                        "progress",
+                        format!("node {node} may not leave, long after the faults stopped"),
+                    );
                     self.tell_standings();
                     return false;
                 }
@@ -151,7 +168,8 @@ impl Sim {
     }
 
     pub(super) fn wait_until_serving(&mut self) -> bool {
-        let leavers: Vec<NodeId> = self.scenario.leavers.iter().map(|node| self.world.id(*node)).collect();
+        let leavers: Vec<NodeId> =
+            self.scenario.leavers.iter().map(|node| self.world.id(*node)).collect();
         // All nodes must reach each other again, even if they believed each other down before.
         let is_well = |status: Status, nodes| {
             status.serving.is_ok()
@@ -159,19 +177,27 @@ impl Sim {
                 && status.members.len() == nodes
                 && status.members.iter().all(MemberStatus::is_reachable)
                 && status.members.iter().all(|member| !member.catching_up)
-                && status.members.iter().all(|member| member.in_layout != leavers.contains(&member.endpoint.node))
+                && status
+                    .members
+                    .iter()
+                    .all(|member| member.in_layout != leavers.contains(&member.endpoint.node))
                 && status.metrics.iter().any(|metric| *metric == ("layouts".to_owned(), 1))
         };
         let all_serve = |sim: &Self| {
             let nodes = sim.world.survivors();
-            nodes.iter().all(|node| sim.world.status(*node).is_some_and(|status| is_well(status, nodes.len())))
+            nodes.iter().all(|node| {
+                sim.world.status(*node).is_some_and(|status| is_well(status, nodes.len()))
+            })
         };
 
         let until = self.world.now + SERVE_MAX;
         // Computing a status takes time, so it is not done after every event.
         while !all_serve(self) {
             if self.world.now > until {
-                self.world.find("progress", "not all nodes serve, reach each other and are synced under one layout");
+                self.world.find(
+                    "progress",
+                    "not all nodes serve, reach each other and are synced under one layout",
+                );
                 self.tell_standings();
                 return false;
             }
@@ -207,7 +233,12 @@ impl Sim {
             };
             let (get, got) = self.read_patiently(get)?;
             let floor = self.history.floor(key, get.r);
-            objects.push(self.history.got(&mut self.world, BegunRead { key, floor: &floor }, &get, &got));
+            objects.push(self.history.got(
+                &mut self.world,
+                BegunRead { key, floor: &floor },
+                &get,
+                &got,
+            ));
         }
         Some(objects)
     }
@@ -216,15 +247,26 @@ impl Sim {
     /// disk.
     pub(super) fn read_patiently(&mut self, get: Get) -> Option<(Get, Got)> {
         let mut last: Option<Result<ClientResponse, RequestError>> = None;
-        let nodes = if self.scenario.is_confined() { self.world.owners(&get.place) } else { self.world.survivors() };
+        let nodes = if self.scenario.is_confined() {
+            self.world.owners(&get.place)
+        } else {
+            self.world.survivors()
+        };
         for _ in 0..5 {
             let node = self.world.dice.pick(&nodes);
-            last = self.request(node, ClientRequest::Data(DataRequest::Get(get.clone())), Duration::from_secs(3));
+            last = self.request(
+                node,
+                ClientRequest::Data(DataRequest::Get(get.clone())),
+                Duration::from_secs(3),
+            );
             if let Some(Ok(ClientResponse::Got(got))) = last {
                 return Some((get, got));
             }
         }
-        self.world.find("progress", format!("{:?} cannot be read, long after the faults stopped: {last:?}", get.place));
+        self.world.find(
+            "progress",
+            format!("{:?} cannot be read, long after the faults stopped: {last:?}", get.place),
+        );
         None
     }
 
@@ -240,10 +282,13 @@ impl Sim {
         let mut requests = Vec::new();
         for key in 0..self.history.keys.len() {
             let place = self.history.keys[key].place.clone();
-            requests.push((0..nodes).map(|node| self.world.probe(node, &place)).collect::<Vec<_>>());
+            requests
+                .push((0..nodes).map(|node| self.world.probe(node, &place)).collect::<Vec<_>>());
         }
         self.run_for(Duration::from_secs(2));
-        let responses = |requests: Vec<_>| requests.into_iter().map(|request| self.world.probed(request)).collect();
+        let responses = |requests: Vec<_>| {
+            requests.into_iter().map(|request| self.world.probed(request)).collect()
+        };
         requests.into_iter().map(responses).collect()
     }
 
@@ -253,8 +298,12 @@ impl Sim {
         for response in responses {
             match response {
                 Some(PeerResponse::Refused(Refusal::NotReplica)) => {}
-                Some(PeerResponse::State { object, digest }) => states.push((object.clone(), *digest)),
-                other => self.world.find("progress", format!("a replica does not show {place:?}: {other:?}")),
+                Some(PeerResponse::State { object, digest }) => {
+                    states.push((object.clone(), *digest))
+                }
+                other => self
+                    .world
+                    .find("progress", format!("a replica does not show {place:?}: {other:?}")),
             }
         }
         if states.len() != usize::from(self.history.space_of(key).n) {
@@ -272,14 +321,17 @@ impl Sim {
     /// Checks that scans show exactly the same as reads.
     fn scan_everything(&mut self, objects: &[Object]) {
         for space in 0..self.history.spaces.len() {
-            let keys: Vec<usize> = (0..objects.len()).filter(|key| self.history.keys[*key].space == space).collect();
+            let keys: Vec<usize> =
+                (0..objects.len()).filter(|key| self.history.keys[*key].space == space).collect();
             let conflict = self.history.spaces[space].spec.conflict();
             let class = self.history.spaces[space].spec.class;
             let live = |key: &usize| objects[*key].view(conflict, WallTime(0)) != View::Absent;
             let mut expected: Vec<_> = keys.iter().filter(|key| live(key)).copied().collect();
 
-            let mut indexes: Vec<u16> =
-                keys.iter().map(|key| self.history.keys[*key].place.partition(class).index).collect();
+            let mut indexes: Vec<u16> = keys
+                .iter()
+                .map(|key| self.history.keys[*key].place.partition(class).index)
+                .collect();
             indexes.sort_unstable();
             indexes.dedup();
             for index in indexes {
@@ -295,9 +347,14 @@ impl Sim {
                         Some(at) => drop(expected.remove(at)),
                         None => {
                             let scanned = Object::decode(&row.object);
-                            let read = keys.iter().filter(|key| self.history.keys[**key].place.key == row.key);
+                            let read = keys
+                                .iter()
+                                .filter(|key| self.history.keys[**key].place.key == row.key);
                             let read: Vec<&Object> = read.map(|key| &objects[*key]).collect();
-                            self.world.find("scan", format!("{:?} is {scanned:?}, reads show {read:?}", row.key));
+                            self.world.find(
+                                "scan",
+                                format!("{:?} is {scanned:?}, reads show {read:?}", row.key),
+                            );
                         }
                     }
                 }
@@ -328,8 +385,11 @@ impl Sim {
         let mut rows = Vec::new();
         for _ in 0..30 {
             let node = self.world.dice.index(self.world.nodes());
-            let response =
-                self.request(node, ClientRequest::Data(DataRequest::Scan(scan.clone())), Duration::from_secs(3));
+            let response = self.request(
+                node,
+                ClientRequest::Data(DataRequest::Scan(scan.clone())),
+                Duration::from_secs(3),
+            );
             if let Some(Ok(ClientResponse::Page(page))) = response
                 && page.complete
             {

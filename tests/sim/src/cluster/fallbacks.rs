@@ -8,7 +8,9 @@
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Operate, QuorumMode, Status};
+use shoal_protocol::client::{
+    ClientRequest, ClientResponse, DataRequest, Operate, QuorumMode, Status,
+};
 use shoal_protocol::object::{Digest, Operation};
 use shoal_protocol::peer::PeerResponse;
 
@@ -46,9 +48,18 @@ impl Sim {
         self.admin.forget_session();
         let operation = Operation::CounterAdd { by: 1 };
         let quorum = Some(QuorumMode::Sloppy);
-        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum, level: None };
+        let operate = Operate {
+            place: place.clone(),
+            operation,
+            context: None,
+            w: None,
+            quorum,
+            level: None,
+        };
         match self.insist(alive, &ClientRequest::Data(DataRequest::Operate(operate))) {
-            Some(Ok(ClientResponse::Written(written))) if (written.acks, written.fallbacks) == (2, 1) => {
+            Some(Ok(ClientResponse::Written(written)))
+                if (written.acks, written.fallbacks) == (2, 1) =>
+            {
                 self.world.count("stood in");
             }
             response => {
@@ -66,13 +77,22 @@ impl Sim {
     /// Waits until no node has hints or pending handoffs left for another one.
     pub(super) fn await_handoff(&mut self) -> bool {
         let is_through = |status: Status| {
-            let of_others = status.metrics.iter().filter(|(name, _)| OF_OTHERS.contains(&name.as_str()));
+            let of_others =
+                status.metrics.iter().filter(|(name, _)| OF_OTHERS.contains(&name.as_str()));
             of_others.map(|(_, metric)| metric).sum::<u64>() == 0
         };
         let until = self.world.now + HANDOFF_MAX;
-        while !self.world.survivors().into_iter().all(|node| self.world.status(node).is_some_and(is_through)) {
+        while !self
+            .world
+            .survivors()
+            .into_iter()
+            .all(|node| self.world.status(node).is_some_and(is_through))
+        {
             if self.world.now > until {
-                self.world.find("handoff", "nodes still have hints or pending handoffs, long after the faults stopped");
+                self.world.find(
+                    "handoff",
+                    "nodes still have hints or pending handoffs, long after the faults stopped",
+                );
                 return false;
             }
             self.run_for(Duration::from_millis(100));
@@ -83,15 +103,21 @@ impl Sim {
     pub(super) fn compare_held(&mut self, place: &Place, primaries_count: usize) {
         let held = self.held(place);
         if held.len() != primaries_count || held.windows(2).any(|pair| pair[0].1 != pair[1].1) {
-            self.world.find("handoff", format!("the primaries of {place:?} do not hold the same: {held:?}"));
+            self.world.find(
+                "handoff",
+                format!("the primaries of {place:?} do not hold the same: {held:?}"),
+            );
         }
     }
 
     /// Returns the primaries of a place, with the digest of the object that each holds.
     pub(super) fn held(&mut self, place: &Place) -> Vec<(usize, Digest)> {
-        let requests: Vec<_> = (0..self.world.nodes()).map(|node| (node, self.world.probe(node, place))).collect();
+        let requests: Vec<_> =
+            (0..self.world.nodes()).map(|node| (node, self.world.probe(node, place))).collect();
         self.run_for(Duration::from_secs(2));
-        let responses = requests.into_iter().filter_map(|(node, request)| Some((node, self.world.probed(request)?)));
+        let responses = requests
+            .into_iter()
+            .filter_map(|(node, request)| Some((node, self.world.probed(request)?)));
         let states = responses.filter_map(|(node, response)| match response {
             PeerResponse::State { digest, .. } => Some((node, digest)),
             _ => None,

@@ -109,7 +109,12 @@ pub fn begin(world: &mut World, scenario: &Scenario) {
     }
 }
 
-fn steps(dice: &mut Dice, scenario: &Scenario, kind: FaultKind, lasts: Duration) -> Vec<(Duration, Act)> {
+fn steps(
+    dice: &mut Dice,
+    scenario: &Scenario,
+    kind: FaultKind,
+    lasts: Duration,
+) -> Vec<(Duration, Act)> {
     let zero = Duration::ZERO;
     let node = dice.index(scenario.machines());
     let cut = |pairs: Vec<Pair>| vec![(zero, Act::Stop(pairs.clone())), (lasts, Act::Free(pairs))];
@@ -137,11 +142,18 @@ fn steps(dice: &mut Dice, scenario: &Scenario, kind: FaultKind, lasts: Duration)
             })
             .collect(),
         FaultKind::TornWrite => vec![disk(DiskAct::CrashIn(dice.between(1, 60)))],
-        FaultKind::SlowNode => vec![(zero, Act::SlowNode(node, 50)), (lasts, Act::SlowNode(node, 1))],
-        FaultKind::SlowDisk => {
-            vec![disk(DiskAct::Slow(dice.pick(&[20, 200]))), (lasts, Act::Disk(node, DiskAct::Slow(1)))]
+        FaultKind::SlowNode => {
+            vec![(zero, Act::SlowNode(node, 50)), (lasts, Act::SlowNode(node, 1))]
         }
-        FaultKind::DiskError if dice.percent(30) => vec![disk(DiskAct::ReadErrorIn(dice.between(1, 5)))],
+        FaultKind::SlowDisk => {
+            vec![
+                disk(DiskAct::Slow(dice.pick(&[20, 200]))),
+                (lasts, Act::Disk(node, DiskAct::Slow(1))),
+            ]
+        }
+        FaultKind::DiskError if dice.percent(30) => {
+            vec![disk(DiskAct::ReadErrorIn(dice.between(1, 5)))]
+        }
         FaultKind::DiskError => vec![disk(DiskAct::ErrorIn(dice.between(1, 60)))],
         FaultKind::DiskFull => vec![disk(DiskAct::Full), (lasts, Act::Disk(node, DiskAct::Free))],
         FaultKind::ClockJump => vec![(zero, Act::Skew(node))],
@@ -195,7 +207,12 @@ fn swizzle(dice: &mut Dice, scenario: &Scenario, lasts: Duration) -> Vec<(Durati
     let stop = links.iter().zip(0..).map(|(link, index)| (each * index, Act::Stop(vec![*link])));
     let mut steps: Vec<_> = stop.collect();
     let freed = dice.shuffled(links);
-    steps.extend(freed.into_iter().zip(0..).map(|(link, index)| (lasts / 2 + each * index, Act::Free(vec![link]))));
+    steps.extend(
+        freed
+            .into_iter()
+            .zip(0..)
+            .map(|(link, index)| (lasts / 2 + each * index, Act::Free(vec![link]))),
+    );
     steps
 }
 

@@ -123,12 +123,26 @@ pub(super) struct BegunRead<'a> {
 
 impl History {
     /// Adds a keyspace that was created, with its keys.
-    pub(super) fn add_space(&mut self, scenario: &Scenario, name: KeyspaceName, id: KeyspaceId, spec: KeyspaceSpec) {
-        let n =
-            spec.class.n.min(u8::try_from(scenario.machines() - scenario.leavers.len()).expect("clusters are small"));
+    pub(super) fn add_space(
+        &mut self,
+        scenario: &Scenario,
+        name: KeyspaceName,
+        id: KeyspaceId,
+        spec: KeyspaceSpec,
+    ) {
+        let n = spec.class.n.min(
+            u8::try_from(scenario.machines() - scenario.leavers.len()).expect("clusters are small"),
+        );
         let quorum = |requested: u8| if requested == 0 { n / 2 + 1 } else { requested.min(n) };
         let space = self.spaces.len();
-        self.spaces.push(Space { name, id, spec, n, r: quorum(spec.class.r), w: quorum(spec.class.w) });
+        self.spaces.push(Space {
+            name,
+            id,
+            spec,
+            n,
+            r: quorum(spec.class.r),
+            w: quorum(spec.class.w),
+        });
         for &kind in &scenario.kinds {
             let collection = match spec.layout {
                 KeyspaceLayout::Collection => COLLECTION.into(),
@@ -182,12 +196,18 @@ impl History {
         let needed = w.unwrap_or(space.w);
         let weak = w.is_some_and(|w| w < space.w);
         if written.acks < needed || written.weak != weak {
-            world.find("honest acks", format!("{} acks of {needed}, weak {}", written.acks, written.weak));
+            world.find(
+                "honest acks",
+                format!("{} acks of {needed}, weak {}", written.acks, written.weak),
+            );
         }
         if written.fallbacks > 0 {
             world.count("acks of fallbacks");
             if space.spec.quorum() == QuorumMode::Strict {
-                world.find("honest acks", format!("{} fallbacks count in a strict keyspace", written.fallbacks));
+                world.find(
+                    "honest acks",
+                    format!("{} fallbacks count in a strict keyspace", written.fallbacks),
+                );
             }
         }
 
@@ -207,14 +227,23 @@ impl History {
     }
 
     /// Checks the response to a read, and records it. Returns the object.
-    pub(super) fn got(&mut self, world: &mut World, read: BegunRead<'_>, get: &Get, got: &Got) -> Object {
+    pub(super) fn got(
+        &mut self,
+        world: &mut World,
+        read: BegunRead<'_>,
+        get: &Get,
+        got: &Got,
+    ) -> Object {
         let key = read.key;
         world.count("reads");
         let space = self.space_of(key);
         let needed = get.r.unwrap_or(space.r);
         let weak = get.r.is_some_and(|r| r < space.r);
         if got.replies < needed || got.weak != weak {
-            world.find("honest reads", format!("{} replies of {needed}, weak {}", got.replies, got.weak));
+            world.find(
+                "honest reads",
+                format!("{} replies of {needed}, weak {}", got.replies, got.weak),
+            );
         }
         let object = Object::decode(&got.object).expect("nodes send canonical objects");
         if *object.context() != opened(&got.context) {
@@ -228,19 +257,31 @@ impl History {
         if let Some(min) = &get.min_ctx
             && !object.context().covers_all(&opened(min))
         {
-            world.find("read your writes", format!("{:?}: the response does not cover min_ctx", self.keys[key].place));
+            world.find(
+                "read your writes",
+                format!("{:?}: the response does not cover min_ctx", self.keys[key].place),
+            );
         }
         object
     }
 
     /// Records an object that a client was shown, and checks that it covers the read's floor. `how` says how the client
     /// read it.
-    pub(super) fn shown(&mut self, world: &mut World, read: BegunRead<'_>, how: &str, object: &Object) {
+    pub(super) fn shown(
+        &mut self,
+        world: &mut World,
+        read: BegunRead<'_>,
+        how: &str,
+        object: &Object,
+    ) {
         let BegunRead { key, floor } = read;
         let key = &mut self.keys[key];
         if !object.context().covers_all(floor) {
             let seen = object.context();
-            world.find("R + W > N", format!("{how} of {:?} shows {seen:?}, acknowledged {floor:?}", key.place));
+            world.find(
+                "R + W > N",
+                format!("{how} of {:?} shows {seen:?}, acknowledged {floor:?}", key.place),
+            );
         }
         key.shown.join(object.context());
     }
@@ -250,7 +291,8 @@ impl History {
 #[must_use]
 pub(super) fn opened(sealed: &EncodedContext) -> Context {
     let bytes = &sealed.0;
-    Context::decode(&bytes[SEAL_HEAD..bytes.len() - SEAL_TAIL]).expect("nodes seal canonical contexts")
+    Context::decode(&bytes[SEAL_HEAD..bytes.len() - SEAL_TAIL])
+        .expect("nodes seal canonical contexts")
 }
 
 /// Bytes before and after the context in a sealed context: version and hash of the place; id of the key and

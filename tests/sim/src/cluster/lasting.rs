@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec, Operate,
+    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec,
+    Operate,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::ReplicationClass;
@@ -42,10 +43,17 @@ impl Sim {
             self.admin.forget_session();
             self.demand_reads(node);
             let Some(info) = self.demand_keyspace(node) else { return };
-            let place = Place { keyspace: info.id, collection: COLLECTION.into(), key: "key".into() };
+            let place =
+                Place { keyspace: info.id, collection: COLLECTION.into(), key: "key".into() };
             let operation = Operation::CounterAdd { by: 1 };
-            let operate =
-                Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
+            let operate = Operate {
+                place: place.clone(),
+                operation,
+                context: None,
+                w: None,
+                quorum: None,
+                level: None,
+            };
             self.demand(node, &ClientRequest::Data(DataRequest::Operate(operate.clone())));
             self.demand(
                 node,
@@ -64,7 +72,12 @@ impl Sim {
                 );
                 self.demand_honesty(
                     node,
-                    &ClientRequest::Data(DataRequest::Get(Get { place, r: Some(3), min_ctx: None, level: None })),
+                    &ClientRequest::Data(DataRequest::Get(Get {
+                        place,
+                        r: Some(3),
+                        min_ctx: None,
+                        level: None,
+                    })),
                 );
             }
         }
@@ -96,7 +109,12 @@ impl Sim {
             if space.n < 3 || space.r > 2 {
                 continue;
             }
-            let get = Get { place: self.history.keys[key].place.clone(), r: None, min_ctx: None, level: None };
+            let get = Get {
+                place: self.history.keys[key].place.clone(),
+                r: None,
+                min_ctx: None,
+                level: None,
+            };
             let floor = self.history.floor(key, None);
             if let Some(ClientResponse::Got(got)) =
                 self.demand(node, &ClientRequest::Data(DataRequest::Get(get.clone())))
@@ -111,10 +129,18 @@ impl Sim {
         self.demand_keyspace_of(node, ReplicationClass::new(3, 0, 0))
     }
 
-    pub(super) fn demand_keyspace_of(&mut self, node: usize, class: ReplicationClass) -> Option<KeyspaceInfo> {
+    pub(super) fn demand_keyspace_of(
+        &mut self,
+        node: usize,
+        class: ReplicationClass,
+    ) -> Option<KeyspaceInfo> {
         let name = KeyspaceName::new("lasting").expect("a name");
         let spec = KeyspaceSpec { class, ..self.scenario.keyspaces[0].1 };
-        let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec, area: None });
+        let create = ClientRequest::Keyspace(KeyspaceRequest::Create {
+            name: name.clone(),
+            spec,
+            area: None,
+        });
         let made = match self.insist(node, &create) {
             Some(Err(RequestError::KeyspaceExists { .. })) => {
                 // An open request to a peer can delay the first creation by two seconds. That is longer than a client
@@ -136,11 +162,18 @@ impl Sim {
         self.judge_demand(node, request, response)
     }
 
-    fn judge_demand(&mut self, node: usize, request: &ClientRequest, response: Response) -> Option<ClientResponse> {
+    fn judge_demand(
+        &mut self,
+        node: usize,
+        request: &ClientRequest,
+        response: Response,
+    ) -> Option<ClientResponse> {
         match response {
             Some(Ok(response)) => Some(response),
             Some(Err(_)) | None => {
-                let text = format!("two nodes of three do not suffice for {request:?} at node {node}: {response:?}");
+                let text = format!(
+                    "two nodes of three do not suffice for {request:?} at node {node}: {response:?}"
+                );
                 self.world.find("progress", text);
                 None
             }
@@ -164,7 +197,8 @@ impl Sim {
     /// Checks that a request that needs the third node does not succeed.
     fn demand_honesty(&mut self, node: usize, request: &ClientRequest) {
         if let Some(Ok(response)) = self.request(node, request.clone(), Duration::from_secs(1)) {
-            let text = format!("node {node} responds with {response:?} to {request:?} without the third");
+            let text =
+                format!("node {node} responds with {response:?} to {request:?} without the third");
             self.world.find("honest responses", text);
         }
     }

@@ -57,8 +57,11 @@ impl Scenario {
     pub(super) fn tighten_repair(&mut self) {
         // In some of the histories with sloppy keyspaces, the space for hints is full after a few writes.
         if self.seed % 6 == 3 {
-            self.handoff =
-                HandoffLimits { hint_bytes_per_target_max: 200, hint_bytes_max: 300, ..HandoffLimits::default() };
+            self.handoff = HandoffLimits {
+                hint_bytes_per_target_max: 200,
+                hint_bytes_max: 300,
+                ..HandoffLimits::default()
+            };
         }
 
         // Most walks take several pages and cuts, although there are few keys.
@@ -107,7 +110,8 @@ impl Scenario {
 
     /// Lets some of the wiped machines lose only their WAL, or start from a snapshot as the runbook says.
     pub(super) fn vary_wipes(&mut self, dice: &mut Dice) {
-        let is_only_loss = self.script.iter().filter(|(_, act)| !matches!(act, Act::Boot(_))).count() == 1;
+        let is_only_loss =
+            self.script.iter().filter(|(_, act)| !matches!(act, Act::Boot(_))).count() == 1;
         let mut before = Vec::new();
         for (at, act) in &mut self.script {
             let Act::Wipe(node) = *act else { continue };
@@ -115,7 +119,10 @@ impl Scenario {
                 *act = Act::LoseWal(node);
             } else if is_only_loss && !at.is_zero() && dice.percent(50) {
                 *act = Act::Mount(node);
-                before.extend([(*at / 2, Act::Snapshot(node)), (*at / 2, Act::DeclareSnapshot(node))]);
+                before.extend([
+                    (*at / 2, Act::Snapshot(node)),
+                    (*at / 2, Act::DeclareSnapshot(node)),
+                ]);
             }
         }
         self.script.extend(before);

@@ -58,8 +58,10 @@ impl Mutant {
 
     /// Returns all mutants.
     pub fn all() -> impl Iterator<Item = Self> {
-        let rules = Rule::LAYOUTS.into_iter().chain(Rule::GC).chain(Rule::CONDITIONAL).chain(Rule::QUERIES);
-        let rules = rules.chain(Rule::TRANSACTIONS).chain(Rule::PURGE).chain([Rule::ExpiryIsAWrite]);
+        let rules =
+            Rule::LAYOUTS.into_iter().chain(Rule::GC).chain(Rule::CONDITIONAL).chain(Rule::QUERIES);
+        let rules =
+            rules.chain(Rule::TRANSACTIONS).chain(Rule::PURGE).chain([Rule::ExpiryIsAWrite]);
         Self::OUTSIDE.into_iter().chain(rules.chain(Rule::REGIONS).map(Self::Breaks))
     }
 
@@ -91,6 +93,11 @@ impl FromStr for Mutant {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::all().find(|mutant| format!("{mutant:?}") == text);
-        found.ok_or_else(|| format!("unknown mutant `{text}`; the mutants are {:?}", Self::all().collect::<Vec<_>>()))
+        found.ok_or_else(|| {
+            format!(
+                "unknown mutant `{text}`; the mutants are {:?}",
+                Self::all().collect::<Vec<_>>()
+            )
+        })
     }
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceSpec, Operate, SessionGrant,
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceSpec, Operate,
+    SessionGrant,
 };
 use shoal_protocol::document::{merge_patch, whole_write};
 use shoal_protocol::error::RequestError;
@@ -47,7 +48,11 @@ impl NumberedClients {
         let counter = dice.index(history.keys.len());
         let mut writers = Vec::new();
         for client in 0..clients_count {
-            writers.push(NumberedWriter::new(history, dice.index(history.keys.len()), Some(client)));
+            writers.push(NumberedWriter::new(
+                history,
+                dice.index(history.keys.len()),
+                Some(client),
+            ));
             writers.push(NumberedWriter::new(history, counter, None));
         }
         Self { writers, attempts: BTreeMap::new() }
@@ -86,14 +91,25 @@ impl NumberedClients {
         let (at, index) = self.attempts[&attempt];
         let writer = &mut self.writers[at];
         match outcome {
-            Outcome::Response(Ok(ClientResponse::Written(written))) if index == writer.acked_count => {
-                world.count(if written.at_least_once { "numbered writes fallen back" } else { "numbered writes" });
+            Outcome::Response(Ok(ClientResponse::Written(written)))
+                if index == writer.acked_count =>
+            {
+                world.count(if written.at_least_once {
+                    "numbered writes fallen back"
+                } else {
+                    "numbered writes"
+                });
                 writer.acked_count += 1;
                 // The key does not know this number, so it could refuse the next one.
                 writer.session.take_if(|_| written.at_least_once);
             }
-            Outcome::Response(Err(error @ (RequestError::NumberReused { .. } | RequestError::Crowded))) => {
-                world.find("honest responses", format!("a correct numbered write was told: {error}"));
+            Outcome::Response(Err(
+                error @ (RequestError::NumberReused { .. } | RequestError::Crowded),
+            )) => {
+                world.find(
+                    "honest responses",
+                    format!("a correct numbered write was told: {error}"),
+                );
             }
             Outcome::Response(Err(error)) => writer.last_error = Some(error),
             Outcome::Response(Ok(_)) | Outcome::Welcome(_) | Outcome::NotSent | Outcome::Lost => {}
@@ -106,10 +122,17 @@ impl NumberedClients {
         // A lost disk may take a weak write with it.
         let w = (!world.is_risky() && world.dice.percent(20)).then_some(1);
         let quorum = world.dice.percent(30).then_some(writer.spec.quorum());
-        let operate =
-            Box::new(Operate { place: writer.place.clone(), operation, context: None, w, quorum, level: None });
+        let operate = Box::new(Operate {
+            place: writer.place.clone(),
+            operation,
+            context: None,
+            w,
+            quorum,
+            level: None,
+        });
         let request = ClientRequest::Data(DataRequest::Numbered { operate, number });
-        let call = Box::new(ClientCall { deadline_ms: world.dice.pick(&[400, 1_500, 4_000]), request });
+        let call =
+            Box::new(ClientCall { deadline_ms: world.dice.pick(&[400, 1_500, 4_000]), request });
 
         let attempt = FIRST_ATTEMPT + self.attempts.len() as u64;
         let node = world.dice.index(world.nodes());
@@ -119,7 +142,9 @@ impl NumberedClients {
 
     /// Returns the writers that wait for an ack.
     fn waiting(&self) -> Vec<usize> {
-        (0..self.writers.len()).filter(|at| self.writers[*at].acked_count < self.writers[*at].writes.len()).collect()
+        (0..self.writers.len())
+            .filter(|at| self.writers[*at].acked_count < self.writers[*at].writes.len())
+            .collect()
     }
 }
 
@@ -129,16 +154,37 @@ impl NumberedWriter {
         let key = &history.keys[beside];
         let spec = history.space_of(beside).spec;
         let place = |n: u8| {
-            let name = bytes::Bytes::from(format!("numbered-{}-{n}", owner.map_or(0, |client| client + 1)));
-            let collection = if key.place.collection.is_empty() { key.place.collection.clone() } else { name.clone() };
+            let name = bytes::Bytes::from(format!(
+                "numbered-{}-{n}",
+                owner.map_or(0, |client| client + 1)
+            ));
+            let collection = if key.place.collection.is_empty() {
+                key.place.collection.clone()
+            } else {
+                name.clone()
+            };
             Place { keyspace: key.place.keyspace, collection, key: name }
         };
         let partition = |place: &Place| place.partition(spec.class);
-        let is_apart = |place: &Place| history.keys.iter().all(|key| partition(&key.place) != partition(place));
-        let place = (0..u8::MAX).map(place).find(is_apart).expect("there are far more partitions than keys");
+        let is_apart = |place: &Place| {
+            history.keys.iter().all(|key| partition(&key.place) != partition(place))
+        };
+        let place = (0..u8::MAX)
+            .map(place)
+            .find(is_apart)
+            .expect("there are far more partitions than keys");
         let space = key.space;
         let is_shared = owner.is_none();
-        Self { space, spec, place, is_shared, session: None, writes: Vec::new(), acked_count: 0, last_error: None }
+        Self {
+            space,
+            spec,
+            place,
+            is_shared,
+            session: None,
+            writes: Vec::new(),
+            acked_count: 0,
+            last_error: None,
+        }
     }
 
     /// Returns what the key shows if each of the first `count` writes arrives once.
@@ -146,7 +192,8 @@ impl NumberedWriter {
         let mut object = Object::default();
         for (grant, number, mut operation) in self.writes[..count].iter().cloned() {
             self.spec.prepare(&mut operation, WallTime(0)).expect("the operations are valid");
-            let write = Numbered { session: grant.actor, number, operation: &operation, seen: None };
+            let write =
+                Numbered { session: grant.actor, number, operation: &operation, seen: None };
             object.merge_into(&write.bind(&object, WallTime(0)).expect("the numbers are in order"));
         }
         object.view(self.spec.conflict(), WallTime(0))
@@ -172,7 +219,10 @@ impl Sim {
             let NumberedWriter { place, last_error, .. } = &self.numbered.writers[at];
             let is_misdated = matches!(last_error, Some(RequestError::ClockSkew { ahead_ms }) if *ahead_ms > DAY_MS);
             if !is_misdated && !matches!(last_error, Some(RequestError::Limit { .. })) {
-                self.world.find("progress", format!("a numbered write to {place:?} still fails: {last_error:?}"));
+                self.world.find(
+                    "progress",
+                    format!("a numbered write to {place:?} still fails: {last_error:?}"),
+                );
             }
         }
     }
@@ -181,7 +231,12 @@ impl Sim {
     pub(super) fn check_numbered(&mut self) {
         for at in 0..self.numbered.writers.len() {
             let NumberedWriter { space, place, .. } = &self.numbered.writers[at];
-            let get = Get { place: place.clone(), r: Some(self.history.spaces[*space].n), min_ctx: None, level: None };
+            let get = Get {
+                place: place.clone(),
+                r: Some(self.history.spaces[*space].n),
+                min_ctx: None,
+                level: None,
+            };
             let Some((_, got)) = self.read_patiently(get) else { return };
 
             let NumberedClients { writers, attempts } = &self.numbered;
@@ -199,10 +254,12 @@ impl Sim {
                 let counted = if let View::Counter(counted) = view { counted } else { 0 };
                 usize::try_from(counted).is_ok_and(|counted| (least..=most).contains(&counted))
             } else {
-                (writer.acked_count..=writer.writes.len()).any(|count| writer.sent_once(count) == view)
+                (writer.acked_count..=writer.writes.len())
+                    .any(|count| writer.sent_once(count) == view)
             };
             if !is_right {
-                self.world.find("numbered writes", format!("the key shows {view:?} after {writer:?}"));
+                self.world
+                    .find("numbered writes", format!("the key shows {view:?} after {writer:?}"));
             }
         }
     }
@@ -210,7 +267,10 @@ impl Sim {
 
 /// Draws a change of a document. No other write has the value `fresh`.
 fn draw(dice: &mut Dice, fresh: u32) -> Operation {
-    let at = |field: &str, operation| Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
+    let at = |field: &str, operation| Operation::MapUpdate {
+        field: field.into(),
+        operation: Box::new(operation),
+    };
     let element = Element::Int(dice.pick(&[1, 2]));
     let json = format!(r#"{{"text": "{fresh}", "more": {{"n": {fresh}}}}}"#);
     match dice.index(16) {

@@ -35,15 +35,24 @@ pub(super) fn judge(world: &mut World, history: &History, key: usize, object: &O
     }
     let lost = record.shown.minus(object.context()).minus(&may_be_lost(world, record));
     if !lost.is_empty() {
-        wrong.push(format!("lost events that a read had shown: {lost:?} is not in {:?}", object.context()));
+        wrong.push(format!(
+            "lost events that a read had shown: {lost:?} is not in {:?}",
+            object.context()
+        ));
     }
 
     let view = object.view(conflict, WallTime(0));
     match record.kind {
         KeyKind::LooseSet => wrong.extend(loose_set(record, &view)),
         KeyKind::LooseCounter => wrong.extend(loose_counter(record, &view)),
-        KeyKind::Register | KeyKind::Flag | KeyKind::Set | KeyKind::Counter | KeyKind::Map | KeyKind::Mixed => {
-            let standing: Vec<&Write> = record.writes.iter().filter(|write| stands(write, object)).collect();
+        KeyKind::Register
+        | KeyKind::Flag
+        | KeyKind::Set
+        | KeyKind::Counter
+        | KeyKind::Map
+        | KeyKind::Mixed => {
+            let standing: Vec<&Write> =
+                record.writes.iter().filter(|write| stands(write, object)).collect();
             wrong.extend(joined(&standing, conflict, object));
             wrong.extend(items(&record.writes, &standing, conflict, &view));
             wrong.extend(counters(&record.writes, &standing, &view));
@@ -91,7 +100,9 @@ fn stands(write: &Write, object: &Object) -> bool {
     match write.fate {
         Fate::Applied => true,
         Fate::Refused => false,
-        Fate::Open | Fate::Unknown => write.bound.as_ref().is_some_and(|(dot, _)| object.context().covers(*dot)),
+        Fate::Open | Fate::Unknown => {
+            write.bound.as_ref().is_some_and(|(dot, _)| object.context().covers(*dot))
+        }
     }
 }
 
@@ -150,9 +161,9 @@ impl Meaning<'_> {
     fn adds(&self) -> Option<Located> {
         let Leaf::Other(operation) = &self.leaf else { return None };
         let item = match operation {
-            Operation::Put { value } | Operation::Replace { value } | Operation::AddSibling { value } => {
-                Item::Value(value.bytes.to_vec())
-            }
+            Operation::Put { value }
+            | Operation::Replace { value }
+            | Operation::AddSibling { value } => Item::Value(value.bytes.to_vec()),
             Operation::Enable => Item::Flag,
             Operation::SetAdd { element } => Item::Element(element.clone()),
             _ => return None,
@@ -170,9 +181,10 @@ impl Meaning<'_> {
                 (Operation::Replace { .. }, Item::Value(_))
                 | (Operation::Enable | Operation::Disable, Item::Flag)
                 | (Operation::SetClear, Item::Element(_)) => true,
-                (Operation::SetAdd { element } | Operation::SetRemove { element }, Item::Element(other)) => {
-                    element == other
-                }
+                (
+                    Operation::SetAdd { element } | Operation::SetRemove { element },
+                    Item::Element(other),
+                ) => element == other,
                 _ => false,
             },
             Leaf::Other(_) => false,
@@ -205,7 +217,9 @@ fn items(writes: &[Write], standing: &[&Write], conflict: Conflict, view: &View)
     let mut expected = BTreeSet::new();
     let mut candidates = Vec::new();
     for write in standing {
-        let Some(((dot, delta), located)) = write.bound.as_ref().zip(meaning(&write.operation).adds()) else {
+        let Some(((dot, delta), located)) =
+            write.bound.as_ref().zip(meaning(&write.operation).adds())
+        else {
             continue;
         };
         if conflict == Conflict::Lww && matches!(located.1, Item::Value(_)) {
@@ -231,9 +245,11 @@ fn items(writes: &[Write], standing: &[&Write], conflict: Conflict, view: &View)
 /// If `write` adds an element to a field, returns the first addition of that element that it has seen, which stays.
 fn kept_addition(writes: &[Write], write: &Write) -> Option<Dot> {
     let adds = |write: &Write| meaning(&write.operation).adds();
-    let added = adds(write).filter(|(path, item)| !path.is_empty() && matches!(item, Item::Element(_)))?;
+    let added =
+        adds(write).filter(|(path, item)| !path.is_empty() && matches!(item, Item::Element(_)))?;
     let same = writes.iter().filter(|other| adds(other).as_ref() == Some(&added));
-    let seen = same.filter_map(|other| other.bound.as_ref()).filter(|(dot, _)| write.has_seen(*dot));
+    let seen =
+        same.filter_map(|other| other.bound.as_ref()).filter(|(dot, _)| write.has_seen(*dot));
     seen.map(|(dot, delta)| (delta.hlc_max(), *dot)).min().map(|(_, dot)| dot)
 }
 
@@ -242,7 +258,11 @@ fn kept_addition(writes: &[Write], write: &Write) -> Option<Dot> {
 /// There is one exception. A replica may drop a losing value before the winning one is removed. So if a value
 /// was deleted, or replaced by a client that knew only its context and not its hlc, the register may show any
 /// of the values, or none.
-fn losers(standing: &[&Write], shown: &BTreeSet<Located>, candidates: &[((Hlc, Dot), Located)]) -> Option<String> {
+fn losers(
+    standing: &[&Write],
+    shown: &BTreeSet<Located>,
+    candidates: &[((Hlc, Dot), Located)],
+) -> Option<String> {
     let mut winners: BTreeMap<&Vec<String>, &((Hlc, Dot), Located)> = BTreeMap::new();
     for candidate in candidates {
         let winner = winners.entry(&candidate.1.0).or_insert(candidate);
@@ -254,15 +274,18 @@ fn losers(standing: &[&Write], shown: &BTreeSet<Located>, candidates: &[((Hlc, D
         let deleted = standing.iter().any(|write| {
             let meaning = meaning(&write.operation);
             let knows_none = write.observed.is_vacant() && !write.observed.context().is_empty();
-            let replaces_all = matches!(write.operation, Operation::Replace { .. }) && (!path.is_empty() || knows_none);
-            replaces_all || (matches!(meaning.leaf, Leaf::RemoveAll) && path.starts_with(&meaning.path))
+            let replaces_all = matches!(write.operation, Operation::Replace { .. })
+                && (!path.is_empty() || knows_none);
+            replaces_all
+                || (matches!(meaning.leaf, Leaf::RemoveAll) && path.starts_with(&meaning.path))
         });
         if !deleted && !shown.contains(winner) {
             return Some(format!("shows {shown:?}, not the last write {winner:?}"));
         }
     }
 
-    let unknown = shown.iter().find(|value| candidates.iter().all(|(_, written)| written != *value));
+    let unknown =
+        shown.iter().find(|value| candidates.iter().all(|(_, written)| written != *value));
     unknown.map(|value| format!("shows {value:?}, which no client wrote"))
 }
 
@@ -311,7 +334,9 @@ fn counters(writes: &[Write], standing: &[&Write], view: &View) -> Option<String
         write.fate == Fate::Unknown
             && later.into_iter().any(|(p, _, d)| p == path && d.actor == dot.actor && d.n > dot.n)
     };
-    let counts = |write: &&Write| standing.iter().any(|other| std::ptr::eq(*other, *write)) || carried(write);
+    let counts = |write: &&Write| {
+        standing.iter().any(|other| std::ptr::eq(*other, *write)) || carried(write)
+    };
 
     let mut sums: BTreeMap<(Vec<String>, Actor), (u64, u64)> = BTreeMap::new();
     for write in writes.iter().filter(counts) {
@@ -326,12 +351,15 @@ fn counters(writes: &[Write], standing: &[&Write], view: &View) -> Option<String
         let resets = standing.iter().filter(|write| meaning(&write.operation).resets(path));
         let seen = resets.map(|write| own_total(&write.observed, *actor, path));
         let (pr, nr) = seen.fold((0, 0), |(pr, nr), seen| (pr.max(seen.p), nr.max(seen.n)));
-        let left = |total: u64, floor: u64| i64::try_from(total.saturating_sub(floor)).unwrap_or(i64::MAX);
+        let left =
+            |total: u64, floor: u64| i64::try_from(total.saturating_sub(floor)).unwrap_or(i64::MAX);
         *expected.entry(path.clone()).or_default() += left(*p, pr) - left(*n, nr);
     }
 
     let wrong = expected.iter().find(|(path, sum)| counted(view, path) != **sum);
-    wrong.map(|(path, sum)| format!("counts {} at {path:?}, the operations sum up to {sum}", counted(view, path)))
+    wrong.map(|(path, sum)| {
+        format!("counts {} at {path:?}, the operations sum up to {sum}", counted(view, path))
+    })
 }
 
 /// Returns the value of the counter at `path`.
@@ -353,16 +381,24 @@ fn loose_set(key: &Key, view: &View) -> Option<String> {
     flatten(view, &[], &mut shown);
     for write in &key.writes {
         let Operation::SetAdd { element } = &write.operation else { continue };
-        let is_removal =
-            |other: &&Write| matches!(&other.operation, Operation::SetRemove { element: e } if e == element);
-        let removed = |fate: Fate| key.writes.iter().filter(is_removal).any(|other| other.fate == fate);
+        let is_removal = |other: &&Write| matches!(&other.operation, Operation::SetRemove { element: e } if e == element);
+        let removed =
+            |fate: Fate| key.writes.iter().filter(is_removal).any(|other| other.fate == fate);
         let is_there = shown.contains(&(Vec::new(), Item::Element(element.clone())));
         // An addition that fell back is in the history twice. If both forms were stored, a removal may have seen one.
-        let forms = key.writes.iter().filter(|other| other.operation == write.operation && other.fate != Fate::Refused);
+        let forms = key
+            .writes
+            .iter()
+            .filter(|other| other.operation == write.operation && other.fate != Fate::Refused);
         let may = forms.count() > usize::from(removed(Fate::Applied));
-        let must = write.fate == Fate::Applied && ![Fate::Applied, Fate::Unknown, Fate::Open].into_iter().any(removed);
+        let must = write.fate == Fate::Applied
+            && ![Fate::Applied, Fate::Unknown, Fate::Open].into_iter().any(removed);
         if is_there && !may {
-            return Some(format!("{element:?} is shown: {:?}, removed {}", write.fate, removed(Fate::Applied)));
+            return Some(format!(
+                "{element:?} is shown: {:?}, removed {}",
+                write.fate,
+                removed(Fate::Applied)
+            ));
         }
         if !is_there && must {
             return Some(format!("{element:?} is lost"));

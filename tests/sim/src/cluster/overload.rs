@@ -115,11 +115,15 @@ impl Workload {
     /// Returns the throughput of the honest tenant in a cluster of its own. Most workloads have the same one.
     fn honest_alone_per_s(&self) -> f64 {
         static KNOWN: Mutex<BTreeMap<(Load, Duration), f64>> = Mutex::new(BTreeMap::new());
-        *KNOWN.lock().expect("no measurement has panicked").entry((self.honest, self.period)).or_insert_with(|| {
-            let mut driver = Driver::new(self.honest, self.honest);
-            driver.start_hostile(self.honest);
-            driver.measure(self.period).hostile.per_s
-        })
+        *KNOWN
+            .lock()
+            .expect("no measurement has panicked")
+            .entry((self.honest, self.period))
+            .or_insert_with(|| {
+                let mut driver = Driver::new(self.honest, self.honest);
+                driver.start_hostile(self.honest);
+                driver.measure(self.period).hostile.per_s
+            })
     }
 }
 
@@ -133,7 +137,8 @@ impl Figures {
 
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let columns = |phase: &Phase| format!("{:>9.0} {:>4.0} %", phase.hostile.per_s, phase.idle * 100.0);
+        let columns =
+            |phase: &Phase| format!("{:>9.0} {:>4.0} %", phase.hostile.per_s, phase.idle * 100.0);
         let alone = columns(&self.alone);
         let light = columns(&self.beside_light);
         let busy = columns(&self.beside_busy);
@@ -143,7 +148,10 @@ impl fmt::Display for Figures {
         let name = self.name;
         let honest = self.beside_busy.honest.per_s;
         let share = self.share;
-        write!(f, "{name:<17} {alone} | {light} {median:>10} {max:>8} | {busy} {honest:>9.0} {share:>9.2}")?;
+        write!(
+            f,
+            "{name:<17} {alone} | {light} {median:>10} {max:>8} | {busy} {honest:>9.0} {share:>9.2}"
+        )?;
         self.findings.iter().try_for_each(|finding| write!(f, "\nBROKEN {finding}"))
     }
 }

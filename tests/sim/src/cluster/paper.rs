@@ -18,8 +18,8 @@ use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceRequest, KeyspaceSpec, Operate, QuorumMode, Status,
-    Written,
+    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceRequest, KeyspaceSpec, Operate,
+    QuorumMode, Status, Written,
 };
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::object::{Limits, Operation, Value};
@@ -36,7 +36,9 @@ use super::stage::USUAL;
 use super::trace::Trace;
 use super::world::{Overheard, World};
 
-pub use self::tales::{divergence_and_reconciliation, hinted_handoff, join_with_transfer, replica_synchronisation};
+pub use self::tales::{
+    divergence_and_reconciliation, hinted_handoff, join_with_transfer, replica_synchronisation,
+};
 
 /// A tale while it is played.
 struct Tale {
@@ -69,7 +71,9 @@ impl Tale {
             area: None,
         });
         let response = story.sim.insist(0, &create);
-        let Some(Ok(ClientResponse::Keyspace(made))) = response else { panic!("no keyspace: {response:?}") };
+        let Some(Ok(ClientResponse::Keyspace(made))) = response else {
+            panic!("no keyspace: {response:?}")
+        };
         story.key.keyspace = made.id;
         let world = &story.sim.world;
         let key = story.keys("k").take(KEYS_MAX).find(|key| suits(world, key.partition(CLASS)));
@@ -82,7 +86,11 @@ impl Tale {
     /// Returns an endless sequence of keys.
     fn keys(&self, prefix: &'static str) -> impl Iterator<Item = Place> {
         let keyspace = self.key.keyspace;
-        (0..).map(move |n: u32| Place { keyspace, collection: Bytes::new(), key: format!("{prefix}{n}").into() })
+        (0..).map(move |n: u32| Place {
+            keyspace,
+            collection: Bytes::new(),
+            key: format!("{prefix}{n}").into(),
+        })
     }
 
     /// Adds a line of the script to the text.
@@ -93,9 +101,14 @@ impl Tale {
     /// Writes a value through a node. It replaces the values with the context `read`.
     fn put(&mut self, through: &str, value: &str, read: Option<&EncodedContext>, w: u8) {
         let begin = self.talk_len();
-        let Written { acks, fallbacks, .. } = self.write(through, replace(self.key.clone(), value, read, w));
+        let Written { acks, fallbacks, .. } =
+            self.write(through, replace(self.key.clone(), value, read, w));
         self.tell_requests(begin);
-        let of = if fallbacks > 0 { format!(", {fallbacks} of them a fallback's") } else { String::new() };
+        let of = if fallbacks > 0 {
+            format!(", {fallbacks} of them a fallback's")
+        } else {
+            String::new()
+        };
         self.text.push_str(&format!("    {through} to the client: written, {acks} acks{of}\n"));
     }
 
@@ -109,7 +122,9 @@ impl Tale {
     }
 
     fn write(&mut self, through: &str, operate: Operate) -> Written {
-        let response = self.sim.insist(self.node(through), &ClientRequest::Data(DataRequest::Operate(operate)));
+        let response = self
+            .sim
+            .insist(self.node(through), &ClientRequest::Data(DataRequest::Operate(operate)));
         let Some(Ok(ClientResponse::Written(written))) = response else {
             panic!("{through} does not write: {response:?}")
         };
@@ -121,8 +136,11 @@ impl Tale {
     fn get(&mut self, through: &str) -> EncodedContext {
         let begin = self.talk_len();
         let get = Get { place: self.key.clone(), r: None, min_ctx: None, level: None };
-        let response = self.sim.insist(self.node(through), &ClientRequest::Data(DataRequest::Get(get)));
-        let Some(Ok(ClientResponse::Got(got))) = response else { panic!("{through} does not read: {response:?}") };
+        let response =
+            self.sim.insist(self.node(through), &ClientRequest::Data(DataRequest::Get(get)));
+        let Some(Ok(ClientResponse::Got(got))) = response else {
+            panic!("{through} does not read: {response:?}")
+        };
         self.sim.run_for(MOMENT);
         self.tell_requests(begin);
         let object = self.object(&got.object);
@@ -144,7 +162,8 @@ impl Tale {
             let world = &sim.world;
             let running = (0..world.nodes()).filter(|node| world.is_running(*node));
             let running: Vec<Status> = running.filter_map(|node| world.status(node)).collect();
-            running.len() >= sim.scenario.nodes && running.iter().all(|status| is_at_rest(status, running.len()))
+            running.len() >= sim.scenario.nodes
+                && running.iter().all(|status| is_at_rest(status, running.len()))
         });
         for (node, name) in self.cast.iter().enumerate() {
             let status = self.sim.world.status(node);
@@ -164,12 +183,14 @@ impl Tale {
     /// Adds to the text what every node holds of the key, for itself or as a hint.
     fn tell_held(&mut self) {
         let nodes = 0..self.cast.len();
-        let requests: Vec<_> = nodes.map(|node| (node, self.sim.world.probe(node, &self.key))).collect();
+        let requests: Vec<_> =
+            nodes.map(|node| (node, self.sim.world.probe(node, &self.key))).collect();
         self.sim.run_for(MOMENT);
 
         let mut held: Vec<(Vec<&str>, String)> = Vec::new();
         for (node, request) in requests {
-            let hints = self.sim.world.status(node).map_or(0, |status| metric(&status, "hints_pending"));
+            let hints =
+                self.sim.world.status(node).map_or(0, |status| metric(&status, "hints_pending"));
             let what = match self.sim.world.probed(request) {
                 Some(PeerResponse::State { object, .. }) => self.object(&object),
                 Some(_) if hints > 0 => format!("{hints} write, for another node"),
@@ -206,9 +227,16 @@ fn replace(place: Place, value: &str, read: Option<&EncodedContext>, w: u8) -> O
 
 /// Returns whether a node serves, reaches all running nodes, and has nothing left to pull or to hand off.
 pub(super) fn is_at_rest(status: &Status, running_count: usize) -> bool {
-    let well = status.members.iter().filter(|member| member.is_reachable() && !member.catching_up && member.in_layout);
-    let open = ["repair_partitions_never_clean", "hints_pending", "pending_handoffs"].map(|name| metric(status, name));
-    status.serving.is_ok() && well.count() == running_count && open == [0; 3] && metric(status, "layouts") == 1
+    let well = status
+        .members
+        .iter()
+        .filter(|member| member.is_reachable() && !member.catching_up && member.in_layout);
+    let open = ["repair_partitions_never_clean", "hints_pending", "pending_handoffs"]
+        .map(|name| metric(status, name));
+    status.serving.is_ok()
+        && well.count() == running_count
+        && open == [0; 3]
+        && metric(status, "layouts") == 1
 }
 
 /// Creates a cluster without clients and faults, in which all messages and all disks take equally long.
@@ -216,7 +244,11 @@ pub(super) fn quiet(nodes: usize, newcomers: usize) -> Sim {
     quiet_with(nodes, newcomers, |_| ())
 }
 
-pub(super) fn quiet_with(nodes: usize, newcomers: usize, adjust: impl FnOnce(&mut Scenario)) -> Sim {
+pub(super) fn quiet_with(
+    nodes: usize,
+    newcomers: usize,
+    adjust: impl FnOnce(&mut Scenario),
+) -> Sim {
     let drawn = Scenario::draw(SEED, &mut Dice::new(SEED), None);
     let mut scenario = Scenario {
         nodes,

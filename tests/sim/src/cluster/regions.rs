@@ -69,7 +69,10 @@ impl Sim {
                 self.world.count("area changes asked for");
                 self.world.allow_residency(&regions);
                 let is_confined = self.scenario.is_confined();
-                self.ask_for(LayoutChange::SetArea(Area { is_confined, ..Area::new(AREA, regions) }));
+                self.ask_for(LayoutChange::SetArea(Area {
+                    is_confined,
+                    ..Area::new(AREA, regions)
+                }));
             }
             RegionStep::Remove(region) => {
                 self.world.count("region removals asked for");
@@ -80,7 +83,12 @@ impl Sim {
             }
             RegionStep::Wipe(region) => {
                 self.world.count("regions wiped");
-                for node in self.scenario.nodes_in(region).into_iter().filter(|node| *node < self.scenario.nodes) {
+                for node in self
+                    .scenario
+                    .nodes_in(region)
+                    .into_iter()
+                    .filter(|node| *node < self.scenario.nodes)
+                {
                     self.world.act(Act::Wipe(node));
                     self.world.act(Act::Boot(node));
                 }
@@ -108,7 +116,8 @@ impl Sim {
 
     /// Repeats the removal of a lost region until it is confirmed, because the faults may have prevented it.
     pub(super) fn give_up_lost_region(&mut self) {
-        let is_lost = |region: &&'static str| self.admin.region_steps.contains(&RegionStep::Lose(region));
+        let is_lost =
+            |region: &&'static str| self.admin.region_steps.contains(&RegionStep::Lose(region));
         let Some(region) = self.scenario.doomed_region().filter(is_lost) else { return };
         let request = ClientRequest::Cluster(ClusterRequest::ChangeLayout(removal(region, true)));
         let until = self.world.now + GIVE_UP_MAX;
@@ -116,9 +125,15 @@ impl Sim {
             self.admin.forget_session();
             match self.request(0, request.clone(), DEADLINE) {
                 Some(Ok(_)) => return,
-                Some(Err(RequestError::LayoutRefused { reason })) if reason.contains("no node is in region") => return,
+                Some(Err(RequestError::LayoutRefused { reason }))
+                    if reason.contains("no node is in region") =>
+                {
+                    return;
+                }
                 other if self.world.now > until => {
-                    return self.world.find("progress", format!("a lost region cannot be removed: {other:?}"));
+                    return self
+                        .world
+                        .find("progress", format!("a lost region cannot be removed: {other:?}"));
                 }
                 _ => self.run_for(Duration::from_secs(1)),
             }
@@ -139,7 +154,10 @@ impl Sim {
                 return Some(Object::decode(object).expect("nodes hold canonical objects"));
             }
             if self.world.now > until {
-                self.world.find("convergence", format!("the owners {owners:?} of {place:?} show {states:?}"));
+                self.world.find(
+                    "convergence",
+                    format!("the owners {owners:?} of {place:?} show {states:?}"),
+                );
                 return None;
             }
         }

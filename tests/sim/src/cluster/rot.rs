@@ -23,7 +23,8 @@ impl Sim {
     pub(super) fn rot(&mut self, objects: &[Object]) {
         // A node that has left drops its rows, and does not restore any.
         let leavers = &self.scenario.leavers;
-        let stay: Vec<usize> = (0..self.world.nodes()).filter(|node| !leavers.contains(node)).collect();
+        let stay: Vec<usize> =
+            (0..self.world.nodes()).filter(|node| !leavers.contains(node)).collect();
         let node = self.world.dice.pick(&stay);
 
         let rotten = self.flip_bits(node, objects);
@@ -32,17 +33,28 @@ impl Sim {
         }
 
         for (key, object) in objects.iter().enumerate() {
-            let get = Get { place: self.history.keys[key].place.clone(), r: None, min_ctx: None, level: None };
+            let get = Get {
+                place: self.history.keys[key].place.clone(),
+                r: None,
+                min_ctx: None,
+                level: None,
+            };
             let Some((get, got)) = self.read_patiently(get) else { return };
             let floor = self.history.floor(key, get.r);
-            if self.history.got(&mut self.world, BegunRead { key, floor: &floor }, &get, &got) != *object {
-                self.world.find("rot", format!("{:?} is shown with another content", self.history.keys[key].place));
+            if self.history.got(&mut self.world, BegunRead { key, floor: &floor }, &get, &got)
+                != *object
+            {
+                self.world.find(
+                    "rot",
+                    format!("{:?} is shown with another content", self.history.keys[key].place),
+                );
             }
         }
         self.run_for(Duration::from_secs(self.scenario.scrub_period_s as u64) + HEAL_MAX);
         for (key, held) in self.compare_replicas().into_iter().enumerate() {
             if held.is_some_and(|held| held != objects[key]) {
-                self.world.find("rot", format!("{:?} was not restored", self.history.keys[key].place));
+                self.world
+                    .find("rot", format!("{:?} was not restored", self.history.keys[key].place));
             }
         }
 
@@ -68,7 +80,8 @@ impl Sim {
 
         for (key, object) in objects.iter().enumerate() {
             let place = self.history.keys[key].place.clone();
-            let get = DataRequest::Get(Get { place: place.clone(), r: None, min_ctx: None, level: None });
+            let get =
+                DataRequest::Get(Get { place: place.clone(), r: None, min_ctx: None, level: None });
             if let Some(Ok(ClientResponse::Got(got))) = self.insist(node, &ClientRequest::Data(get))
                 && got.object != object.encode()
             {
@@ -103,7 +116,9 @@ fn flip_key(disk: &SimDisk, place: &Place) {
     for (name, _) in disk.files().into_iter().filter(|(name, _)| name.contains("rows")) {
         let file = disk.bytes(&name);
         let leaves = (0..file.len()).step_by(PAGE_BYTES).filter(|page| file[*page] == LEAF);
-        let found = leaves.flat_map(|page| page..page + PAGE_BYTES).filter(|at| file[*at..].starts_with(position));
+        let found = leaves
+            .flat_map(|page| page..page + PAGE_BYTES)
+            .filter(|at| file[*at..].starts_with(position));
         for at in found {
             disk.flip(&name, at + position.len() - 1, 1);
         }

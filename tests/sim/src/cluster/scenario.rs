@@ -98,8 +98,13 @@ pub struct NetworkProfile {
 
 impl NetworkProfile {
     /// A local network on a good day.
-    pub const CALM: Self =
-        Self { delay_us: (100, 400), straggler_permille: 0, loss_permille: 0, duplicate_permille: 0, notice_ms: 500 };
+    pub const CALM: Self = Self {
+        delay_us: (100, 400),
+        straggler_permille: 0,
+        loss_permille: 0,
+        duplicate_permille: 0,
+        notice_ms: 500,
+    };
 }
 
 /// How disks behave when they do not fail.
@@ -249,7 +254,10 @@ impl Scenario {
 
     /// Returns the times of all planned faults.
     pub(super) fn planned_times(&mut self) -> impl Iterator<Item = &mut Duration> {
-        self.script.iter_mut().map(|(at, _)| at).chain(self.region_steps.iter_mut().map(|(at, _)| at))
+        self.script
+            .iter_mut()
+            .map(|(at, _)| at)
+            .chain(self.region_steps.iter_mut().map(|(at, _)| at))
     }
 
     /// Returns the number of machines with a node of their own, including those that join later.
@@ -293,7 +301,10 @@ impl Scenario {
     /// Returns the machine that runs this node a second time, if there is one.
     #[must_use]
     pub fn duplicate_of(&self, node: usize) -> Option<usize> {
-        self.duplicates.iter().position(|duplicate| *duplicate == node).map(|duplicate| self.machines() + duplicate)
+        self.duplicates
+            .iter()
+            .position(|duplicate| *duplicate == node)
+            .map(|duplicate| self.machines() + duplicate)
     }
 }
 
@@ -301,11 +312,26 @@ fn keyspaces(dice: &mut Dice, nodes: usize) -> Vec<(KeyspaceName, KeyspaceSpec)>
     let classes: &[(u8, u8, u8)] = if nodes == 1 {
         &[(3, 0, 0), (1, 1, 1)]
     } else {
-        &[(3, 0, 0), (3, 0, 0), (3, 2, 2), (3, 1, 3), (3, 3, 1), (3, 1, 1), (3, 3, 3), (2, 0, 0), (1, 1, 1)]
+        &[
+            (3, 0, 0),
+            (3, 0, 0),
+            (3, 2, 2),
+            (3, 1, 3),
+            (3, 3, 1),
+            (3, 1, 1),
+            (3, 3, 3),
+            (2, 0, 0),
+            (1, 1, 1),
+        ]
     };
     let spec = |dice: &mut Dice, layout, conflict| {
         let (n, r, w) = dice.pick(classes);
-        KeyspaceSpec { class: ReplicationClass::new(n, r, w), layout, kind: KeyspaceKind::merging(conflict), ..USUAL }
+        KeyspaceSpec {
+            class: ReplicationClass::new(n, r, w),
+            layout,
+            kind: KeyspaceKind::merging(conflict),
+            ..USUAL
+        }
     };
     let name = |name: &str| KeyspaceName::new(name).expect("lower-case letters are a name");
     vec![
@@ -393,7 +419,10 @@ fn limits(seed: u64, dice: &mut Dice) -> Limits {
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, nodes, stores, clients, steps, newcomers, leavers, .. } = self;
-        writeln!(f, "seed {seed}: {nodes} nodes of {stores} stores, {clients} clients, {steps} operations")?;
+        writeln!(
+            f,
+            "seed {seed}: {nodes} nodes of {stores} stores, {clients} clients, {steps} operations"
+        )?;
         if !self.regions.is_empty() {
             writeln!(f, "  regions {:?}, {:?}, {:?}", self.regions, self.area, self.region_steps)?;
         }
@@ -403,7 +432,11 @@ impl fmt::Display for Scenario {
 
         for (name, spec) in &self.keyspaces {
             let ReplicationClass { n, r, w, .. } = spec.class;
-            writeln!(f, "  keyspace {name}: n {n}, r {r}, w {w}, {:?}, {:?}", spec.layout, spec.kind)?;
+            writeln!(
+                f,
+                "  keyspace {name}: n {n}, r {r}, w {w}, {:?}, {:?}",
+                spec.layout, spec.kind
+            )?;
         }
         writeln!(f, "  {:?}", self.network)?;
         writeln!(f, "  {:?}", self.storage)?;
@@ -417,7 +450,11 @@ impl fmt::Display for Scenario {
         if self.loser.is_none() && !self.duplicates.is_empty() {
             writeln!(f, "  nodes {:?} run twice: {:?}", self.duplicates, self.script)?;
         }
-        writeln!(f, "  siblings at most {}, clocks {} ms apart", self.limits.siblings_max, self.skew_ms)
+        writeln!(
+            f,
+            "  siblings at most {}, clocks {} ms apart",
+            self.limits.siblings_max, self.skew_ms
+        )
     }
 }
 

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Get, KeyspaceRequest, Operate, Written};
+use shoal_protocol::client::{
+    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceRequest, Operate, Written,
+};
 use shoal_protocol::object::{Conflict, Object, Operation, View};
 use shoal_protocol::time::WallTime;
 
@@ -46,11 +48,15 @@ pub fn add_past_silent_replicas() -> Adds {
         area: None,
     });
     let response = sim.insist(COORDINATOR, &create);
-    let Some(Ok(ClientResponse::Keyspace(made))) = response else { panic!("no keyspace: {response:?}") };
+    let Some(Ok(ClientResponse::Keyspace(made))) = response else {
+        panic!("no keyspace: {response:?}")
+    };
     sim.run_for(Duration::from_secs(5));
 
-    let (place, holders) = foreign_key(&mut sim, |key| Place { keyspace: made.id, collection: Bytes::new(), key });
-    let mut adds = Adds { count: 0, failures: Vec::new(), longest: Duration::ZERO, shown: View::Absent };
+    let (place, holders) =
+        foreign_key(&mut sim, |key| Place { keyspace: made.id, collection: Bytes::new(), key });
+    let mut adds =
+        Adds { count: 0, failures: Vec::new(), longest: Duration::ZERO, shown: View::Absent };
     for silent in holders {
         let to = (COORDINATOR, silent);
         let from = (silent, COORDINATOR);
@@ -71,7 +77,12 @@ pub fn add_past_silent_replicas() -> Adds {
 
     let response = sim.insist(
         COORDINATOR,
-        &ClientRequest::Data(DataRequest::Get(Get { place, r: Some(3), min_ctx: None, level: None })),
+        &ClientRequest::Data(DataRequest::Get(Get {
+            place,
+            r: Some(3),
+            min_ctx: None,
+            level: None,
+        })),
     );
     let Some(Ok(ClientResponse::Got(got))) = response else { panic!("no counter: {response:?}") };
     let object = Object::decode(&got.object).expect("nodes send canonical objects");
@@ -82,9 +93,20 @@ pub fn add_past_silent_replicas() -> Adds {
 impl Adds {
     fn add(&mut self, sim: &mut Sim, place: &Place) {
         let operation = Operation::CounterAdd { by: 1 };
-        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
+        let operate = Operate {
+            place: place.clone(),
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         let began = sim.world.now;
-        match sim.request(COORDINATOR, ClientRequest::Data(DataRequest::Operate(operate)), Duration::from_secs(2)) {
+        match sim.request(
+            COORDINATOR,
+            ClientRequest::Data(DataRequest::Operate(operate)),
+            Duration::from_secs(2),
+        ) {
             Some(Ok(ClientResponse::Written(Written { .. }))) => {}
             other => self.failures.push(format!("{other:?}")),
         }
@@ -106,8 +128,9 @@ fn foreign_key(sim: &mut Sim, place: impl Fn(Bytes) -> Place) -> (Place, Vec<usi
 
 fn rest(sim: &mut Sim) {
     let until = sim.world.now + PATIENCE;
-    let is_ready =
-        |sim: &Sim| (0..NODES).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, NODES)));
+    let is_ready = |sim: &Sim| {
+        (0..NODES).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, NODES)))
+    };
     while !is_ready(sim) {
         assert!(sim.world.now < until, "the cluster does not come to rest");
         sim.run_for(Duration::from_millis(100));

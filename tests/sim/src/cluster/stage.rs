@@ -13,11 +13,13 @@ use shoal_client::session::{Intent, Session};
 use shoal_core::gc::GcConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceKind, KeyspaceLayout, KeyspaceRequest,
-    KeyspaceSpec, Operate, QuorumMode, Status,
+    ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceKind, KeyspaceLayout,
+    KeyspaceRequest, KeyspaceSpec, Operate, QuorumMode, Status,
 };
 use shoal_protocol::cluster::{LayoutChange, RoleChange};
-use shoal_protocol::conditional::{self, Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
+use shoal_protocol::conditional::{
+    self, Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::healing::{GcReport, RateOverride};
 use shoal_protocol::id::{KeyspaceId, NodeId, ReplicationClass};
@@ -50,7 +52,8 @@ impl Stage {
     /// Does the same as `new`, with these settings of tombstone GC.
     #[must_use]
     pub fn with_days(nodes_count: usize, tombstone_gc: GcConfig) -> Self {
-        let mut stage = Self(quiet_with(nodes_count, 0, |scenario| scenario.tombstone_gc = tombstone_gc));
+        let mut stage =
+            Self(quiet_with(nodes_count, 0, |scenario| scenario.tombstone_gc = tombstone_gc));
         stage.rest();
         stage
     }
@@ -71,7 +74,11 @@ impl Stage {
     /// Lets a node give its partitions away. It keeps running.
     pub fn let_leave(&mut self, node: usize) {
         self.0.scenario.leavers.push(node);
-        assert!(self.0.see_leavers_off() && self.0.wait_until_serving(), "{:?}", self.0.world.findings);
+        assert!(
+            self.0.see_leavers_off() && self.0.wait_until_serving(),
+            "{:?}",
+            self.0.world.findings
+        );
     }
 
     /// Moves the nodes into these zones.
@@ -101,7 +108,9 @@ impl Stage {
         let place = place(keyspace, key);
         let sim = &mut self.0;
         let is_done = (0..VISITS_MAX).any(|_| {
-            let Some((grant, (observed, _))) = sim.session().zip(sim.read(&place)) else { return false };
+            let Some((grant, (observed, _))) = sim.session().zip(sim.read(&place)) else {
+                return false;
+            };
             let intent = Intent {
                 place: &place,
                 spec: &USUAL,
@@ -111,8 +120,10 @@ impl Stage {
                 quorum: None,
                 level: None,
             };
-            let bound = Session::new(grant).bind(sim.now(), &intent).expect("the operation is valid");
-            (0..VISITS_MAX).any(|_| sim.write_bound(&bound) == Outcome::Acked) || panic!("no ack for {operation:?}")
+            let bound =
+                Session::new(grant).bind(sim.now(), &intent).expect("the operation is valid");
+            (0..VISITS_MAX).any(|_| sim.write_bound(&bound) == Outcome::Acked)
+                || panic!("no ack for {operation:?}")
         });
         assert!(is_done, "no node grants a session");
     }
@@ -122,13 +133,18 @@ impl Stage {
         let class = ReplicationClass::new(3, 1, 3);
         self.create_as(
             name,
-            KeyspaceSpec { class, kind: KeyspaceKind::merging(conflict), ..USUAL }.with_quorum(QuorumMode::Sloppy),
+            KeyspaceSpec { class, kind: KeyspaceKind::merging(conflict), ..USUAL }
+                .with_quorum(QuorumMode::Sloppy),
         )
     }
 
     pub fn create_as(&mut self, name: &str, spec: KeyspaceSpec) -> KeyspaceId {
         let name = KeyspaceName::new(name).expect("a name");
-        let response = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec, area: None }));
+        let response = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create {
+            name,
+            spec,
+            area: None,
+        }));
         let ClientResponse::Keyspace(info) = response else { panic!("{response:?} to a creation") };
         self.pause(5);
         info.id
@@ -149,7 +165,12 @@ impl Stage {
     }
 
     /// Writes the keys with these numbers through node 0.
-    pub fn write(&mut self, keyspace: KeyspaceId, keys: std::ops::Range<u32>, lives: Option<Duration>) {
+    pub fn write(
+        &mut self,
+        keyspace: KeyspaceId,
+        keys: std::ops::Range<u32>,
+        lives: Option<Duration>,
+    ) {
         for key in keys {
             self.demand(&self.0.write(&place(keyspace, key), lives));
         }
@@ -166,8 +187,14 @@ impl Stage {
         key: u32,
         operation: Operation,
     ) -> Result<(), RequestError> {
-        let operate =
-            Operate { place: place(keyspace, key), operation, context: None, w: None, quorum: None, level: None };
+        let operate = Operate {
+            place: place(keyspace, key),
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         self.response_to(node, &ClientRequest::Data(DataRequest::Operate(operate))).map(drop)
     }
 
@@ -175,7 +202,11 @@ impl Stage {
     ///
     /// # Errors
     /// The node's response to the last of several attempts.
-    pub fn send(&mut self, node: usize, request: DataRequest) -> Result<ClientResponse, RequestError> {
+    pub fn send(
+        &mut self,
+        node: usize,
+        request: DataRequest,
+    ) -> Result<ClientResponse, RequestError> {
         self.response_to(node, &ClientRequest::Data(request))
     }
 
@@ -199,7 +230,12 @@ impl Stage {
     ///
     /// # Errors
     /// The node's response to the last of several attempts.
-    pub fn write_through(&mut self, node: usize, keyspace: KeyspaceId, key: u32) -> Result<(), RequestError> {
+    pub fn write_through(
+        &mut self,
+        node: usize,
+        keyspace: KeyspaceId,
+        key: u32,
+    ) -> Result<(), RequestError> {
         self.response_to(node, &self.0.write(&place(keyspace, key), None)).map(drop)
     }
 
@@ -207,7 +243,13 @@ impl Stage {
     ///
     /// # Errors
     /// The node's response.
-    pub fn put(&mut self, node: usize, place: &Place, number: u32, skew_ms: i64) -> Result<(), RequestError> {
+    pub fn put(
+        &mut self,
+        node: usize,
+        place: &Place,
+        number: u32,
+        skew_ms: i64,
+    ) -> Result<(), RequestError> {
         self.0.put_blind(node, place, number, skew_ms)
     }
 
@@ -215,7 +257,12 @@ impl Stage {
     ///
     /// # Errors
     /// The node's response to the last of several attempts.
-    pub fn read_through(&mut self, node: usize, keyspace: KeyspaceId, key: u32) -> Result<Object, RequestError> {
+    pub fn read_through(
+        &mut self,
+        node: usize,
+        keyspace: KeyspaceId,
+        key: u32,
+    ) -> Result<Object, RequestError> {
         let get = Get { place: place(keyspace, key), r: None, min_ctx: None, level: None };
         let response = self.response_to(node, &ClientRequest::Data(DataRequest::Get(get)))?;
         let ClientResponse::Got(got) = response else { panic!("{response:?} to a read") };
@@ -226,7 +273,9 @@ impl Stage {
     pub fn watch(&mut self, keyspace: KeyspaceId, key: u32, cursor: Option<Bytes>) -> Changes {
         let watch = Watch::new(place(keyspace, key), cursor);
         let response = self.response_to(0, &ClientRequest::Data(DataRequest::Watch(watch)));
-        let Ok(ClientResponse::Changes(changes)) = response else { panic!("{response:?} to a watch") };
+        let Ok(ClientResponse::Changes(changes)) = response else {
+            panic!("{response:?} to a watch")
+        };
         changes
     }
 
@@ -238,7 +287,11 @@ impl Stage {
     /// Returns what `act` and the second after it cause: events of watchers, messages between nodes, and their bytes.
     pub fn traffic(&mut self, act: impl FnOnce(&mut Self)) -> [u64; 3] {
         let counts = |Self(Sim { world, .. }): &Self| {
-            [world.metrics.get("changes watched").copied().unwrap_or(0), world.work.messages, world.work.message_bytes]
+            [
+                world.metrics.get("changes watched").copied().unwrap_or(0),
+                world.work.messages,
+                world.work.message_bytes,
+            ]
         };
         let before = counts(self);
         act(self);
@@ -258,18 +311,29 @@ impl Stage {
         key: u32,
         change: Change,
     ) -> Result<conditional::Outcome, RequestError> {
-        let idempotency_key = IdempotencyKey { slot: self.0.world.dice.number(), stamp: Stamp::of(self.0.now().wall) };
+        let idempotency_key = IdempotencyKey {
+            slot: self.0.world.dice.number(),
+            stamp: Stamp::of(self.0.now().wall),
+        };
         let mut propose = |idempotency_key| {
-            let write = Some(Box::new(ConditionalWrite { change: change.clone(), fence: None, idempotency_key }));
+            let write = Some(Box::new(ConditionalWrite {
+                change: change.clone(),
+                fence: None,
+                idempotency_key,
+            }));
             let proposal = Proposal { place: place(keyspace, key), write, is_failover: false };
             self.response_to(node, &ClientRequest::Data(DataRequest::Propose(proposal)))
         };
         // Short days move the floor of stamps ahead of the clock.
         let response = match propose(idempotency_key) {
-            Err(RequestError::IdempotencyKeyRefused { idempotency_key }) => propose(idempotency_key),
+            Err(RequestError::IdempotencyKeyRefused { idempotency_key }) => {
+                propose(idempotency_key)
+            }
             result => result,
         }?;
-        let ClientResponse::Decided(outcome) = response else { panic!("{response:?} to a conditional write") };
+        let ClientResponse::Decided(outcome) = response else {
+            panic!("{response:?} to a conditional write")
+        };
         Ok(outcome)
     }
 
@@ -300,8 +364,11 @@ impl Stage {
         self.0.admin.forget_session();
         self.0.world.note_loss(node);
         let change = LayoutChange::Remove { node: self.0.world.id(node), accept_data_loss };
-        let response =
-            self.0.request(0, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(5));
+        let response = self.0.request(
+            0,
+            ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)),
+            Duration::from_secs(5),
+        );
         response.expect("node 0 runs").map(drop)
     }
 
@@ -318,7 +385,8 @@ impl Stage {
     /// # Errors
     /// The node's response to the last of several attempts.
     pub fn set_repair_rate(&mut self, node: usize, rate: RateOverride) -> Result<(), RequestError> {
-        self.response_to(node, &ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate))).map(drop)
+        self.response_to(node, &ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate)))
+            .map(drop)
     }
 
     /// Records the time of a backup through a node.
@@ -326,20 +394,26 @@ impl Stage {
     /// # Errors
     /// The node's response to the last of several attempts.
     pub fn record_backup(&mut self, node: usize, began_at: WallTime) -> Result<(), RequestError> {
-        self.response_to(node, &ClientRequest::Cluster(ClusterRequest::RecordBackup(began_at))).map(drop)
+        self.response_to(node, &ClientRequest::Cluster(ClusterRequest::RecordBackup(began_at)))
+            .map(drop)
     }
 
     /// Lists or changes storage quotas through a node.
     pub fn quotas(&mut self, node: usize, request: QuotaRequest) -> Vec<QuotaInfo> {
-        let response = self.response_to(node, &ClientRequest::Cluster(ClusterRequest::Quotas(request)));
-        let Ok(ClientResponse::Quotas(all)) = response else { panic!("{response:?} instead of quotas") };
+        let response =
+            self.response_to(node, &ClientRequest::Cluster(ClusterRequest::Quotas(request)));
+        let Ok(ClientResponse::Quotas(all)) = response else {
+            panic!("{response:?} instead of quotas")
+        };
         all
     }
 
     /// Asks a node for its status, as an operator does.
     pub fn status(&mut self, node: usize) -> Status {
         let response = self.response_to(node, &ClientRequest::Cluster(ClusterRequest::Status));
-        let Ok(ClientResponse::Status(status)) = response else { panic!("{response:?} instead of a status") };
+        let Ok(ClientResponse::Status(status)) = response else {
+            panic!("{response:?} instead of a status")
+        };
         *status
     }
 
@@ -386,7 +460,9 @@ impl Stage {
     /// Does the same as `rest`, in a cluster that has only the first `count` nodes.
     pub fn rest_of(&mut self, count: usize) {
         let until = self.0.world.now + Duration::from_secs(120);
-        while !(0..count).all(|node| self.0.world.status(node).is_some_and(|said| is_at_rest(&said, count))) {
+        while !(0..count)
+            .all(|node| self.0.world.status(node).is_some_and(|said| is_at_rest(&said, count)))
+        {
             assert!(self.0.world.now < until, "the cluster does not come to rest");
             self.0.run_for(Duration::from_millis(100));
         }
@@ -397,7 +473,11 @@ impl Stage {
     ///
     /// # Errors
     /// The node's response to the last of several attempts.
-    pub fn response_to(&mut self, node: usize, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
+    pub fn response_to(
+        &mut self,
+        node: usize,
+        request: &ClientRequest,
+    ) -> Result<ClientResponse, RequestError> {
         self.0.admin.forget_session();
         self.0.insist(node, request).expect("the node runs")
     }
@@ -416,13 +496,17 @@ impl Drop for Stage {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.0.world.check_copies();
-            assert_eq!(self.0.world.findings.iter().find(|finding| finding.contains("] redundancy:")), None);
+            assert_eq!(
+                self.0.world.findings.iter().find(|finding| finding.contains("] redundancy:")),
+                None
+            );
         }
     }
 }
 
 /// The settings of a keyspace with three replicas and majorities.
-pub const USUAL: KeyspaceSpec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings));
+pub const USUAL: KeyspaceSpec =
+    KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Siblings));
 /// The same for a consistent keyspace.
 pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec {
     kind: KeyspaceKind::Consistent,

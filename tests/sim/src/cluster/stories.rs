@@ -11,8 +11,8 @@ use shoal_protocol::client::QuorumMode;
 
 use super::faults::Talk;
 use super::story::Step::{
-    Add, Apart, CallsNothingAbsent, CannotWrite, Copy, Delete, Drain, EndCopy, Freeze, Hear, Hush, Leave, Off, On,
-    Pause, Restore, ServesOnce, Settle, Shows, ShowsIfAny, Together, Wipe, Write,
+    Add, Apart, CallsNothingAbsent, CannotWrite, Copy, Delete, Drain, EndCopy, Freeze, Hear, Hush,
+    Leave, Off, On, Pause, Restore, ServesOnce, Settle, Shows, ShowsIfAny, Together, Wipe, Write,
 };
 use super::story::Story;
 

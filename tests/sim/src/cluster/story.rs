@@ -156,7 +156,9 @@ impl Sim {
     /// Runs a story.
     pub(super) fn tell(&mut self, story: &Story) {
         self.admin.forget_session();
-        let Some(info) = self.demand_keyspace_of(0, self.scenario.keyspaces[0].1.class) else { return };
+        let Some(info) = self.demand_keyspace_of(0, self.scenario.keyspaces[0].1.class) else {
+            return;
+        };
         let place = Place { keyspace: info.id, collection: COLLECTION.into(), key: "story".into() };
         // Until then all nodes have heard of the keyspace.
         self.run_for(Duration::from_secs(5));
@@ -215,8 +217,12 @@ impl Sim {
                 let operation = Operation::AddSibling { value: Value::json(value) };
                 return self.demand_written(&telling.place, part(node), operation, None);
             }
-            Step::Delete(node) => return self.demand_change(&telling.place, part(node), Operation::Delete),
-            Step::Shows(node, values) => return self.demand_shown(&telling.place, part(node), values),
+            Step::Delete(node) => {
+                return self.demand_change(&telling.place, part(node), Operation::Delete);
+            }
+            Step::Shows(node, values) => {
+                return self.demand_shown(&telling.place, part(node), values);
+            }
             Step::ShowsIfAny(node, values) => {
                 let got = self.try_read(&telling.place, part(node));
                 if let Some(got) = got {
@@ -224,7 +230,9 @@ impl Sim {
                 }
                 return;
             }
-            Step::CallsNothingAbsent(node) => return self.check_not_called_absent(&telling.place, part(node)),
+            Step::CallsNothingAbsent(node) => {
+                return self.check_not_called_absent(&telling.place, part(node));
+            }
             Step::ServesOnce(node, seconds) => return self.check_serves_once(part(node), seconds),
             Step::Pause(seconds) => return self.run_for(Duration::from_secs(seconds)),
             Step::Settle => {
@@ -240,14 +248,20 @@ impl Sim {
     fn demand_leave(&mut self, via: usize, node: usize) {
         let id = self.world.id(node);
         let leaves = |known: &LayoutNode| {
-            known.node == id && known.role.as_ref().is_some_and(|role| role.state == NodeState::Leaving)
+            known.node == id
+                && known.role.as_ref().is_some_and(|role| role.state == NodeState::Leaving)
         };
         for _ in 0..TRIES_MAX {
             if self.let_leave(via, node) {
                 return;
             }
-            let layouts = self.request(via, ClientRequest::Cluster(ClusterRequest::Layouts), Duration::from_secs(1));
-            if matches!(layouts, Some(Ok(ClientResponse::Layouts(now))) if now.nodes.iter().any(leaves)) {
+            let layouts = self.request(
+                via,
+                ClientRequest::Cluster(ClusterRequest::Layouts),
+                Duration::from_secs(1),
+            );
+            if matches!(layouts, Some(Ok(ClientResponse::Layouts(now))) if now.nodes.iter().any(leaves))
+            {
                 return;
             }
             self.run_for(Duration::from_secs(1));
@@ -262,8 +276,21 @@ impl Sim {
         }
     }
 
-    fn demand_written(&mut self, place: &Place, node: usize, operation: Operation, context: Option<EncodedContext>) {
-        let operate = Operate { place: place.clone(), operation, context, w: None, quorum: None, level: None };
+    fn demand_written(
+        &mut self,
+        place: &Place,
+        node: usize,
+        operation: Operation,
+        context: Option<EncodedContext>,
+    ) {
+        let operate = Operate {
+            place: place.clone(),
+            operation,
+            context,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         let response = self.insist_long(node, &ClientRequest::Data(DataRequest::Operate(operate)));
         if !matches!(response, Some(ClientResponse::Written(_))) {
             self.world.find("story", format!("a write through node {node} fails"));
@@ -272,8 +299,19 @@ impl Sim {
 
     fn demand_refusal(&mut self, place: &Place, node: usize) {
         let operation = Operation::AddSibling { value: Value::json(NOT_ACKNOWLEDGED) };
-        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
-        let response = self.request(node, ClientRequest::Data(DataRequest::Operate(operate)), Duration::from_secs(2));
+        let operate = Operate {
+            place: place.clone(),
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
+        let response = self.request(
+            node,
+            ClientRequest::Data(DataRequest::Operate(operate)),
+            Duration::from_secs(2),
+        );
         if matches!(response, Some(Ok(_))) {
             self.world.find("story", format!("node {node} acknowledges a write: {response:?}"));
         }
@@ -299,7 +337,8 @@ impl Sim {
     /// Reads once; `None` after any error.
     fn try_read(&mut self, place: &Place, node: usize) -> Option<Got> {
         let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
-        match self.request(node, ClientRequest::Data(DataRequest::Get(get)), Duration::from_secs(1)) {
+        match self.request(node, ClientRequest::Data(DataRequest::Get(get)), Duration::from_secs(1))
+        {
             Some(Ok(ClientResponse::Got(got))) => Some(got),
             Some(_) | None => None,
         }
@@ -314,7 +353,8 @@ impl Sim {
         };
         let text = |value: &&str| Bytes::copy_from_slice(value.as_bytes());
         // The write that was not acknowledged may be there or not.
-        let shown: BTreeSet<Bytes> = shown.into_iter().filter(|value| *value != text(&NOT_ACKNOWLEDGED)).collect();
+        let shown: BTreeSet<Bytes> =
+            shown.into_iter().filter(|value| *value != text(&NOT_ACKNOWLEDGED)).collect();
         if shown != expected.iter().map(text).collect() {
             self.world.find("story", format!("the key shows {shown:?}, not {expected:?}"));
         }
@@ -338,7 +378,10 @@ impl Sim {
         let Some(copy) = self.world.duplicate_of(node) else { return };
         for _ in 0..seconds * 100 {
             self.run_for(Duration::from_millis(10));
-            if [node, copy].iter().all(|one| self.world.status(*one).is_some_and(|status| status.serving.is_ok())) {
+            if [node, copy]
+                .iter()
+                .all(|one| self.world.status(*one).is_some_and(|status| status.serving.is_ok()))
+            {
                 return self.world.find("story", format!("both processes of node {node} serve"));
             }
         }

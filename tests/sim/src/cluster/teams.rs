@@ -13,8 +13,8 @@ use serde_json::json;
 use shoal_core::node::Principal;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    AccessRequest, ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, KeyspaceSpec, Operate,
-    SessionGrant,
+    AccessRequest, ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout,
+    KeyspaceSpec, Operate, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::group::{GroupChange, GroupRequest, GroupResponse, InvitationSecret, Nonce};
@@ -61,8 +61,11 @@ impl Teams {
     fn new(mut sim: Sim, revoke_within: Option<Duration>) -> Self {
         assert!(sim.wait_until_serving());
         let collections = |spec| KeyspaceSpec { layout: KeyspaceLayout::Collection, ..spec };
-        let keyspaces =
-            [("app", collections(USUAL)), ("stock", collections(CONSISTENT)), (ACCESS_KEYSPACE, CONSISTENT)];
+        let keyspaces = [
+            ("app", collections(USUAL)),
+            ("stock", collections(CONSISTENT)),
+            (ACCESS_KEYSPACE, CONSISTENT),
+        ];
         let [app, stock, access] = keyspaces.map(|(name, spec)| {
             let name = KeyspaceName::new(name).expect("a name");
             (0..100).find_map(|_| sim.make(&name, spec)).expect("the keyspace is created").id
@@ -86,17 +89,21 @@ impl Teams {
             },
         });
         let policy = Arc::new(Policy::from_json(&file.to_string()).expect("the policy is valid"));
-        let applied = sim.insist(0, &ClientRequest::Access(AccessRequest::SetPolicy(policy.to_json().into())));
+        let applied = sim
+            .insist(0, &ClientRequest::Access(AccessRequest::SetPolicy(policy.to_json().into())));
         assert!(matches!(applied, Some(Ok(_))), "{applied:?}");
         sim.run_for(Duration::from_secs(3));
 
         for user in ADA..OPERATOR {
             // Two users claim the same address.
             let claims = json!({ "sub": user.to_string(), "email": "bob@example.com", "email_verified": user == BOB });
-            let principal = Principal::of_claims(&policy, "main", claims.as_object().expect("an object"));
+            let principal =
+                Principal::of_claims(&policy, "main", claims.as_object().expect("an object"));
             sim.world.principals.insert(user, Arc::new(principal.expect("the claims are valid")));
         }
-        let sessions = (0..=OPERATOR).map(|user| sim.world.grant_session(user, 0).expect("node 0 serves")).collect();
+        let sessions = (0..=OPERATOR)
+            .map(|user| sim.world.grant_session(user, 0).expect("node 0 serves"))
+            .collect();
         Self { sim, app, stock, access, sessions, responses: BTreeMap::new(), last_number: 0 }
     }
 
@@ -115,10 +122,21 @@ impl Teams {
         self.send_within(user, node, request, DEADLINE)
     }
 
-    fn send_within(&mut self, user: usize, node: usize, request: ClientRequest, deadline: Duration) -> u64 {
+    fn send_within(
+        &mut self,
+        user: usize,
+        node: usize,
+        request: ClientRequest,
+        deadline: Duration,
+    ) -> u64 {
         self.last_number += 1;
         let call = Box::new(ClientCall { deadline_ms: deadline.as_millis() as u32, request });
-        self.sim.world.send_request(user, node, self.last_number, ClientMessage::Call(self.sessions[user], call));
+        self.sim.world.send_request(
+            user,
+            node,
+            self.last_number,
+            ClientMessage::Call(self.sessions[user], call),
+        );
         self.last_number
     }
 
@@ -143,7 +161,12 @@ impl Teams {
     }
 
     /// Sends a request about groups to one node after the other, until it succeeds.
-    pub fn demand(&mut self, user: usize, first_node: usize, request: &ClientRequest) -> GroupResponse {
+    pub fn demand(
+        &mut self,
+        user: usize,
+        first_node: usize,
+        request: &ClientRequest,
+    ) -> GroupResponse {
         for node in first_node..first_node + 100 {
             match self.call(user, node % 3, request.clone()) {
                 Ok(ClientResponse::Group(response)) => return *response,
@@ -179,7 +202,11 @@ impl Teams {
     /// Returns a key of a project; with an empty key, its collection.
     #[must_use]
     pub fn place(&self, group: GroupId, key: &str) -> Place {
-        Place { keyspace: self.app, collection: format!("project:{group}").into(), key: key.to_owned().into() }
+        Place {
+            keyspace: self.app,
+            collection: format!("project:{group}").into(),
+            key: key.to_owned().into(),
+        }
     }
 
     fn run_until(&mut self, end: Instant, awaited: Option<u64>) {
@@ -187,8 +214,10 @@ impl Teams {
             && let Some(outside) = self.sim.world.next(end)
         {
             if let Outside::Response { client: ADA.., attempt, outcome } = outside {
-                self.responses
-                    .insert(attempt, if let Outcome::Response(response) = *outcome { response } else { Err(LOST) });
+                self.responses.insert(
+                    attempt,
+                    if let Outcome::Response(response) = *outcome { response } else { Err(LOST) },
+                );
             } else {
                 self.sim.happen(outside);
             }
@@ -213,7 +242,12 @@ pub fn change(group: GroupId, change: GroupChange) -> ClientRequest {
 
 #[must_use]
 pub fn invitation(secret: InvitationSecret, role: &str) -> GroupChange {
-    GroupChange::Invite { invitation: secret.id(), role: role.into(), email: None, expires_in_s: 3_600 }
+    GroupChange::Invite {
+        invitation: secret.id(),
+        role: role.into(),
+        email: None,
+        expires_in_s: 3_600,
+    }
 }
 
 /// Returns a read that a node can serve alone, so that only the check of the group needs other nodes.
@@ -224,7 +258,14 @@ pub const fn local_get(place: Place) -> Get {
 
 #[must_use]
 pub fn addition(place: Place) -> Operate {
-    Operate { place, operation: Operation::CounterAdd { by: 1 }, context: None, w: None, quorum: None, level: None }
+    Operate {
+        place,
+        operation: Operation::CounterAdd { by: 1 },
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+    }
 }
 
 #[must_use]

@@ -64,7 +64,8 @@ impl Scenario {
         if let Some(area) = &mut scenario.area {
             area.is_confined = dice.percent(30);
         } else if scenario.hosts() > 3 && dice.percent(30) {
-            scenario.keyspaces[1].1.class = ReplicationClass { is_spread: true, ..ReplicationClass::new(5, 0, 0) };
+            scenario.keyspaces[1].1.class =
+                ReplicationClass { is_spread: true, ..ReplicationClass::new(5, 0, 0) };
         }
         scenario.rots &= !options.days;
         if scenario.rots {
@@ -94,8 +95,13 @@ impl Sim {
     pub(super) fn transact(&mut self, has_days: bool) {
         let log = TransactionLog::new(|key| {
             let space = &self.history.spaces[key % 2];
-            let collection = if space.spec.layout == KeyspaceLayout::Key { &[] } else { COLLECTION };
-            Place { keyspace: space.id, collection: collection.into(), key: format!("{MARKER}-{key}").into() }
+            let collection =
+                if space.spec.layout == KeyspaceLayout::Key { &[] } else { COLLECTION };
+            Place {
+                keyspace: space.id,
+                collection: collection.into(),
+                key: format!("{MARKER}-{key}").into(),
+            }
         });
         let mut clients = TransactingClients { sim: self, log, in_flight: BTreeMap::new() };
         clients.work(has_days);
@@ -114,7 +120,12 @@ impl Sim {
 
     /// Returns the newest state that an owner of a key stores; `None` unless all respond in time. No proposer learns of it.
     pub(super) fn newest_state(&mut self, place: &Place, wait: Duration) -> Option<Versioned> {
-        let probes: Vec<_> = self.world.owners(place).into_iter().map(|node| self.world.probe(node, place)).collect();
+        let probes: Vec<_> = self
+            .world
+            .owners(place)
+            .into_iter()
+            .map(|node| self.world.probe(node, place))
+            .collect();
         self.run_for(wait);
         let states = probes.into_iter().map(|probe| {
             let PeerResponse::State { object, .. } = self.world.probed(probe)? else { return None };
@@ -157,7 +168,8 @@ impl TransactingClients<'_> {
     fn burst(&mut self) {
         let Scenario { network, storage, ref regions, .. } = self.sim.scenario;
         let step_us = network.delay_us.1 + storage.write_us.1 + storage.done_us.1;
-        let gap_us_max = if regions.is_empty() { (4 * step_us).min(GAP_US_MAX) } else { GAP_US_MAX };
+        let gap_us_max =
+            if regions.is_empty() { (4 * step_us).min(GAP_US_MAX) } else { GAP_US_MAX };
         for _ in 0..BURST_CALLS_COUNT {
             let world = &mut self.sim.world;
             let call = self.log.draw(&mut world.dice, client_clock(world.now, 0));
@@ -191,7 +203,8 @@ impl TransactingClients<'_> {
 
     /// Damages the rows of one owner, sends a burst, and waits for the scrub.
     fn burst_with_flipped_bits(&mut self) {
-        let states = self.log.places.iter().filter_map(|place| self.sim.newest_state(place, PROBE_WAIT));
+        let states =
+            self.log.places.iter().filter_map(|place| self.sim.newest_state(place, PROBE_WAIT));
         let objects: Vec<Object> = states.map(|state| state.object()).collect();
         let owners = self.sim.world.owners(&self.log.places[0]);
         let node = self.sim.world.dice.pick(&owners);
@@ -199,7 +212,9 @@ impl TransactingClients<'_> {
         if self.sim.wait_until_serving() && rotten_count > 0 {
             self.sim.world.count("bits flipped");
             self.burst();
-            self.receive_for(Duration::from_secs(self.sim.scenario.scrub_period_s as u64) + HEAL_MAX);
+            self.receive_for(
+                Duration::from_secs(self.sim.scenario.scrub_period_s as u64) + HEAL_MAX,
+            );
         }
     }
 
@@ -228,7 +243,8 @@ impl TransactingClients<'_> {
 
     /// Waits until no key has an intent or an open record. Returns whether that happens.
     fn await_recovery(&mut self) -> bool {
-        let until = self.sim.world.now.max(self.sim.world.repair_deadline) + 3 * ANTI_ENTROPY_PERIOD;
+        let until =
+            self.sim.world.now.max(self.sim.world.repair_deadline) + 3 * ANTI_ENTROPY_PERIOD;
         for place in &self.log.places {
             loop {
                 let state = self.sim.newest_state(place, PROBE_WAIT);
@@ -236,7 +252,10 @@ impl TransactingClients<'_> {
                     break;
                 }
                 if self.sim.world.now > until {
-                    self.sim.world.find("recovery", format!("long after the faults stopped, {place:?} is {state:?}"));
+                    self.sim.world.find(
+                        "recovery",
+                        format!("long after the faults stopped, {place:?} is {state:?}"),
+                    );
                     return false;
                 }
                 self.sim.world.count("waits for recovery");
@@ -248,7 +267,9 @@ impl TransactingClients<'_> {
 
     fn demand(&mut self, actions: &ActionList) {
         if !self.succeeds(actions, TRIES_MAX) {
-            self.sim.world.find("progress", format!("{actions:?} fails, long after the faults stopped"));
+            self.sim
+                .world
+                .find("progress", format!("{actions:?} fails, long after the faults stopped"));
         }
     }
 
@@ -272,15 +293,25 @@ impl TransactingClients<'_> {
             && let Some(grant) = self.sim.world.grant_session(self.sim.scenario.clients, node)
         {
             let dice = &mut self.sim.world.dice;
-            let deadline = if self.sim.is_stormy && dice.percent(20) { dice.millis((5, 1_000)) } else { DEADLINE };
-            let message = ClientCall { deadline_ms: deadline.as_millis() as u32, request: self.log.attempt(call) };
-            self.in_flight.insert(self.sim.send(node, ClientMessage::Call(grant, Box::new(message))), call);
+            let deadline = if self.sim.is_stormy && dice.percent(20) {
+                dice.millis((5, 1_000))
+            } else {
+                DEADLINE
+            };
+            let message = ClientCall {
+                deadline_ms: deadline.as_millis() as u32,
+                request: self.log.attempt(call),
+            };
+            self.in_flight
+                .insert(self.sim.send(node, ClientMessage::Call(grant, Box::new(message))), call);
         }
     }
 
     /// Draws a node. If the keys are confined, only a few attempts during the faults may go to one that refuses them.
     fn coordinator(&mut self) -> Option<usize> {
-        if self.sim.scenario.is_confined() && (!self.sim.is_stormy || self.sim.world.dice.percent(80)) {
+        if self.sim.scenario.is_confined()
+            && (!self.sim.is_stormy || self.sim.world.dice.percent(80))
+        {
             let mut owners = self.sim.world.owners(&self.log.places[0]);
             owners.retain(|node| self.sim.world.is_running(*node));
             return (!owners.is_empty()).then(|| self.sim.world.dice.pick(&owners));
@@ -304,7 +335,9 @@ impl TransactingClients<'_> {
                 let Some(call) = self.in_flight.remove(&attempt) else { continue };
                 let response = match outcome {
                     Outcome::Response(response) => response,
-                    Outcome::NotSent => Err(RequestError::Unavailable { replied: 0, needed: 1, region: None }),
+                    Outcome::NotSent => {
+                        Err(RequestError::Unavailable { replied: 0, needed: 1, region: None })
+                    }
                     Outcome::Lost | Outcome::Welcome(_) => continue,
                 };
                 if let Err(error) = &response {

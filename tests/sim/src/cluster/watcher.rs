@@ -172,7 +172,10 @@ impl Sim {
                 let seen = watcher.seen.get(&key.place.key).cloned().unwrap_or_default();
                 let is_gone = seen.is_vacant() && object.is_vacant();
                 if !is_gone && seen != *object {
-                    missed.push(format!("{:?} is {object:?}, and a watcher saw {seen:?} last", key.place));
+                    missed.push(format!(
+                        "{:?} is {object:?}, and a watcher saw {seen:?} last",
+                        key.place
+                    ));
                 }
             }
         }

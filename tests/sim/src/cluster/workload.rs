@@ -17,7 +17,12 @@ pub(super) enum Look {
 }
 
 /// Draws an operation that fits the key's kind. `seen` is the client's last reading of the key.
-pub(super) fn draw(dice: &mut Dice, history: &mut History, key: usize, seen: Option<&View>) -> (Operation, Look) {
+pub(super) fn draw(
+    dice: &mut Dice,
+    history: &mut History,
+    key: usize,
+    seen: Option<&View>,
+) -> (Operation, Look) {
     let lww = history.space_of(key).spec.conflict() == Conflict::Lww;
     match history.keys[key].kind {
         KeyKind::Register => register(dice, history, lww),
@@ -58,7 +63,8 @@ fn flag(dice: &mut Dice) -> (Operation, Look) {
 }
 
 fn set(dice: &mut Dice) -> (Operation, Look) {
-    let element = dice.pick(&[Element::Int(1), Element::Int(2), Element::Int(3)].each_ref()).clone();
+    let element =
+        dice.pick(&[Element::Int(1), Element::Int(2), Element::Int(3)].each_ref()).clone();
     match dice.index(12) {
         0 => (Operation::Delete, Look::Seen),
         1 => (Operation::SetClear, Look::Seen),
@@ -85,7 +91,11 @@ fn map(dice: &mut Dice, history: &mut History, lww: bool) -> (Operation, Look) {
         "counter" => counter(dice),
         _ => {
             let (inner, look) = if dice.percent(50) { set(dice) } else { counter(dice) };
-            let field = if matches!(inner, Operation::CounterAdd { .. } | Operation::CounterReset) { "n" } else { "s" };
+            let field = if matches!(inner, Operation::CounterAdd { .. } | Operation::CounterReset) {
+                "n"
+            } else {
+                "s"
+            };
             (Operation::MapUpdate { field: field.into(), operation: Box::new(inner) }, look)
         }
     };

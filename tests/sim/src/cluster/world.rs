@@ -338,7 +338,10 @@ impl World {
     /// Returns a node's status; `None` if it does not run.
     #[must_use]
     pub fn status(&self, node: usize) -> Option<Status> {
-        self.hosts[node].process.as_ref().map(|process| process.node.status(self.clock(node).instant))
+        self.hosts[node]
+            .process
+            .as_ref()
+            .map(|process| process.node.status(self.clock(node).instant))
     }
 
     /// Returns whether a node loses its disk in this history. Writes that fewer than W replicas acknowledged
@@ -361,7 +364,13 @@ impl World {
     }
 
     /// Adds an event of a node or client to the trace, at the present time.
-    pub(super) fn trace_event(&mut self, endpoint: usize, kind: &str, bytes: &[u8], text: impl FnOnce() -> String) {
+    pub(super) fn trace_event(
+        &mut self,
+        endpoint: usize,
+        kind: &str,
+        bytes: &[u8],
+        text: impl FnOnce() -> String,
+    ) {
         // Under load, hashing all messages would take a third of the time.
         let bytes = if self.profile.is_loaded { &[] } else { bytes };
         self.trace.note(TraceEvent { at: self.now, endpoint, kind, bytes }, text);
@@ -370,7 +379,9 @@ impl World {
     /// Returns until when an event has to wait, if its process is suspended.
     fn waits_for(&self, event: &Event) -> Option<Instant> {
         let node = match event {
-            Event::Tick { node, .. } | Event::Gone { node, .. } | Event::Storage { node, .. } => *node,
+            Event::Tick { node, .. } | Event::Gone { node, .. } | Event::Storage { node, .. } => {
+                *node
+            }
             Event::Mail { node, .. } | Event::Iterate { node, .. } => *node,
             Event::Pulse { pair: (node, _) } | Event::Gossip { to: node, .. } => *node,
             Event::Peer(parcel) => parcel.to,
@@ -404,7 +415,9 @@ impl World {
                     self.feed(node, *input);
                 }
             }
-            Event::Gone { node, boot, client, session } => self.hang_up(node, boot, client, session),
+            Event::Gone { node, boot, client, session } => {
+                self.hang_up(node, boot, client, session)
+            }
             Event::Storage { node, boot, cell, step } => {
                 if self.hosts[node].running() == Some(boot) {
                     self.storage_step(node, cell, step);
@@ -433,7 +446,10 @@ impl World {
     }
 
     fn perform(&mut self, node: usize, effects: Vec<Effect>) {
-        if let Some(earlier) = self.hosts[node].process.as_mut().and_then(|process| process.event_loop.effects.as_mut())
+        if let Some(earlier) = self.hosts[node]
+            .process
+            .as_mut()
+            .and_then(|process| process.event_loop.effects.as_mut())
         {
             return earlier.extend(effects);
         }
@@ -444,7 +460,9 @@ impl World {
                     self.respond_to_client(node, connection, request, result);
                 }
                 Effect::Call { to, request, call } => self.send_call(node, to, request, call),
-                Effect::RespondToPeer { link, request, response } => self.send_response(node, link, request, response),
+                Effect::RespondToPeer { link, request, response } => {
+                    self.send_response(node, link, request, response)
+                }
                 Effect::Gossip { to, parcel } => self.send_gossip(node, to, parcel),
                 // Here every machine dials every other one, and requests are not traced.
                 Effect::Learn { .. } | Effect::Traced(_) | Effect::DropPeerCall { .. } => {}
@@ -500,7 +518,9 @@ impl World {
     /// which `from` is connected.
     fn machine_of(&self, from: usize, id: NodeId) -> Option<usize> {
         let all = || (0..self.hosts.len()).filter(|node| self.hosts[*node].config.node == id);
-        all().find(|to| self.network.connections.contains_key(&(from, *to))).or_else(|| all().next())
+        all()
+            .find(|to| self.network.connections.contains_key(&(from, *to)))
+            .or_else(|| all().next())
     }
 }
 

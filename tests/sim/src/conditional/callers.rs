@@ -57,7 +57,15 @@ impl Callers {
         };
         let callers = (0..dice.between(2, 6)).map(|_| caller(dice)).collect();
         let (calls, attempts) = Default::default();
-        Self { calls, keyspace, callers, attempts, attempts_count: 0, patience_ms, last_reads: None }
+        Self {
+            calls,
+            keyspace,
+            callers,
+            attempts,
+            attempts_count: 0,
+            patience_ms,
+            last_reads: None,
+        }
     }
 
     /// Lets the callers read every key until they get a response, and then stop.
@@ -67,8 +75,9 @@ impl Callers {
 
     /// Returns when `due` must be called next; `None` if the callers have stopped.
     pub(crate) fn next_wake(&self) -> Option<Instant> {
-        let has_work =
-            |caller: &&Caller| caller.open.is_some() || self.last_reads.as_ref().is_none_or(|keys| !keys.is_empty());
+        let has_work = |caller: &&Caller| {
+            caller.open.is_some() || self.last_reads.as_ref().is_none_or(|keys| !keys.is_empty())
+        };
         self.callers.iter().filter(has_work).map(|caller| caller.wake).min()
     }
 
@@ -94,7 +103,10 @@ impl Callers {
             caller.wake = now.instant + dice.millis(self.patience_ms);
             self.attempts_count += 1;
             self.attempts.insert(self.attempts_count, (index, open.number));
-            due.push((self.attempts_count, Proposal { is_failover: dice.percent(50), ..open.proposal.clone() }));
+            due.push((
+                self.attempts_count,
+                Proposal { is_failover: dice.percent(50), ..open.proposal.clone() },
+            ));
         }
         due
     }
@@ -146,11 +158,16 @@ impl Callers {
         };
 
         let caller = &mut self.callers[index];
-        caller.stamp = caller.stamp.next(WallTime(now.wall.0.saturating_add_signed(caller.skew_ms)));
+        caller.stamp =
+            caller.stamp.next(WallTime(now.wall.0.saturating_add_signed(caller.skew_ms)));
         let idempotency_key = IdempotencyKey { slot: index as u64, stamp: caller.stamp };
-        let place =
-            Place { keyspace: self.keyspace, collection: Bytes::new(), key: format!("key-{}", number.key).into() };
-        let write = change.map(|change| Box::new(ConditionalWrite { change, fence, idempotency_key }));
+        let place = Place {
+            keyspace: self.keyspace,
+            collection: Bytes::new(),
+            key: format!("key-{}", number.key).into(),
+        };
+        let write =
+            change.map(|change| Box::new(ConditionalWrite { change, fence, idempotency_key }));
         Some(OpenCall {
             number,
             proposal: Proposal { place, write, is_failover: false },

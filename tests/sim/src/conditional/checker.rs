@@ -55,15 +55,18 @@ struct Inferred {
 /// If there are more than `CALLS_COUNT_MAX`.
 pub(crate) fn is_linearizable(calls: &[Call]) -> bool {
     assert!(calls.len() <= CALLS_COUNT_MAX);
-    let matters =
-        |call: &&Call| call.response.map_or(call.change.is_some(), |(_, response)| response != Response::Refused);
+    let matters = |call: &&Call| {
+        call.response.map_or(call.change.is_some(), |(_, response)| response != Response::Refused)
+    };
     let calls: Vec<&Call> = calls.iter().filter(matters).collect();
 
     let mut visited = BTreeSet::new();
     let mut open = vec![(0_u128, State::default())];
     while let Some((done, state)) = open.pop() {
         let left = || calls.iter().enumerate().filter(|(at, _)| done & 1 << at == 0);
-        let Some(first_end) = left().filter_map(|(_, call)| Some(call.response?.0)).min() else { return true };
+        let Some(first_end) = left().filter_map(|(_, call)| Some(call.response?.0)).min() else {
+            return true;
+        };
 
         let next_calls = left().filter(|(_, call)| call.began <= first_end);
         let steps = next_calls.filter_map(|(at, call)| Some((done | 1 << at, state.after(call)?)));
@@ -88,8 +91,9 @@ impl State {
         match (call.response.map(|(_, response)| response), &call.change) {
             (Some(Response::Shown(value, fence)), None) => {
                 self.learn(value.map(|(_, version)| version), fence)?;
-                (self.number == value.map(|(number, _)| number) && self.lease.is_some() == fence.is_some())
-                    .then_some(self)
+                (self.number == value.map(|(number, _)| number)
+                    && self.lease.is_some() == fence.is_some())
+                .then_some(self)
             }
             (Some(Response::Decided(Err(unmet))), Some(change)) => {
                 let version = if let Unmet::Exists { version }
@@ -100,17 +104,23 @@ impl State {
                 } else {
                     None
                 };
-                self.learn(version, if let Unmet::Held { fence, .. } = unmet { Some(fence) } else { None })?;
+                self.learn(
+                    version,
+                    if let Unmet::Held { fence, .. } = unmet { Some(fence) } else { None },
+                )?;
                 (self.refusal(change, call.fence) == Some(unmet)).then_some(self)
             }
             (Some(Response::Decided(Ok(done))), Some(change)) => {
-                let next = self.changed(call, change, Inferred { least: done.version, is_exact: true })?;
+                let next =
+                    self.changed(call, change, Inferred { least: done.version, is_exact: true })?;
                 let sum = next.number.filter(|_| matches!(change, Change::Add { .. }));
                 (done.version > self.version.least && done.number == sum).then_some(next)
             }
-            (None, Some(change)) => {
-                self.changed(call, change, Inferred { least: Version(self.version.least.0 + 1), is_exact: false })
-            }
+            (None, Some(change)) => self.changed(
+                call,
+                change,
+                Inferred { least: Version(self.version.least.0 + 1), is_exact: false },
+            ),
             _ => None,
         }
     }
@@ -127,7 +137,9 @@ impl State {
         let check = |condition| match (condition, self.number) {
             (Condition::Absent, Some(_)) => Some(Unmet::Exists { version }),
             (Condition::Present | Condition::Version(_), None) => Some(Unmet::Absent),
-            (Condition::Version(wanted), Some(_)) if !self.version.is(wanted) => Some(Unmet::Changed { version }),
+            (Condition::Version(wanted), Some(_)) if !self.version.is(wanted) => {
+                Some(Unmet::Changed { version })
+            }
             _ => None,
         };
 
@@ -140,17 +152,23 @@ impl State {
             | Change::Delete { condition }
             | Change::Patch { filter: None, condition, .. } => check(condition),
             Change::Patch { filter: Some(ref filter), condition, .. } => {
-                let unmatched = (number < only_number(filter.as_bytes())).then_some(Unmet::Unmatched { version });
+                let unmatched = (number < only_number(filter.as_bytes()))
+                    .then_some(Unmet::Unmatched { version });
                 check(condition).or(check(Condition::Present)).or(unmatched)
             }
             Change::Add { by, least: Some(least), .. } if by < 0 && number + by < least => {
                 Some(Unmet::TooLittle { number })
             }
-            Change::Add { by, most: Some(most), .. } if by > 0 && number + by > most => Some(Unmet::TooMuch { number }),
-            Change::Add { .. } | Change::Refence { .. } | Change::Group(_) | Change::Step(_) => None,
-            Change::Acquire { lease_ms, .. } => {
-                self.lease.map(|(fence, _)| Unmet::Held { fence: fence.least, lease_ms }).or(check(Condition::Absent))
+            Change::Add { by, most: Some(most), .. } if by > 0 && number + by > most => {
+                Some(Unmet::TooMuch { number })
             }
+            Change::Add { .. } | Change::Refence { .. } | Change::Group(_) | Change::Step(_) => {
+                None
+            }
+            Change::Acquire { lease_ms, .. } => self
+                .lease
+                .map(|(fence, _)| Unmet::Held { fence: fence.least, lease_ms })
+                .or(check(Condition::Absent)),
             Change::Renew { fence } | Change::Release { fence } => {
                 self.lease.is_none_or(|(held, _)| !held.is(fence)).then_some(Unmet::NotHeld)
             }
@@ -161,15 +179,24 @@ impl State {
     fn changed(self, call: &Call, change: &Change, version: Inferred) -> Option<Self> {
         let lease_end = call.began + u64::from(LEASE_MS) * 1_000;
         let (number, lease) = match change {
-            Change::Put { value, .. } | Change::Patch { patch: value, .. } => (Some(number_in(value)), None),
+            Change::Put { value, .. } | Change::Patch { patch: value, .. } => {
+                (Some(number_in(value)), None)
+            }
             Change::Delete { .. } | Change::Release { .. } => (None, None),
             Change::Add { by, .. } => (Some(self.number.unwrap_or(0) + by), None),
             Change::Acquire { value, .. } => (Some(number_in(value)), Some((version, lease_end))),
             Change::Group(_) | Change::Step(_) => return None,
             Change::Refence { .. } => (self.number, self.lease),
-            Change::Renew { .. } => (self.number, self.lease.map(|(fence, until)| (fence, until.max(lease_end)))),
+            Change::Renew { .. } => {
+                (self.number, self.lease.map(|(fence, until)| (fence, until.max(lease_end))))
+            }
         };
-        let next = Self { number, version, lease, greatest_fence: call.fence.unwrap_or(self.greatest_fence) };
+        let next = Self {
+            number,
+            version,
+            lease,
+            greatest_fence: call.fence.unwrap_or(self.greatest_fence),
+        };
         self.refusal(change, call.fence).is_none().then_some(next)
     }
 }
@@ -207,7 +234,8 @@ mod tests {
     use super::*;
 
     fn write(began: u64, ended: u64, change: Change, version: u64) -> Call {
-        let response = Some((ended, Response::Decided(Ok(Done { version: Version(version), number: None }))));
+        let response =
+            Some((ended, Response::Decided(Ok(Done { version: Version(version), number: None }))));
         Call { began, change: Some(change), fence: None, response }
     }
 
@@ -216,7 +244,8 @@ mod tests {
     }
 
     fn read(began: u64, shown: Option<(i64, u64)>) -> Call {
-        let response = Response::Shown(shown.map(|(number, version)| (number, Version(version))), None);
+        let response =
+            Response::Shown(shown.map(|(number, version)| (number, Version(version))), None);
         Call { began, change: None, fence: None, response: Some((began + 1, response)) }
     }
 
@@ -240,7 +269,10 @@ mod tests {
 
     #[test]
     fn a_write_without_a_response_happens_at_most_once_and_a_refused_one_never() {
-        let add = Call { response: None, ..write(0, 0, Change::Add { by: 1, least: None, most: None }, 0) };
+        let add = Call {
+            response: None,
+            ..write(0, 0, Change::Add { by: 1, least: None, most: None }, 0)
+        };
         let refused = Call { response: Some((1, Response::Refused)), ..add.clone() };
 
         assert!(is_linearizable(&[add.clone(), read(2, None), read(4, Some((1, 9)))]));
@@ -251,7 +283,12 @@ mod tests {
     #[test]
     fn a_lease_does_not_end_before_its_time() {
         let acquire = |began, version| {
-            write(began, began + 1, Change::Acquire { value: Value::json("1"), lease_ms: LEASE_MS }, version)
+            write(
+                began,
+                began + 1,
+                Change::Acquire { value: Value::json("1"), lease_ms: LEASE_MS },
+                version,
+            )
         };
         let end = u64::from(LEASE_MS) * 1_000;
 

@@ -49,25 +49,40 @@ impl Calls {
         }
 
         let value = Value::json(format!(r#"{{"n":{}}}"#, self.keys[key].len()));
-        let conditions = [Condition::Always, Condition::Absent, Condition::Present, Condition::Version(seen)];
-        let condition = if dice.percent(40) { Condition::Version(seen) } else { dice.pick(&conditions) };
+        let conditions =
+            [Condition::Always, Condition::Absent, Condition::Present, Condition::Version(seen)];
+        let condition =
+            if dice.percent(40) { Condition::Version(seen) } else { dice.pick(&conditions) };
         let change = match (purpose, dice.index(10)) {
             (Purpose::Register, 0..=4) => Change::Put { value, condition },
-            (Purpose::Register, 5) => Change::Patch { patch: value, filter: None, condition, parents: None },
+            (Purpose::Register, 5) => {
+                Change::Patch { patch: value, filter: None, condition, parents: None }
+            }
             (Purpose::Register, 6..=7) => {
                 let least = self.keys[key].len().saturating_sub(dice.pick(&[0, 6]));
                 let filter = format!(r#"{{"n":{{"ge":{least}}}}}"#);
-                Change::Patch { patch: value, filter: Some(filter), condition: Condition::Always, parents: None }
+                Change::Patch {
+                    patch: value,
+                    filter: Some(filter),
+                    condition: Condition::Always,
+                    parents: None,
+                }
             }
             (Purpose::Register, _) => Change::Delete { condition },
-            (Purpose::Stock, _) => Change::Add { by: dice.pick(&[-3, -1, 2, 4]), least: Some(0), most: Some(9) },
+            (Purpose::Stock, _) => {
+                Change::Add { by: dice.pick(&[-3, -1, 2, 4]), least: Some(0), most: Some(9) }
+            }
             (Purpose::Lock, 0..=3) => Change::Acquire { value, lease_ms: LEASE_MS },
             (Purpose::Lock, 4..=8) => Change::Renew { fence: seen },
             (Purpose::Lock, _) => Change::Release { fence: seen },
         };
         let is_fenced = purpose == Purpose::Register && dice.percent(20);
         let fence = is_fenced.then(|| Version(self.keys[key].len() as u64 + dice.below(20)));
-        let wrong = self.keys[key].iter().rev().find_map(|call| call.fence).filter(|_| is_fenced && dice.percent(20));
+        let wrong = self.keys[key]
+            .iter()
+            .rev()
+            .find_map(|call| call.fence)
+            .filter(|_| is_fenced && dice.percent(20));
         let change = wrong.map_or(change, |wrong| Change::Refence { wrong });
         self.push(key, Call { began: now, change: Some(change), fence, response: None })
     }
@@ -83,9 +98,10 @@ impl Calls {
 
         let shown = match (response, &call.change) {
             (Response::Shown(value, fence), _) => fence.or(value.map(|(_, version)| version)),
-            (Response::Decided(Ok(done)), Some(Change::Put { .. } | Change::Patch { .. } | Change::Acquire { .. })) => {
-                Some(done.version)
-            }
+            (
+                Response::Decided(Ok(done)),
+                Some(Change::Put { .. } | Change::Patch { .. } | Change::Acquire { .. }),
+            ) => Some(done.version),
             (Response::Decided(Err(Unmet::Held { fence, .. })), _) => Some(fence),
             _ => None,
         };
@@ -101,29 +117,42 @@ impl Calls {
     /// Returns the calls of each key that is not linearizable, as a text.
     pub fn findings(&self) -> Vec<String> {
         let describe = |(key, calls): (usize, &Vec<Call>)| {
-            calls.iter().fold(format!("the calls of key {key} are not linearizable:"), |mut text, call| {
-                let _ = write!(text, "\n  {call:?}");
-                text
-            })
+            calls.iter().fold(
+                format!("the calls of key {key} are not linearizable:"),
+                |mut text, call| {
+                    let _ = write!(text, "\n  {call:?}");
+                    text
+                },
+            )
         };
-        self.keys.iter().enumerate().filter(|(_, calls)| !is_linearizable(calls)).map(describe).collect()
+        self.keys
+            .iter()
+            .enumerate()
+            .filter(|(_, calls)| !is_linearizable(calls))
+            .map(describe)
+            .collect()
     }
 
     /// Returns a name for the end of each call.
     pub fn endings(&self) -> impl Iterator<Item = &'static str> {
-        self.keys.iter().flatten().map(|call| match (call.response.map(|(_, response)| response), &call.change) {
-            (Some(Response::Shown(..)), _) => "linearizable reads",
-            (Some(Response::Decided(Ok(_))), Some(Change::Acquire { .. })) => "locks acquired",
-            (Some(Response::Decided(Ok(_))), _) => "conditional writes made",
-            (Some(Response::Decided(Err(unmet))), _) => unmet.code(),
-            (Some(Response::Refused), _) => "conditional calls refused",
-            (None, _) => "conditional calls without a response",
+        self.keys.iter().flatten().map(|call| {
+            match (call.response.map(|(_, response)| response), &call.change) {
+                (Some(Response::Shown(..)), _) => "linearizable reads",
+                (Some(Response::Decided(Ok(_))), Some(Change::Acquire { .. })) => "locks acquired",
+                (Some(Response::Decided(Ok(_))), _) => "conditional writes made",
+                (Some(Response::Decided(Err(unmet))), _) => unmet.code(),
+                (Some(Response::Refused), _) => "conditional calls refused",
+                (None, _) => "conditional calls without a response",
+            }
         })
     }
 
     fn key_for(&mut self, purpose: Purpose) -> (usize, Version) {
         let has_capacity = |calls: &[Call]| {
-            let open_count = calls.iter().filter(|call| call.response.is_none() && call.change.is_some()).count();
+            let open_count = calls
+                .iter()
+                .filter(|call| call.response.is_none() && call.change.is_some())
+                .count();
             calls.len() < CALLS_COUNT_MAX / 2 && open_count < OPEN_WRITES_COUNT_MAX
         };
         if self.in_use.get(&purpose).is_none_or(|(key, _)| !has_capacity(&self.keys[*key])) {

@@ -12,7 +12,8 @@ use std::time::Duration;
 use shoal_core::cluster::ring::Rings;
 use shoal_core::coordinator::ClusterView;
 use shoal_core::paxos::{
-    OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput, StoredResultLimits,
+    OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput,
+    StoredResultLimits,
 };
 use shoal_core::replica::vote;
 use shoal_core::rules::Rule;
@@ -81,7 +82,10 @@ pub fn run(seed: u64, broken: Option<Rule>) -> Vec<String> {
     model.callers.finish();
     model.run_until(model.now + RECOVERY_MAX);
 
-    let stuck = model.callers.next_wake().map(|_| "a key cannot be read, long after the faults stopped".to_owned());
+    let stuck = model
+        .callers
+        .next_wake()
+        .map(|_| "a key cannot be read, long after the faults stopped".to_owned());
     for node in 0..NODES_COUNT {
         model.check_invariants(node);
     }
@@ -97,8 +101,11 @@ impl Model {
         let stores = ids().map(|node| (node, StoreMark::first(INCARNATION))).collect();
         let rings = Rings::new(&[Layout::new(intent, stores)], None).expect("there is one layout");
 
-        let limits =
-            StoredResultLimits { count_min: 1, count_max: dice.pick(&[1, 2, 256]), ..StoredResultLimits::default() };
+        let limits = StoredResultLimits {
+            count_min: 1,
+            count_max: dice.pick(&[1, 2, 256]),
+            ..StoredResultLimits::default()
+        };
         let node = |dice: &mut Dice| ModelNode {
             proposer: Proposer::new(0, limits, dice.seed()),
             rows: BTreeMap::new(),
@@ -127,7 +134,8 @@ impl Model {
     fn run_until(&mut self, end: Instant) {
         while let Some(wake) = self.callers.next_wake().filter(|_| self.now < end) {
             let deadlines = self.nodes.iter().filter_map(|node| node.proposer.next_deadline());
-            self.now = self.now.max(deadlines.chain(self.agenda.next_at()).fold(wake, Instant::min));
+            self.now =
+                self.now.max(deadlines.chain(self.agenda.next_at()).fold(wake, Instant::min));
 
             for (attempt, proposal) in self.callers.due(&mut self.dice, client_clock(self.now, 0)) {
                 let node = self.dice.index(NODES_COUNT);
@@ -148,7 +156,8 @@ impl Model {
 
     fn send(&mut self, event: Event) {
         let (late, lost) = self.percents;
-        let delay_us_max = if self.dice.percent(late) { self.dice.pick(&[10_000, 40_000, 300_000]) } else { 500 };
+        let delay_us_max =
+            if self.dice.percent(late) { self.dice.pick(&[10_000, 40_000, 300_000]) } else { 500 };
         if !self.dice.percent(lost) {
             self.agenda.plan(self.now + self.dice.micros((1, delay_us_max)), event);
         }
@@ -161,7 +170,14 @@ impl Model {
                 let partition = proposal.place.partition(USUAL.class);
                 let tenant = Tenant::of(attempt % 3);
                 let may_only_remove = self.dice.percent(3);
-                let request = ProposalRequest { from: attempt, deadline, partition, tenant, may_only_remove, proposal };
+                let request = ProposalRequest {
+                    from: attempt,
+                    deadline,
+                    partition,
+                    tenant,
+                    may_only_remove,
+                    proposal,
+                };
                 self.feed(node, ProposerInput::Proposed(request));
             }
             Event::Request { from, to, request_id, ref place, ref request } => {
@@ -171,7 +187,9 @@ impl Model {
                     self.send(event);
                 }
             }
-            Event::Vote { to, request_id, response } => self.feed(to, ProposerInput::Response { request_id, response }),
+            Event::Vote { to, request_id, response } => {
+                self.feed(to, ProposerInput::Response { request_id, response })
+            }
             Event::Response { attempt, response } => {
                 self.callers.on_response(&mut self.dice, self.now, attempt, to_response(response))
             }
@@ -201,7 +219,10 @@ impl Model {
             *sources = (0..NODES_COUNT).filter(|from| *from != node).collect();
             let delay_us_max = self.dice.pick(&[1_000, 50_000]);
             for from in sources.clone() {
-                self.agenda.plan(self.now + self.dice.micros((1, delay_us_max)), Event::Pull { to: node, from });
+                self.agenda.plan(
+                    self.now + self.dice.micros((1, delay_us_max)),
+                    Event::Pull { to: node, from },
+                );
             }
         }
         let pause_ms_max = self.dice.pick(&[20, 600]);
@@ -213,7 +234,8 @@ impl Model {
             return PeerResponse::Refused(Refusal::NotSynced);
         }
         let held = self.nodes[node].rows.get(place).cloned().unwrap_or_default();
-        let (vote, delta) = vote(&held.encode(), request, self.calendar).expect("proposers send canonical objects");
+        let (vote, delta) =
+            vote(&held.encode(), request, self.calendar).expect("proposers send canonical objects");
 
         if let Some((delta, _)) = delta {
             self.merge(node, place.clone(), &delta);
@@ -224,7 +246,12 @@ impl Model {
             }
             // A copy is most dangerous between a promise and the accept that follows it.
             if matches!(request, VoteRequest::Prepare { .. }) && self.dice.percent(50) {
-                let rows = self.nodes.iter().filter_map(|other| other.rows.get(place)).cloned().collect::<Vec<_>>();
+                let rows = self
+                    .nodes
+                    .iter()
+                    .filter_map(|other| other.rows.get(place))
+                    .cloned()
+                    .collect::<Vec<_>>();
                 for row in rows {
                     self.send(Event::Copy { to: node, place: place.clone(), row: row.into() });
                 }
@@ -235,7 +262,12 @@ impl Model {
             incarnation: INCARNATION,
             refill: RefillCount::default(),
         });
-        let applied = Applied { store: stores[node], cell: 0, lsn: Lsn(0), known: (0..).map(id).zip(stores).collect() };
+        let applied = Applied {
+            store: stores[node],
+            cell: 0,
+            lsn: Lsn(0),
+            known: (0..).map(id).zip(stores).collect(),
+        };
         PeerResponse::Voted(Box::new(Voted { vote, applied }))
     }
 
@@ -245,7 +277,10 @@ impl Model {
 
     fn check_invariants(&mut self, node: usize) {
         if let Err(violation) = self.nodes[node].proposer.check_invariants() {
-            self.violation.get_or_insert(format!("invariants: node {node} at {} µs: {violation}", self.now.0));
+            self.violation.get_or_insert(format!(
+                "invariants: node {node} at {} µs: {violation}",
+                self.now.0
+            ));
         }
     }
 
@@ -285,12 +320,19 @@ impl Model {
 
         for effect in effects {
             match effect {
-                ProposerEffect::Request(OutgoingVoteRequest { to, request_id, request, .. }) => {
-                    let ReplicaRequest::Vote { place, request } = request else { panic!("{request:?} of a proposer") };
-                    let to = (0..NODES_COUNT).find(|node| id(*node) == to).expect("it is in the layout");
+                ProposerEffect::Request(OutgoingVoteRequest {
+                    to, request_id, request, ..
+                }) => {
+                    let ReplicaRequest::Vote { place, request } = request else {
+                        panic!("{request:?} of a proposer")
+                    };
+                    let to =
+                        (0..NODES_COUNT).find(|node| id(*node) == to).expect("it is in the layout");
                     self.send(Event::Request { from: node, to, request_id, place, request });
                 }
-                ProposerEffect::Respond { to, response } => self.send(Event::Response { attempt: to, response }),
+                ProposerEffect::Respond { to, response } => {
+                    self.send(Event::Response { attempt: to, response })
+                }
                 ProposerEffect::PendingHandoff(_)
                 | ProposerEffect::ExchangeMetadata { .. }
                 | ProposerEffect::Unsettled { .. } => {}

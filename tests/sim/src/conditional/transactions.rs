@@ -11,7 +11,9 @@ use shoal_protocol::conditional::{ConditionalWrite, IdempotencyKey, Proposal, St
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::time::{Instant, Now, WallTime};
-use shoal_protocol::transaction::{ActionKind, ActionResult, KeyAction, Transaction, TransactionOutcome, UnmetAction};
+use shoal_protocol::transaction::{
+    ActionKind, ActionResult, KeyAction, Transaction, TransactionOutcome, UnmetAction,
+};
 
 pub(crate) use self::workload::ActionList;
 use self::workload::ActionSource;
@@ -51,20 +53,36 @@ impl TransactionLog {
         if dice.index(2 * DOUBTFUL_COUNT_MAX) < doubtful.len() {
             return dice.pick(&doubtful);
         }
-        if dice.percent(20) && self.calls.get(old).is_some_and(|call| call.actions.writes() && call.outcome.is_some()) {
+        if dice.percent(20)
+            && self
+                .calls
+                .get(old)
+                .is_some_and(|call| call.actions.writes() && call.outcome.is_some())
+        {
             return old;
         }
 
         let actions = self.source.draw(dice, now.wall, doubtful.len() < DOUBTFUL_COUNT_MAX);
-        let skew_ms = if dice.percent(15) { dice.pick(&[300, -70_000, -70_000, 86_400_000]) } else { 0 };
-        self.begin(dice, Now { wall: WallTime(now.wall.0.saturating_add_signed(skew_ms)), ..now }, actions)
+        let skew_ms =
+            if dice.percent(15) { dice.pick(&[300, -70_000, -70_000, 86_400_000]) } else { 0 };
+        self.begin(
+            dice,
+            Now { wall: WallTime(now.wall.0.saturating_add_signed(skew_ms)), ..now },
+            actions,
+        )
     }
 
     pub(crate) fn begin(&mut self, dice: &mut Dice, now: Now, actions: ActionList) -> usize {
         let idempotency_key = IdempotencyKey { slot: dice.number(), stamp: Stamp::of(now.wall) };
         // The call follows the responses of this instant.
         let began = now.instant.0 + 1;
-        self.calls.push(LoggedCall { began, outcome: None, doubtful_count: 0, idempotency_key, actions });
+        self.calls.push(LoggedCall {
+            began,
+            outcome: None,
+            doubtful_count: 0,
+            idempotency_key,
+            actions,
+        });
         self.calls.len() - 1
     }
 
@@ -88,12 +106,22 @@ impl TransactionLog {
         };
         if actions.is_plain {
             let KeyAction { place, kind, fence } = action(&actions.accesses[0]);
-            let write =
-                kind.change().cloned().map(|change| Box::new(ConditionalWrite { change, fence, idempotency_key }));
-            return ClientRequest::Data(DataRequest::Propose(Proposal { place, write, is_failover: false }));
+            let write = kind
+                .change()
+                .cloned()
+                .map(|change| Box::new(ConditionalWrite { change, fence, idempotency_key }));
+            return ClientRequest::Data(DataRequest::Propose(Proposal {
+                place,
+                write,
+                is_failover: false,
+            }));
         }
         let actions = actions.accesses.iter().map(action).collect();
-        ClientRequest::Transaction(Box::new(Transaction { actions, idempotency_key, is_sent_once: false }))
+        ClientRequest::Transaction(Box::new(Transaction {
+            actions,
+            idempotency_key,
+            is_sent_once: false,
+        }))
     }
 
     /// Takes the response to an attempt. Returns whether the call has a new idempotency key, and is to be sent again.
@@ -132,11 +160,12 @@ impl TransactionLog {
 
     /// Describes each broken rule.
     pub(crate) fn findings(&self) -> Vec<String> {
-        let anomaly = first_anomaly(self.calls.iter().flat_map(LoggedCall::operations).collect()).map(|at| {
-            let earlier = self.calls.iter().filter(|call| call.began <= at);
-            let lines: Vec<String> = earlier.map(|call| format!("{call:?}")).collect();
-            format!("no order explains the outcome at {at}:\n  {}", lines.join("\n  "))
-        });
+        let anomaly = first_anomaly(self.calls.iter().flat_map(LoggedCall::operations).collect())
+            .map(|at| {
+                let earlier = self.calls.iter().filter(|call| call.began <= at);
+                let lines: Vec<String> = earlier.map(|call| format!("{call:?}")).collect();
+                format!("no order explains the outcome at {at}:\n  {}", lines.join("\n  "))
+            });
         self.faults.iter().cloned().chain(anomaly).collect()
     }
 
@@ -146,7 +175,9 @@ impl TransactionLog {
             Some(_) if call.actions.is_plain => "plain calls decided",
             Some((_, Ok(_))) if call.actions.writes() => "transactions committed",
             Some((_, Ok(_))) => "snapshots",
-            Some((_, Err(unmet))) => unmet.first().map_or("transactions given up", |first| first.unmet.code()),
+            Some((_, Err(unmet))) => {
+                unmet.first().map_or("transactions given up", |first| first.unmet.code())
+            }
             None if call.is_doubtful() => "writes unknown",
             None => "calls without an effect",
         })
@@ -168,12 +199,15 @@ impl LoggedCall {
         };
         let agree = |(one, other): (&ActionResult, &ActionResult)| {
             let values = one.value.as_ref().zip(other.value.as_ref());
-            (one.version, one.number) == (other.version, other.number) && values.is_none_or(|(one, other)| one == other)
+            (one.version, one.number) == (other.version, other.number)
+                && values.is_none_or(|(one, other)| one == other)
         };
         match (&self.outcome, outcome) {
             (_, Ok(results)) if results.len() != accesses.len() => false,
             (None, Ok(results)) => accesses.iter().zip(results).all(is_complete),
-            (None, Err(unmet)) => unmet.iter().all(|action| usize::from(action.index) < accesses.len()),
+            (None, Err(unmet)) => {
+                unmet.iter().all(|action| usize::from(action.index) < accesses.len())
+            }
             (Some((_, Ok(first))), Ok(results)) => first.iter().zip(results).all(agree),
             (Some((_, first)), _) => first == outcome,
         }
@@ -187,14 +221,24 @@ impl LoggedCall {
             yields_to_leases: self.actions.writes() && !self.actions.is_plain,
             accesses,
         };
-        let access = |index: usize, result| KeyAccess { result: Some(result), ..self.actions.accesses[index].clone() };
+        let access = |index: usize, result| KeyAccess {
+            result: Some(result),
+            ..self.actions.accesses[index].clone()
+        };
         match &self.outcome {
             Some((_, Ok(results))) => {
-                vec![operation(results.iter().enumerate().map(|(at, result)| access(at, Ok(result.clone()))).collect())]
+                vec![operation(
+                    results
+                        .iter()
+                        .enumerate()
+                        .map(|(at, result)| access(at, Ok(result.clone())))
+                        .collect(),
+                )]
             }
-            Some((_, Err(unmet))) => {
-                unmet.iter().map(|action| operation(vec![access(action.index.into(), Err(action.unmet))])).collect()
-            }
+            Some((_, Err(unmet))) => unmet
+                .iter()
+                .map(|action| operation(vec![access(action.index.into(), Err(action.unmet))]))
+                .collect(),
             None if self.is_doubtful() => vec![operation(self.actions.accesses.clone())],
             None => Vec::new(),
         }

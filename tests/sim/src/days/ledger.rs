@@ -78,7 +78,11 @@ impl Key {
             // The dates decide which value wins, and the ledger does not know them.
             self.sent.removed |= self.items_of[kind as usize];
         }
-        Some(Change { operation: self.on_field(kind, operation), adds: item.unsigned_abs(), removes: 0 })
+        Some(Change {
+            operation: self.on_field(kind, operation),
+            adds: item.unsigned_abs(),
+            removes: 0,
+        })
     }
 
     /// Returns an operation that removes some or all of the items `seen`.
@@ -88,7 +92,9 @@ impl Key {
         let first = all & all.wrapping_neg();
         let (operation, removes) = match kind {
             _ if dice.percent(40) => return Self::deletion(seen),
-            Kind::Set if dice.percent(70) => (Operation::SetRemove { element: Element::Int(first as i64) }, first),
+            Kind::Set if dice.percent(70) => {
+                (Operation::SetRemove { element: Element::Int(first as i64) }, first)
+            }
             Kind::Set => (Operation::SetClear, all),
             Kind::Counter if dice.percent(70) => (Operation::CounterReset, all),
             Kind::Register | Kind::Counter | Kind::Map => (Operation::Delete, all),
@@ -142,7 +148,9 @@ impl Key {
             ("are back", self.acked.removed & shown),
         ];
         let fault = faults.into_iter().find(|(_, items)| *items != 0);
-        fault.map_or(Ok(()), |(what, items)| Err(format!("items {items:#x} of {:?} {what}: {object:?}", self.place)))
+        fault.map_or(Ok(()), |(what, items)| {
+            Err(format!("items {items:#x} of {:?} {what}: {object:?}", self.place))
+        })
     }
 
     fn draw_field(&self, dice: &mut Dice) -> Kind {
@@ -159,7 +167,8 @@ impl Key {
 
 fn items(view: &View) -> Items {
     let number = |value: &Value| str::from_utf8(&value.bytes).ok()?.parse::<Items>().ok();
-    let element = |element: &Element| if let Element::Int(item) = element { item.unsigned_abs() } else { 0 };
+    let element =
+        |element: &Element| if let Element::Int(item) = element { item.unsigned_abs() } else { 0 };
     match view {
         View::Absent | View::Flag(_) => 0,
         View::Register { values } => values.iter().filter_map(number).sum(),

@@ -8,7 +8,9 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{KeyspaceKind, KeyspaceSpec, SessionGrant};
 use shoal_protocol::id::{Actor, KeyspaceId};
-use shoal_protocol::object::{Conflict, Mint, Object, Operation, Purged, bind_seen, floors_known, merge, own_total};
+use shoal_protocol::object::{
+    Conflict, Mint, Object, Operation, Purged, bind_seen, floors_known, merge, own_total,
+};
 use shoal_protocol::time::{Calendar, Day, Hlc, Instant, Now, WallTime};
 
 use super::{Cluster, Key, Kind, Outcome, Users};
@@ -36,7 +38,10 @@ pub enum Mutant {
 #[must_use]
 pub fn run(seed: u64, mutant: Option<Mutant>) -> Vec<String> {
     let mut dice = Dice::new(seed);
-    let spec = KeyspaceSpec { kind: KeyspaceKind::merging(dice.pick(&[Conflict::Siblings, Conflict::Lww])), ..USUAL };
+    let spec = KeyspaceSpec {
+        kind: KeyspaceKind::merging(dice.pick(&[Conflict::Siblings, Conflict::Lww])),
+        ..USUAL
+    };
     let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key".into() };
     let kind = dice.pick(&Kind::ALL);
     let mut users = Users::new(vec![Key::new(place, spec, kind)]);
@@ -131,7 +136,8 @@ impl Model {
     fn restore(&mut self, at: usize) {
         self.exchange_all();
         let (copy, horizon) = std::mem::take(&mut self.replicas[at].copy);
-        let is_kept = horizon == self.calendar.horizon || self.mutant == Some(Mutant::KeepsOutdated);
+        let is_kept =
+            horizon == self.calendar.horizon || self.mutant == Some(Mutant::KeepsOutdated);
         self.replicas[at].row = if is_kept { copy } else { Object::default() };
         self.exchange_all();
         self.replicas[at].copy = (self.replicas[at].row.clone(), self.calendar.horizon);
@@ -145,12 +151,17 @@ impl Model {
         // A store reads the row in each pass from its day on, and in none before.
         let changes = |day| row.clone().purged(day) != Purged::Unchanged;
         assert_eq!(row.purge_day().is_some(), changes(Day::LAST), "{row:?}");
-        assert!(row.purge_day() <= Some(self.calendar.horizon) || !changes(self.calendar.horizon), "{row:?}");
+        assert!(
+            row.purge_day() <= Some(self.calendar.horizon) || !changes(self.calendar.horizon),
+            "{row:?}"
+        );
 
         let is_hasty = self.mutant == Some(Mutant::PurgesAtOnce) && row.is_vacant();
         match if is_hasty { Purged::Gone } else { row.clone().purged(self.calendar.horizon) } {
             Purged::Unchanged => {}
-            Purged::Smaller(smaller) => *row = Object::decode(&smaller.encode()).expect("a row is canonical"),
+            Purged::Smaller(smaller) => {
+                *row = Object::decode(&smaller.encode()).expect("a row is canonical")
+            }
             Purged::Gone => *row = Object::default(),
         }
     }
@@ -170,7 +181,9 @@ impl Model {
         for at in replicas {
             let row = &mut self.replicas[at].row;
             if !merged.is_purged_by(row, KeyspaceId(1), self.calendar.horizon) {
-                row.merge_into(&Object::decode(&merged.delta_for(row).encode()).expect("a delta is canonical"));
+                row.merge_into(
+                    &Object::decode(&merged.delta_for(row).encode()).expect("a delta is canonical"),
+                );
             }
         }
     }
@@ -218,7 +231,8 @@ impl Cluster for Model {
     }
 
     fn session(&mut self) -> Option<SessionGrant> {
-        let actor = Actor::session(self.calendar.today.plus(Actor::BIND_DAYS).0, self.dice.number());
+        let actor =
+            Actor::session(self.calendar.today.plus(Actor::BIND_DAYS).0, self.dice.number());
         Some(SessionGrant { actor, mac: [0; 16], lag_days: 0 })
     }
 
@@ -228,7 +242,8 @@ impl Cluster for Model {
         if self.dice.percent(50) {
             self.repair(&object, quorum);
         }
-        let horizon = if self.mutant == Some(Mutant::NoHorizon) { Day::NONE } else { self.calendar.horizon };
+        let horizon =
+            if self.mutant == Some(Mutant::NoHorizon) { Day::NONE } else { self.calendar.horizon };
         Some((Observed { object, contexts: Vec::new() }, horizon))
     }
 
@@ -240,7 +255,8 @@ impl Cluster for Model {
         let [first, _] = self.quorum();
         let row = &self.replicas[first].row;
         let horizon = self.calendar.horizon;
-        let is_validated = floors_known(row, &delta, horizon) && !row.is_sum_split_by(&delta, horizon);
+        let is_validated =
+            floors_known(row, &delta, horizon) && !row.is_sum_split_by(&delta, horizon);
         if is_validated { self.replicate(first, &delta) } else { Outcome::Unknown }
     }
 
@@ -248,7 +264,8 @@ impl Cluster for Model {
         let [at, _] = self.quorum();
         let row = &self.replicas[at].row;
         let seen = observed.map_or(row.context(), |observed| observed.object.context());
-        let takes_more = row.resets_unseen(&operation, seen) && self.mutant != Some(Mutant::ResetsAll);
+        let takes_more =
+            row.resets_unseen(&operation, seen) && self.mutant != Some(Mutant::ResetsAll);
         if !row.context().covers_all_after(seen, self.calendar.horizon) || takes_more {
             return Outcome::Expired;
         }
@@ -258,7 +275,12 @@ impl Cluster for Model {
         let added = operation.counter_path().zip(operation.counter_by());
         let total = added.and_then(|(path, by)| own_total(row, actor, &path).plus(by));
         let hlc: Hlc = row.hlc_max().next_write(self.now().wall);
-        let mint = Mint { dot: Dot { actor, n: self.last_dot }, prev: row.context().max(actor), hlc, total };
+        let mint = Mint {
+            dot: Dot { actor, n: self.last_dot },
+            prev: row.context().max(actor),
+            hlc,
+            total,
+        };
         let delta = bind_seen(&operation, &mint, row, seen).expect("the operation is valid");
         if row.is_sum_split_by(&delta, self.calendar.horizon) {
             return Outcome::Expired;

@@ -47,12 +47,15 @@ impl Users {
             0..=3 => self.add(cluster, key),
             4 | 5 => {
                 let Some(observed) = self.read(cluster, key) else { return };
-                let change = self.keys[key].removal(cluster.dice(), self.keys[key].items(&observed.object));
+                let change =
+                    self.keys[key].removal(cluster.dice(), self.keys[key].items(&observed.object));
                 self.perform(cluster, key, change, Some(&observed));
             }
             6 if !self.old_reads.is_empty() => {
-                let (key, observed) = self.old_reads.swap_remove(cluster.dice().index(self.old_reads.len()));
-                let change = self.keys[key].removal(cluster.dice(), self.keys[key].items(&observed.object));
+                let (key, observed) =
+                    self.old_reads.swap_remove(cluster.dice().index(self.old_reads.len()));
+                let change =
+                    self.keys[key].removal(cluster.dice(), self.keys[key].items(&observed.object));
                 self.perform(cluster, key, change, Some(&observed));
             }
             7 | 8 if !self.numbered.is_empty() && cluster.draw_numbered() => {
@@ -93,7 +96,9 @@ impl Users {
             let copy = &mut self.copies[key];
             copy.drop_purged(&observed.object, horizon);
             copy.merge_into(&observed.object);
-            self.findings.extend(self.keys[key].check(copy).err().map(|fault| format!("in a copy, {fault}")));
+            self.findings.extend(
+                self.keys[key].check(copy).err().map(|fault| format!("in a copy, {fault}")),
+            );
         }
         Some(observed)
     }
@@ -104,7 +109,13 @@ impl Users {
         }
     }
 
-    fn perform(&mut self, cluster: &mut impl Cluster, key: usize, change: Change, observed: Option<&Observed>) {
+    fn perform(
+        &mut self,
+        cluster: &mut impl Cluster,
+        key: usize,
+        change: Change,
+        observed: Option<&Observed>,
+    ) {
         let may_be_late = observed.is_none_or(|observed| self.is_exact(key, observed));
         if may_be_late && cluster.draw_numbered() {
             self.number(cluster, key, change, observed);
@@ -122,7 +133,13 @@ impl Users {
         key.are_acked(key.items(&observed.object) & key.counted())
     }
 
-    fn operate(&mut self, cluster: &mut impl Cluster, key: usize, change: &Change, seen: Option<&Observed>) -> Outcome {
+    fn operate(
+        &mut self,
+        cluster: &mut impl Cluster,
+        key: usize,
+        change: &Change,
+        seen: Option<&Observed>,
+    ) -> Outcome {
         let key = &mut self.keys[key];
         let outcome = cluster.operate(&key.place, change.operation.clone(), seen);
         key.note(change, outcome);
@@ -130,8 +147,15 @@ impl Users {
     }
 
     /// Gives a write the next number at its key, or a new session if the last number has no ack. It is usually sent at once.
-    fn number(&mut self, cluster: &mut impl Cluster, key: usize, change: Change, observed: Option<&Observed>) {
-        let last = self.numbered.iter().rfind(|write| write.key == key).filter(|write| write.is_acked);
+    fn number(
+        &mut self,
+        cluster: &mut impl Cluster,
+        key: usize,
+        change: Change,
+        observed: Option<&Observed>,
+    ) {
+        let last =
+            self.numbered.iter().rfind(|write| write.key == key).filter(|write| write.is_acked);
         let next = last.map(|write| (write.grant, write.number + 1));
         let Some((grant, number)) = next.or_else(|| Some((cluster.session()?, 1))) else { return };
 
@@ -154,7 +178,13 @@ impl Users {
     }
 
     /// Binds an operation in a session. It is usually sent at once.
-    fn bind(&mut self, cluster: &mut impl Cluster, index: usize, change: Change, observed: &Observed) {
+    fn bind(
+        &mut self,
+        cluster: &mut impl Cluster,
+        index: usize,
+        change: Change,
+        observed: &Observed,
+    ) {
         let slot = &mut self.sessions[cluster.dice().index(3)];
         if slot.is_none() || cluster.dice().percent(30) {
             *slot = cluster.session().map(Session::new);
@@ -168,7 +198,8 @@ impl Users {
         let intent = Intent { place, spec, operation, observed, w, quorum, level: None };
         let Ok(bound) = session.bind(cluster.now(), &intent) else { return *slot = None };
 
-        let outcome = if cluster.dice().percent(85) { cluster.write_bound(&bound) } else { Outcome::Unknown };
+        let outcome =
+            if cluster.dice().percent(85) { cluster.write_bound(&bound) } else { Outcome::Unknown };
         session.verdict(bound.dot, Verdict::Unknown);
         if outcome == Outcome::Expired {
             *slot = None;

@@ -89,13 +89,17 @@ impl Fact {
 
     /// Returns the element that the operation adds or marks.
     fn edited_element(&self) -> Option<&Element> {
-        if let Effect::Element(element) | Effect::Mark(element) = &self.effect { Some(element) } else { None }
+        if let Effect::Element(element) | Effect::Mark(element) = &self.effect {
+            Some(element)
+        } else {
+            None
+        }
     }
 
     /// Returns the date by which the operation ranks its type in a conflict, if it does.
     fn write_date(&self) -> Option<Hlc> {
-        let is_dated =
-            matches!(self.effect, Effect::Value(_)) || matches!(self.effect, Effect::On) && !self.place.is_empty();
+        let is_dated = matches!(self.effect, Effect::Value(_))
+            || matches!(self.effect, Effect::On) && !self.place.is_empty();
         is_dated.then_some(self.hlc)
     }
 }
@@ -108,9 +112,9 @@ impl Ledger {
     pub(super) fn note(&mut self, operation: Operation, dot: Dot, hlc: Hlc) -> usize {
         let (place, leaf) = split(&operation);
         let effect = match leaf {
-            Operation::Put { value } | Operation::Replace { value } | Operation::AddSibling { value } => {
-                Effect::Value(value.clone())
-            }
+            Operation::Put { value }
+            | Operation::Replace { value }
+            | Operation::AddSibling { value } => Effect::Value(value.clone()),
             Operation::Enable => Effect::On,
             Operation::SetAdd { element } => Effect::Element(element.clone()),
             Operation::SetRemove { element } if !place.is_empty() => Effect::Mark(element.clone()),
@@ -146,8 +150,9 @@ impl Ledger {
         let visible = self.visible(history) - own;
         let counted = self.counted(history) - own;
         let (place, leaf) = split(&fact.operation);
-        let here =
-            |of: Marks, wanted: &dyn Fn(&Fact) -> bool| self.those(of, |fact| fact.place == place && wanted(fact));
+        let here = |of: Marks, wanted: &dyn Fn(&Fact) -> bool| {
+            self.those(of, |fact| fact.place == place && wanted(fact))
+        };
         let below = |root: &Path| self.those(known | counted, |fact| fact.place.starts_with(root));
 
         let adds = |replaces: Marks| Reach { covers: Marks::default(), replaces, states: replaces };
@@ -166,8 +171,10 @@ impl Ledger {
             }
             Operation::Replace { .. } => {
                 // A text replaces the edits of its field only together with a value.
-                let has_value = !here(visible, &|fact| matches!(fact.effect, Effect::Value(_))).is_empty();
-                let has_elements = !here(visible, &|fact| fact.edited_element().is_some()).is_empty();
+                let has_value =
+                    !here(visible, &|fact| matches!(fact.effect, Effect::Value(_))).is_empty();
+                let has_elements =
+                    !here(visible, &|fact| fact.edited_element().is_some()).is_empty();
                 removes(here(known | counted, &|fact| match fact.effect {
                     Effect::Value(_) => true,
                     Effect::Count(_) => has_value,
@@ -177,15 +184,19 @@ impl Ledger {
             }
             Operation::Disable => removes(here(known, &|fact| matches!(fact.effect, Effect::On))),
             Operation::SetClear => removes(here(known, &|fact| fact.edited_element().is_some())),
-            Operation::SetRemove { element } => removes(here(known, &|fact| fact.edited_element() == Some(element))),
+            Operation::SetRemove { element } => {
+                removes(here(known, &|fact| fact.edited_element() == Some(element)))
+            }
             Operation::Put { .. } => adds(here(visible, &|other| {
-                matches!(other.effect, Effect::Value(_)) && (other.hlc, other.dot) < (fact.hlc, fact.dot)
+                matches!(other.effect, Effect::Value(_))
+                    && (other.hlc, other.dot) < (fact.hlc, fact.dot)
             })),
             Operation::Enable => adds(here(visible, &|fact| matches!(fact.effect, Effect::On))),
             Operation::SetAdd { element } => {
                 // In a field, the first addition stays.
                 let earlier = here(visible, &|fact| fact.is_element(element));
-                let first = earlier.iter().min_by_key(|op| (self.facts[*op].hlc, self.facts[*op].dot));
+                let first =
+                    earlier.iter().min_by_key(|op| (self.facts[*op].hlc, self.facts[*op].dot));
                 adds(earlier.iter().filter(|op| place.is_empty() || Some(*op) != first).collect())
             }
             Operation::CounterReset => {
@@ -214,13 +225,13 @@ impl Ledger {
 
     /// Returns the writes of register values that lose under `lww` in `history`.
     pub(super) fn lww_losers(&self, history: History) -> Marks {
-        let values = self.those(self.visible(history), |fact| matches!(fact.effect, Effect::Value(_)));
+        let values =
+            self.those(self.visible(history), |fact| matches!(fact.effect, Effect::Value(_)));
         let beaten = |op: usize| {
             let fact = &self.facts[op];
-            values
-                .iter()
-                .map(|other| &self.facts[other])
-                .any(|other| other.place == fact.place && (other.hlc, other.dot) > (fact.hlc, fact.dot))
+            values.iter().map(|other| &self.facts[other]).any(|other| {
+                other.place == fact.place && (other.hlc, other.dot) > (fact.hlc, fact.dot)
+            })
         };
         values.iter().filter(|op| beaten(*op)).collect()
     }
@@ -240,7 +251,9 @@ impl Ledger {
 
     /// Returns the counter additions in `history` with the same actor and place as `like`.
     pub(super) fn own_counts(&self, history: History, like: &Fact) -> Marks {
-        self.those(self.counted(history), |fact| fact.dot.actor == like.dot.actor && fact.place == like.place)
+        self.those(self.counted(history), |fact| {
+            fact.dot.actor == like.dot.actor && fact.place == like.place
+        })
     }
 
     /// Returns what a reader of `history` must see.
@@ -301,7 +314,9 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
         written.drain(..written.len().saturating_sub(1));
     }
     if !written.is_empty() {
-        views.push(View::Register { values: written.into_iter().map(|(_, _, value)| value.clone()).collect() });
+        views.push(View::Register {
+            values: written.into_iter().map(|(_, _, value)| value.clone()).collect(),
+        });
     }
     if on {
         views.push(View::Flag(true));
@@ -315,10 +330,12 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
 
     let fields: BTreeSet<&String> = facts.iter().filter_map(|fact| fact.place.get(depth)).collect();
     let inside = fields.into_iter().map(|field| {
-        let facts: Vec<&Fact> = facts.iter().copied().filter(|fact| fact.place.get(depth) == Some(field)).collect();
+        let facts: Vec<&Fact> =
+            facts.iter().copied().filter(|fact| fact.place.get(depth) == Some(field)).collect();
         (field.clone(), self::views(&facts, depth + 1, conflict))
     });
-    let map: shoal_protocol::sorted::SortedMap<_, _> = inside.filter(|(_, views)| !views.is_empty()).collect();
+    let map: shoal_protocol::sorted::SortedMap<_, _> =
+        inside.filter(|(_, views)| !views.is_empty()).collect();
     if !map.is_empty() {
         views.push(View::Map(map));
     }
@@ -334,7 +351,10 @@ fn last_write(facts: &[&Fact], depth: usize, view: &View) -> Option<Hlc> {
         if fact.place.len() > depth {
             return matches!(view, View::Map(_));
         }
-        matches!((view, &fact.effect), (View::Register { .. }, Effect::Value(_)) | (View::Flag(_), Effect::On))
+        matches!(
+            (view, &fact.effect),
+            (View::Register { .. }, Effect::Value(_)) | (View::Flag(_), Effect::On)
+        )
     });
     shown.filter_map(|fact| fact.write_date()).max()
 }

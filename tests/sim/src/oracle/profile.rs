@@ -26,8 +26,16 @@ pub enum Profile {
 }
 
 impl Profile {
-    pub const ALL: [Self; 8] =
-        [Self::Siblings, Self::Lww, Self::LwwRightClocks, Self::Set, Self::Flag, Self::Counter, Self::Map, Self::Mixed];
+    pub const ALL: [Self; 8] = [
+        Self::Siblings,
+        Self::Lww,
+        Self::LwwRightClocks,
+        Self::Set,
+        Self::Flag,
+        Self::Counter,
+        Self::Map,
+        Self::Mixed,
+    ];
 
     /// Returns a random operation. A `blind` one removes nothing that it could have seen. `number` is the
     /// written value, so that all values differ.
@@ -94,9 +102,10 @@ fn map(dice: &mut Dice, number: usize, blind: bool) -> Operation {
         _ if blind => counter(dice, blind),
         _ => Operation::MapRemove { field: path.pop().expect("one was pushed") },
     };
-    path.into_iter()
-        .rev()
-        .fold(inner, |operation, field| Operation::MapUpdate { field, operation: Box::new(operation) })
+    path.into_iter().rev().fold(inner, |operation, field| Operation::MapUpdate {
+        field,
+        operation: Box::new(operation),
+    })
 }
 
 /// Returns a text, because an integer would be the base of a counter in its field.

@@ -49,7 +49,13 @@ struct Tally {
 impl Session {
     pub(super) fn number(number: usize) -> Self {
         let actor = Actor::session(20_000, number as u64);
-        Self { actor, minted: 0, read: State::default(), outbox: Vec::new(), totals: BTreeMap::new() }
+        Self {
+            actor,
+            minted: 0,
+            read: State::default(),
+            outbox: Vec::new(),
+            totals: BTreeMap::new(),
+        }
     }
 
     /// Returns what the session shows its user: the results of its reads, merged with its open operations.

@@ -116,7 +116,8 @@ impl World {
 
     /// Reads from a majority of the replicas.
     fn read(&mut self, session: usize) {
-        let mut readable: Vec<usize> = (0..self.replicas.len()).filter(|at| !self.replicas[*at].catching_up).collect();
+        let mut readable: Vec<usize> =
+            (0..self.replicas.len()).filter(|at| !self.replicas[*at].catching_up).collect();
         if readable.len() < self.quorum() {
             return;
         }
@@ -133,7 +134,8 @@ impl World {
     /// Sends an operation again to any replica. Acknowledged operations are sent again too, as late duplicates.
     fn retry(&mut self) {
         let sent = |course: &Course| course.session.is_some() && course.verdict != Verdict::Refused;
-        let ops: Vec<usize> = (0..self.courses.len()).filter(|op| sent(&self.courses[*op])).collect();
+        let ops: Vec<usize> =
+            (0..self.courses.len()).filter(|op| sent(&self.courses[*op])).collect();
         if ops.is_empty() {
             return;
         }
@@ -170,7 +172,9 @@ impl World {
                 if let Some(object) = object {
                     state.object = *object;
                 }
-                self.say(|world| format!("r{to} gets b{binding} of op{}", world.attempts[attempt].op));
+                self.say(|world| {
+                    format!("r{to} gets b{binding} of op{}", world.attempts[attempt].op)
+                });
                 self.take_bound(to, &state, attempt);
             }
             Message::State { to, state } => {
@@ -183,20 +187,28 @@ impl World {
     fn coordinate(&mut self, at: usize, op: usize) {
         let binding = self.courses[op].binding;
         let mut state = self.ledger.alone(binding);
-        let over_limit = validate(&self.replicas[at].live.object, &state.object, &SMALL_LIMITS, WallTime(0)).is_err();
+        let over_limit =
+            validate(&self.replicas[at].live.object, &state.object, &SMALL_LIMITS, WallTime(0))
+                .is_err();
         if self.refusing && (over_limit || self.dice.chance(20)) {
             self.refuse(at, op);
             return;
         }
         if self.courses[op].verdict == Verdict::Refused {
-            self.find(Fault::RefusedCounted, format!("op{op} is validated after it was reported refused"));
+            self.find(
+                Fault::RefusedCounted,
+                format!("op{op} is validated after it was reported refused"),
+            );
         }
 
         self.courses[op].validated = true;
         let is_put = matches!(self.ledger.facts[op].operation, Operation::Put { .. });
         let live = &self.replicas[at].live.object;
         let mut widened = None;
-        if self.mutant == Some(Mutant::WholeContextPut) && is_put && !live.context().covers(self.ledger.facts[op].dot) {
+        if self.mutant == Some(Mutant::WholeContextPut)
+            && is_put
+            && !live.context().covers(self.ledger.facts[op].dot)
+        {
             state.object.merge_into(&Object::of_context(live.context().clone()));
             widened = Some(Box::new(state.object.clone()));
         }
@@ -269,7 +281,9 @@ impl World {
     fn conclude(&mut self, attempt: usize) {
         let Attempt { op, acks } = self.attempts[attempt];
         let course = &self.courses[op];
-        let told = acks.iter().count() >= self.quorum() && course.verdict == Verdict::Open && self.dice.chance(85);
+        let told = acks.iter().count() >= self.quorum()
+            && course.verdict == Verdict::Open
+            && self.dice.chance(85);
         if !told {
             return;
         }
@@ -291,8 +305,12 @@ impl World {
         }
         self.say(|_| format!("r{at} prunes ops {:?}", replaces.iter().collect::<Vec<_>>()));
         let reach = Reach { replaces, ..Reach::default() };
-        let pruning =
-            self.ledger.bound(Binding { op: None, delta: Object::default(), reach, implies: Marks::default() });
+        let pruning = self.ledger.bound(Binding {
+            op: None,
+            delta: Object::default(),
+            reach,
+            implies: Marks::default(),
+        });
         let live = &mut self.replicas[at].live;
         live.object.prune_lww();
         live.history |= Marks::one(pruning);
@@ -364,7 +382,10 @@ impl World {
             let shown = state.object.view(conflict, WallTime(0));
             let expected = self.ledger.view(state.history, conflict);
             if shown != expected {
-                self.find(Fault::Read, format!("{who} shows {shown:?} instead of {expected:?} ({conflict:?})"));
+                self.find(
+                    Fault::Read,
+                    format!("{who} shows {shown:?} instead of {expected:?} ({conflict:?})"),
+                );
             }
         }
     }

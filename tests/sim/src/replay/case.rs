@@ -104,17 +104,19 @@ impl<'de> Deserialize<'de> for Op {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         use serde::de::Error as _;
         let value = Value::deserialize(deserializer)?;
-        let Place { op, at, ctx } = serde_json::from_value(value.clone()).map_err(D::Error::custom)?;
+        let Place { op, at, ctx } =
+            serde_json::from_value(value.clone()).map_err(D::Error::custom)?;
         if matches!(op.as_str(), "read" | "sync" | "replicate_one_way") {
-            let movement =
-                serde_json::from_value(value).map_err(|error| D::Error::custom(format!("`{op}`: {error}")))?;
+            let movement = serde_json::from_value(value)
+                .map_err(|error| D::Error::custom(format!("`{op}`: {error}")))?;
             return Ok(match movement {
                 Movement::Read { at, name } => Self::Read { at, name },
                 Movement::Sync { a, b } => Self::Sync { a, b },
                 Movement::ReplicateOneWay { from, to } => Self::ReplicateOneWay { from, to },
             });
         }
-        let what = serde_json::from_value(value).map_err(|error| D::Error::custom(format!("`{op}`: {error}")))?;
+        let what = serde_json::from_value(value)
+            .map_err(|error| D::Error::custom(format!("`{op}`: {error}")))?;
         let at = at.ok_or_else(|| D::Error::custom(format!("`{op}`: missing field `at`")))?;
         Ok(Self::Write(Write { at, ctx, what }))
     }
@@ -137,8 +139,10 @@ impl Write {
     /// Returns the operation of Shoal that this write stands for. A put without a context adds a sibling,
     /// because its client has seen no value.
     pub(super) fn operation(&self, has_context: bool) -> Operation {
-        let in_field =
-            |field: &String, operation| Operation::MapUpdate { field: field.clone(), operation: Box::new(operation) };
+        let in_field = |field: &String, operation| Operation::MapUpdate {
+            field: field.clone(),
+            operation: Box::new(operation),
+        };
         match &self.what {
             What::Put { value } => {
                 // As JSON, an integer would be the base of a counter in its field.
@@ -146,7 +150,11 @@ impl Write {
                     content_type: object::ContentType::Bytes,
                     ..object::Value::json(value.to_string())
                 };
-                if has_context { Operation::Replace { value } } else { Operation::AddSibling { value } }
+                if has_context {
+                    Operation::Replace { value }
+                } else {
+                    Operation::AddSibling { value }
+                }
             }
             What::Add { elem } => Operation::SetAdd { element: shape::element(elem) },
             What::Remove { elem } => Operation::SetRemove { element: shape::element(elem) },
@@ -155,11 +163,15 @@ impl Write {
             What::Reset => Operation::CounterReset,
             What::Enable => Operation::Enable,
             What::Disable => Operation::Disable,
-            What::FieldSetAdd { field, elem } => in_field(field, Operation::SetAdd { element: shape::element(elem) }),
+            What::FieldSetAdd { field, elem } => {
+                in_field(field, Operation::SetAdd { element: shape::element(elem) })
+            }
             What::FieldSetRemove { field, elem } => {
                 in_field(field, Operation::SetRemove { element: shape::element(elem) })
             }
-            What::FieldCounterIncrement { field, by } => in_field(field, Operation::CounterAdd { by: by.unwrap_or(1) }),
+            What::FieldCounterIncrement { field, by } => {
+                in_field(field, Operation::CounterAdd { by: by.unwrap_or(1) })
+            }
             What::FieldRemove { field } => Operation::MapRemove { field: field.clone() },
         }
     }

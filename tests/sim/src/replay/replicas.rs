@@ -26,7 +26,11 @@ impl Replica {
 
     /// Binds and applies `operation`. Its client has seen `observed`; `None` stands for the replica's own
     /// object.
-    pub(super) fn apply(&mut self, operation: &Operation, observed: Option<&Object>) -> Result<(), String> {
+    pub(super) fn apply(
+        &mut self,
+        operation: &Operation,
+        observed: Option<&Object>,
+    ) -> Result<(), String> {
         let dot = Dot { actor: self.actor, n: self.minted + 1 };
         let total = match (operation.counter_path(), operation.counter_by()) {
             (Some(path), Some(by)) => {
@@ -37,7 +41,8 @@ impl Replica {
         };
         let hlc = self.object.hlc_max().next(WallTime(0));
         let mint = Mint { dot, prev: self.minted, hlc, total };
-        let delta = bind(operation, &mint, observed.unwrap_or(&self.object)).map_err(|error| error.to_string())?;
+        let delta = bind(operation, &mint, observed.unwrap_or(&self.object))
+            .map_err(|error| error.to_string())?;
         self.minted = dot.n;
         self.object.merge_into(&delta);
         Ok(())
@@ -59,7 +64,10 @@ impl Replica {
     }
 
     pub(super) fn read(&self) -> Reading {
-        Reading { object: self.object.clone(), context: EncodedContext::seal(&keys(), &place(), self.object.context()) }
+        Reading {
+            object: self.object.clone(),
+            context: EncodedContext::seal(&keys(), &place(), self.object.context()),
+        }
     }
 }
 
@@ -74,7 +82,8 @@ impl Reading {
     /// Other operations need the client's copy of the object as well.
     pub(super) fn observed(&self, operation: &Operation) -> Result<Object, String> {
         if matches!(operation, Operation::Replace { .. }) {
-            let context = self.context.open(&keys(), &place()).map_err(|error| error.to_string())?;
+            let context =
+                self.context.open(&keys(), &place()).map_err(|error| error.to_string())?;
             return Ok(Object::of_context(context));
         }
         Ok(self.object.clone())
@@ -86,5 +95,9 @@ fn keys() -> ContextKeys {
 }
 
 fn place() -> Place {
-    Place { keyspace: KeyspaceId(1), collection: Bytes::from_static(b"replay"), key: Bytes::from_static(b"key") }
+    Place {
+        keyspace: KeyspaceId(1),
+        collection: Bytes::from_static(b"replay"),
+        key: Bytes::from_static(b"key"),
+    }
 }

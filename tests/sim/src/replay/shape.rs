@@ -35,12 +35,15 @@ pub(super) fn shown(kind: Kind, object: &Object) -> Value {
 fn value(view: View) -> Value {
     match view {
         View::Absent => Value::Null,
-        View::Register { values } => sorted(values.iter().map(|value| parsed(&value.bytes)).collect()),
+        View::Register { values } => {
+            sorted(values.iter().map(|value| parsed(&value.bytes)).collect())
+        }
         View::Flag(on) => on.into(),
         View::Set(elements) => sorted(elements.into_iter().map(json_of).collect()),
         View::Counter(sum) => sum.into(),
         View::Map(fields) => {
-            let shown = fields.into_iter().filter_map(|(field, views)| Some((field, field_value(views)?)));
+            let shown =
+                fields.into_iter().filter_map(|(field, views)| Some((field, field_value(views)?)));
             Value::Object(shown.collect())
         }
         View::Conflict(views) => by_type(views),
@@ -91,7 +94,8 @@ fn order(a: &Value, b: &Value) -> Ordering {
     match (a, b) {
         (Value::Number(x), Value::Number(y)) => {
             let exact = x.as_i128().zip(y.as_i128()).map(|(x, y)| x.cmp(&y));
-            let rough = || x.as_f64().zip(y.as_f64()).map_or(Ordering::Equal, |(x, y)| x.total_cmp(&y));
+            let rough =
+                || x.as_f64().zip(y.as_f64()).map_or(Ordering::Equal, |(x, y)| x.total_cmp(&y));
             exact.unwrap_or_else(rough)
         }
         (Value::String(x), Value::String(y)) => x.cmp(y),

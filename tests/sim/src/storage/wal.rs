@@ -22,10 +22,20 @@ pub type SimWal = Wal<SimWalFile>;
 
 /// Creates a record with `bytes` of content derived from its lsn.
 pub fn record(lsn: u64, bytes: usize) -> WalRecord {
-    let place = Place { keyspace: KeyspaceId(lsn % 3), collection: "rooms".into(), key: format!("key-{lsn}").into() };
+    let place = Place {
+        keyspace: KeyspaceId(lsn % 3),
+        collection: "rooms".into(),
+        key: format!("key-{lsn}").into(),
+    };
     let delta = (0..bytes).map(|index| (lsn as usize * 31 + index * 7) as u8).collect::<Vec<_>>();
     let key = RowKey::new(partition(), &place);
-    WalRecord { lsn: Lsn(lsn), key, delta: delta.into(), heals: lsn.is_multiple_of(5), index_bytes: 0 }
+    WalRecord {
+        lsn: Lsn(lsn),
+        key,
+        delta: delta.into(),
+        heals: lsn.is_multiple_of(5),
+        index_bytes: 0,
+    }
 }
 
 /// An opened WAL, the records that it returned, and its report.
@@ -33,13 +43,19 @@ pub type Opened<F> = (Wal<F>, Vec<WalRecord>, Replayed);
 
 pub fn open<D: Disk>(disk: &D, replay_from: u64) -> Result<Opened<D::WalFile>, StoreFailure> {
     let mut visited = Vec::new();
-    let (wal, replayed) = Wal::open(disk, STORE_ID, Lsn(replay_from), OPTIONS, &mut |record| visited.push(record))?;
+    let (wal, replayed) =
+        Wal::open(disk, STORE_ID, Lsn(replay_from), OPTIONS, &mut |record| visited.push(record))?;
     Ok((wal, visited, replayed))
 }
 
 /// Opens a WAL that must be undamaged.
-pub fn open_whole<D: Disk>(disk: &D, replay_from: u64, what: &str) -> (Wal<D::WalFile>, Vec<WalRecord>) {
-    let opened = open(disk, replay_from).unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
+pub fn open_whole<D: Disk>(
+    disk: &D,
+    replay_from: u64,
+    what: &str,
+) -> (Wal<D::WalFile>, Vec<WalRecord>) {
+    let opened =
+        open(disk, replay_from).unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
     let (wal, visited, replayed) = opened;
     assert_eq!(replayed.damage, [], "{what}");
     assert_eq!(replayed.records_count, visited.len() as u64, "{what}");
@@ -62,7 +78,12 @@ pub struct History {
 
 impl History {
     /// Opens the WAL and performs random operations until `steps` are done or the disk fails.
-    pub fn work(&mut self, disk: &SimDisk, random: &mut ChaCha8Rng, steps: usize) -> Result<(), StoreFailure> {
+    pub fn work(
+        &mut self,
+        disk: &SimDisk,
+        random: &mut ChaCha8Rng,
+        steps: usize,
+    ) -> Result<(), StoreFailure> {
         let mut wal = self.open(disk)?;
         for _ in 0..steps {
             match below(random, 15) {
@@ -95,11 +116,23 @@ impl History {
     pub fn check(&self, visited: &[WalRecord], what: &str) {
         let synced = self.synced_count;
         let all = self.records.len();
-        assert!((synced..=all).contains(&visited.len()), "{what}: {} of {synced}..={all} records", visited.len());
-        assert!(visited == &self.records[..visited.len()], "{what}: other records than were appended");
+        assert!(
+            (synced..=all).contains(&visited.len()),
+            "{what}: {} of {synced}..={all} records",
+            visited.len()
+        );
+        assert!(
+            visited == &self.records[..visited.len()],
+            "{what}: other records than were appended"
+        );
     }
 
-    fn append(&mut self, disk: &SimDisk, wal: &mut SimWal, random: &mut ChaCha8Rng) -> Result<(), StoreFailure> {
+    fn append(
+        &mut self,
+        disk: &SimDisk,
+        wal: &mut SimWal,
+        random: &mut ChaCha8Rng,
+    ) -> Result<(), StoreFailure> {
         let records: Vec<_> = (0..=below(random, 4))
             .map(|_| {
                 self.last += 1 + below(random, 3);
@@ -118,7 +151,12 @@ impl History {
     }
 
     /// Moves some of the records into the rows.
-    fn release(&mut self, disk: &SimDisk, wal: &mut SimWal, random: &mut ChaCha8Rng) -> Result<(), StoreFailure> {
+    fn release(
+        &mut self,
+        disk: &SimDisk,
+        wal: &mut SimWal,
+        random: &mut ChaCha8Rng,
+    ) -> Result<(), StoreFailure> {
         let count = usize::try_from(below(random, 1 + self.synced_count as u64)).unwrap();
         if let Some(last) = self.records.drain(..count).next_back() {
             self.replay_from = last.lsn.0;

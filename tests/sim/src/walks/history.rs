@@ -77,8 +77,14 @@ pub fn run(seed: u64, incident: Incident, broken: Option<Rule>) -> Result<(), St
     let until = history.replicas.after(Duration::from_mins(if is_doomed { 1 } else { 30 }));
     let mut at_page = Some(history.replicas.dice.between(1, 30));
     loop {
-        let [walker, peer] = &history.replicas.sides[..] else { unreachable!("there are two sides") };
-        let reports = if incident == Incident::Fenced && at_page.is_none() { &walker.pulled } else { &walker.equal };
+        let [walker, peer] = &history.replicas.sides[..] else {
+            unreachable!("there are two sides")
+        };
+        let reports = if incident == Incident::Fenced && at_page.is_none() {
+            &walker.pulled
+        } else {
+            &walker.equal
+        };
         if !reports.is_empty() {
             break;
         } else if at_page.take_if(|at| peer.pages_count >= *at).is_some() {
@@ -98,9 +104,16 @@ impl WalkHistory {
         let page_bytes_max = dice.pick(&[1, 300, 300, 20_000]);
         let repair = RepairConfig { cut_ranges_max, page_bytes_max, ..RepairConfig::default() };
         let first = dice.below(1_000_000);
-        let keys: Vec<RowKey> =
-            KEYSPACES.into_iter().flat_map(|keyspace| keys(keyspace, first..first + KEYS_COUNT as u64)).collect();
-        let mut replicas = Replicas::new(2, vec![partition()], WalkSettings { repair, fanout: Fanout::PAIRS }, dice);
+        let keys: Vec<RowKey> = KEYSPACES
+            .into_iter()
+            .flat_map(|keyspace| keys(keyspace, first..first + KEYS_COUNT as u64))
+            .collect();
+        let mut replicas = Replicas::new(
+            2,
+            vec![partition()],
+            WalkSettings { repair, fanout: Fanout::PAIRS },
+            dice,
+        );
         let Replicas { sides, dice, loss_percent, .. } = &mut replicas;
         *loss_percent = dice.pick(&[0, 3]);
 
@@ -109,7 +122,8 @@ impl WalkHistory {
         for (index, key) in keys.iter().enumerate().chain(keys.iter().enumerate().step_by(5)) {
             let is_tombstone = key.keyspace() == TOMBSTONES;
             let value = value(dice, if is_tombstone { FIRST_HORIZON } else { NEXT_HORIZON }, 16);
-            let delta = if is_tombstone { Object::of_context(value.context().clone()) } else { value };
+            let delta =
+                if is_tombstone { Object::of_context(value.context().clone()) } else { value };
             for side in (0..2).filter(|_| dice.percent(held_percent)) {
                 sides[side].write(key, &delta);
                 owed[1 - side][index].merge_into(&delta);
@@ -131,7 +145,8 @@ impl WalkHistory {
         let disk = peer.disk.copy();
         let file = disk.bytes("rows.redb");
         for (_, value) in self.owed[0].iter().flat_map(Object::siblings).step_by(3).take(3) {
-            let is_there = |at: &usize| file[*at] == value.bytes[0] && file[*at..].starts_with(&value.bytes);
+            let is_there =
+                |at: &usize| file[*at] == value.bytes[0] && file[*at..].starts_with(&value.bytes);
             for at in (0..file.len()).filter(is_there) {
                 disk.flip("rows.redb", at + 1, 0);
             }
@@ -188,7 +203,8 @@ impl WalkHistory {
             Incident::Fenced => {
                 self.write_owed(1);
                 self.owed[1].clear();
-                self.replicas.sides[0].tell(RepairInput::Wanted { pulls: [(partition(), NodeId(1))].into() });
+                self.replicas.sides[0]
+                    .tell(RepairInput::Wanted { pulls: [(partition(), NodeId(1))].into() });
             }
             Incident::GivenAway => {
                 self.write_owed(0);
@@ -208,7 +224,9 @@ impl WalkHistory {
 
     fn check(&self, has_deleted: bool) -> Result<(), String> {
         for (side, owed) in self.owed.iter().enumerate().filter(|(_, owed)| !owed.is_empty()) {
-            for ((key, held), owed) in self.keys.iter().zip(self.replicas.sides[side].durable(&self.keys)).zip(owed) {
+            for ((key, held), owed) in
+                self.keys.iter().zip(self.replicas.sides[side].durable(&self.keys)).zip(owed)
+            {
                 if owed.siblings().any(|(dot, _)| held.siblings().all(|(kept, _)| kept != dot)) {
                     return Err(format!("side {side} lacks a value of {key:?}"));
                 }

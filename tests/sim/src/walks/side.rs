@@ -51,12 +51,18 @@ pub struct Conduct {
 }
 
 impl Side {
-    pub(super) fn open(index: usize, disk: SimDisk, settings: WalkSettings, dice: &mut Dice) -> Self {
+    pub(super) fn open(
+        index: usize,
+        disk: SimDisk,
+        settings: WalkSettings,
+        dice: &mut Dice,
+    ) -> Self {
         let Rig { store, engine, out, .. } = open_store(&disk, settings);
         Self {
             disk,
             repair: Repair::new(NodeId(index as u64), settings.repair, dice.seed()),
-            replica: Replica::new(dice.number(), store, Limits::default(), None).expect("there are no refill counts"),
+            replica: Replica::new(dice.number(), store, Limits::default(), None)
+                .expect("there are no refill counts"),
             conduct: Conduct::default(),
             equal: Vec::new(),
             pulled: Vec::new(),
@@ -135,20 +141,23 @@ impl Side {
         for effect in effects {
             match effect {
                 RepairEffect::Request { to, request_id, request, .. } => {
-                    let message = WalkMessage::Request((self.index, request_id), self.horizon, request);
+                    let message =
+                        WalkMessage::Request((self.index, request_id), self.horizon, request);
                     self.send(to.0 as usize, message);
                 }
                 RepairEffect::Ingest { request_id, .. } if self.conduct.refuses_ingests => {
-                    self.respond((self.index, request_id), PeerResponse::Refused(Refusal::NotSynced));
+                    self.respond(
+                        (self.index, request_id),
+                        PeerResponse::Refused(Refusal::NotSynced),
+                    );
                 }
                 RepairEffect::Ingest { request_id, rows, .. } => {
                     let id = self.replica.ingest(rows).expect("the store serves");
                     self.ingests.insert(id, request_id);
                     self.take_effects(Vec::new());
                 }
-                RepairEffect::Equal { partition, .. } | RepairEffect::HandedOver { partition, .. } => {
-                    self.equal.push(partition)
-                }
+                RepairEffect::Equal { partition, .. }
+                | RepairEffect::HandedOver { partition, .. } => self.equal.push(partition),
                 RepairEffect::Pulled { partition, .. } => self.pulled.push(partition),
                 RepairEffect::PassOn { partition, by, target } => {
                     self.send(by.0 as usize, WalkMessage::Notice(target, partition))
@@ -175,15 +184,22 @@ impl Side {
             WalkMessage::Notice(peer, partition) => {
                 self.tell(RepairInput::Lost { peer, partitions: [partition].into() })
             }
-            WalkMessage::Response(request_id, response) => self.tell(RepairInput::Response { request_id, response }),
+            WalkMessage::Response(request_id, response) => {
+                self.tell(RepairInput::Response { request_id, response })
+            }
             WalkMessage::Request(from, horizon, _) if horizon != self.horizon => {
                 self.respond(from, PeerResponse::Refused(Refusal::OtherEpoch));
             }
             WalkMessage::Request(from, _, PeerRequest::Repair(request)) => {
                 let Conduct { is_catching_up, is_purging, .. } = self.conduct;
-                self.pages_count += u64::from(from.0 != self.index && matches!(request, RepairRequest::Page(_)));
-                let shown =
-                    request.partitions().iter().copied().filter(|_| from.0 == self.index || !is_catching_up).collect();
+                self.pages_count +=
+                    u64::from(from.0 != self.index && matches!(request, RepairRequest::Page(_)));
+                let shown = request
+                    .partitions()
+                    .iter()
+                    .copied()
+                    .filter(|_| from.0 == self.index || !is_catching_up)
+                    .collect();
                 let walking = self.repair.walking(NodeId(from.0 as u64));
                 let shown = Shown { shown, walking, behind: self.repair.behind(), is_purging };
                 let effects = self.server.handle_request(self.now, from, request, shown);
@@ -201,7 +217,9 @@ impl Side {
                 self.replica.handle_request(self.clock(), incoming, &mut effects);
                 self.take_effects(effects);
             }
-            WalkMessage::Request(from, ..) => self.respond(from, PeerResponse::Refused(Refusal::Malformed)),
+            WalkMessage::Request(from, ..) => {
+                self.respond(from, PeerResponse::Refused(Refusal::Malformed))
+            }
         }
     }
 
@@ -211,8 +229,15 @@ impl Side {
             match effect {
                 ReplicaEffect::Respond { to, response } => self.respond(to, response),
                 ReplicaEffect::Ack { to, lsn, .. } => {
-                    let store = StoreGeneration { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
-                    self.respond(to, PeerResponse::Applied(Applied { store, cell: 0, lsn, known: Vec::new() }));
+                    let store = StoreGeneration {
+                        generation: 0,
+                        incarnation: Actor(1),
+                        refill: RefillCount(0),
+                    };
+                    self.respond(
+                        to,
+                        PeerResponse::Applied(Applied { store, cell: 0, lsn, known: Vec::new() }),
+                    );
                 }
                 ReplicaEffect::Repair(RepairEvent::Tree { id, result }) => {
                     if let Some(effect) = self.server.on_read(self.now, CellId::HOME, id, result) {
@@ -233,7 +258,9 @@ impl Side {
     fn serve(&mut self, effect: ServeEffect<Asker>) {
         match effect {
             ServeEffect::Respond { to, response } => self.respond(to, response),
-            ServeEffect::Store(_, work) => self.replica.store_mut().work_on_tree(work, &mut self.effects),
+            ServeEffect::Store(_, work) => {
+                self.replica.store_mut().work_on_tree(work, &mut self.effects)
+            }
         }
     }
 

@@ -12,8 +12,15 @@ fn each_broken_rule_for_wrong_clocks_is_seen() {
         (Rule::PutsWin, "and a read shows"),
         (Rule::ResetsAreExact, "a later addition"),
     ] {
-        let options = Options { mix: true, steps: Some(20), mutant: Some(Mutant::Breaks(rule)), ..Options::default() };
+        let options = Options {
+            mix: true,
+            steps: Some(20),
+            mutant: Some(Mutant::Breaks(rule)),
+            ..Options::default()
+        };
         // Only even seeds have wrong clocks.
-        crate::search(rule, 30, |seed| run(2 * seed, options).findings.iter().any(|finding| finding.contains(words)));
+        crate::search(rule, 30, |seed| {
+            run(2 * seed, options).findings.iter().any(|finding| finding.contains(words))
+        });
     }
 }

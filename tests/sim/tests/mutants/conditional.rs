@@ -6,7 +6,9 @@ use shoal_sim::conditional::model;
 #[test]
 fn the_checker_sees_each_broken_rule() {
     for rule in Rule::CONDITIONAL {
-        let is_seen = |seed| model::run(seed, Some(rule)).iter().any(|finding| finding.contains("not linearizable"));
+        let is_seen = |seed| {
+            model::run(seed, Some(rule)).iter().any(|finding| finding.contains("not linearizable"))
+        };
         crate::search(rule, 20_000, is_seen);
     }
 }

@@ -8,16 +8,20 @@ use shoal_storage::rules::StorageRule;
 
 #[test]
 fn the_ledger_sees_each_mutant_of_the_model() {
-    use model::Mutant::{ActorsLive, KeepsOutdated, NoAntiEntropy, NoHorizon, PurgesAtOnce, ResetsAll};
+    use model::Mutant::{
+        ActorsLive, KeepsOutdated, NoAntiEntropy, NoHorizon, PurgesAtOnce, ResetsAll,
+    };
     for mutant in [ActorsLive, NoAntiEntropy, KeepsOutdated, PurgesAtOnce, NoHorizon, ResetsAll] {
-        let is_seen = |seed| model::run(seed, Some(mutant)).iter().any(|finding| finding.contains("items"));
+        let is_seen =
+            |seed| model::run(seed, Some(mutant)).iter().any(|finding| finding.contains("items"));
         crate::search(mutant, 2_000, is_seen);
     }
 }
 
 fn is_seen(rule: Rule) {
     let options = Options { days: true, mutant: Some(Mutant::Breaks(rule)), ..Options::default() };
-    let breaks_ledger = |seed| run(seed, options).findings.iter().any(|finding| finding.contains("ledger"));
+    let breaks_ledger =
+        |seed| run(seed, options).findings.iter().any(|finding| finding.contains("ledger"));
     crate::search(rule, 50, breaks_ledger);
 }
 
@@ -33,8 +37,13 @@ fn removing_a_tombstone_before_its_writer_has_ended_is_seen() {
 
 #[test]
 fn a_horizon_that_moves_without_a_member_is_seen() {
-    let options =
-        Options { days: true, mix: true, mutant: Some(Mutant::Breaks(Rule::AllMembersSettle)), ..Options::default() };
-    let loses_write = |seed| run(seed, options).findings.iter().any(|finding| finding.contains("are lost"));
+    let options = Options {
+        days: true,
+        mix: true,
+        mutant: Some(Mutant::Breaks(Rule::AllMembersSettle)),
+        ..Options::default()
+    };
+    let loses_write =
+        |seed| run(seed, options).findings.iter().any(|finding| finding.contains("are lost"));
     crate::search(Rule::AllMembersSettle, 200, loses_write);
 }

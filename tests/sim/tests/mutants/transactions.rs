@@ -12,7 +12,13 @@ fn a_lost_write_a_second_outcome_and_a_left_intent_are_seen() {
         (Rule::RefusalsAreRecorded, "second or incomplete outcome"),
         (Rule::Storage(StorageRule::SweepsFindIntents), "recovery:"),
     ] {
-        let options = Options { transactions: true, mutant: Some(Mutant::Breaks(rule)), ..Options::default() };
-        crate::search(rule, 100, |seed| run(seed, options).findings.iter().any(|finding| finding.contains(words)));
+        let options = Options {
+            transactions: true,
+            mutant: Some(Mutant::Breaks(rule)),
+            ..Options::default()
+        };
+        crate::search(rule, 100, |seed| {
+            run(seed, options).findings.iter().any(|finding| finding.contains(words))
+        });
     }
 }

@@ -16,7 +16,8 @@ const NOTICED: u64 = 30;
 #[test]
 fn a_node_that_starts_with_a_wrong_clock_while_another_is_down_uses_the_time_of_the_third() {
     let mut stage = Stage::new(3);
-    let keyspace = stage.create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
+    let keyspace = stage
+        .create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
     for act in [Act::Crash(1), Act::Crash(2), Act::SetClock(2, YEAR), Act::Boot(2)] {
         stage.act(act);
     }
@@ -34,9 +35,19 @@ fn a_node_that_starts_with_a_wrong_clock_while_another_is_down_uses_the_time_of_
 fn two_nodes_that_start_with_different_clocks_refuse_dated_writes_until_the_third_runs() {
     let mut stage = Stage::new(3);
     let plain = stage.create_as("plain", USUAL);
-    let dated = [KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL }, USUAL.with_ttl(Some(3_600))];
+    let dated = [
+        KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL },
+        USUAL.with_ttl(Some(3_600)),
+    ];
     let dated = [stage.create_as("lww", dated[0]), stage.create_as("expiring", dated[1])];
-    for act in [Act::Crash(0), Act::Crash(1), Act::Crash(2), Act::SetClock(2, YEAR), Act::Boot(0), Act::Boot(2)] {
+    for act in [
+        Act::Crash(0),
+        Act::Crash(1),
+        Act::Crash(2),
+        Act::SetClock(2, YEAR),
+        Act::Boot(0),
+        Act::Boot(2),
+    ] {
         stage.act(act);
     }
     stage.pause(NOTICED);
@@ -45,7 +56,9 @@ fn two_nodes_that_start_with_different_clocks_refuse_dated_writes_until_the_thir
         assert!(stage.warnings(node).contains("no majority agrees"));
         assert_eq!(stage.write_through(node, plain, 1), Ok(()));
         for keyspace in dated {
-            assert!(stage.write_through(node, keyspace, 1).unwrap_err().to_string().contains("clocks"));
+            assert!(
+                stage.write_through(node, keyspace, 1).unwrap_err().to_string().contains("clocks")
+            );
         }
     }
 
@@ -61,7 +74,8 @@ fn recovers(nodes_count: usize, wiped_count: usize, gone_count: usize) {
     let mut stage = Stage::new(nodes_count);
     let keyspace = stage.create_as("app", USUAL);
     stage.write(keyspace, 0..KEYS_COUNT, None);
-    let others = [("wide", ReplicationClass::new(5, 0, 0)), ("quick", ReplicationClass::new(3, 3, 1))];
+    let others =
+        [("wide", ReplicationClass::new(5, 0, 0)), ("quick", ReplicationClass::new(3, 3, 1))];
     let others = others.map(|(name, class)| stage.create_as(name, KeyspaceSpec { class, ..USUAL }));
 
     let gone = 1 + wiped_count..=wiped_count + gone_count;
@@ -86,11 +100,19 @@ fn recovers(nodes_count: usize, wiped_count: usize, gone_count: usize) {
     let left: Vec<usize> = (0..nodes_count).filter(|node| !gone.contains(node)).collect();
     assert_eq!(stage.sum("layouts"), left.len() as u64, "{case}");
     for (key, node) in (0..KEYS_COUNT).zip(left.into_iter().cycle()) {
-        let object = stage.read_through(node, keyspace, key).unwrap_or_else(|error| panic!("{case}: {error}"));
-        assert!(!object.is_vacant() || (nodes_count > 3 && wiped_count + gone_count >= 3), "{case}: key {key} is lost");
+        let object = stage
+            .read_through(node, keyspace, key)
+            .unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert!(
+            !object.is_vacant() || (nodes_count > 3 && wiped_count + gone_count >= 3),
+            "{case}: key {key} is lost"
+        );
         for keyspace in others.into_iter().chain([keyspace]) {
             assert_eq!(stage.write_through(node, keyspace, key), Ok(()), "{case}");
-            assert!(stage.read_through(node, keyspace, key).is_ok_and(|object| !object.is_vacant()), "{case}");
+            assert!(
+                stage.read_through(node, keyspace, key).is_ok_and(|object| !object.is_vacant()),
+                "{case}"
+            );
         }
     }
 }
@@ -100,7 +122,10 @@ fn a_cluster_with_one_intact_store_serves_again_when_the_nodes_that_are_gone_wer
     let mut cases = Vec::new();
     for nodes_count in [3, 5] {
         for wiped_count in 0..nodes_count {
-            cases.extend((0..nodes_count - wiped_count).map(|gone_count| (nodes_count, wiped_count, gone_count)));
+            cases.extend(
+                (0..nodes_count - wiped_count)
+                    .map(|gone_count| (nodes_count, wiped_count, gone_count)),
+            );
         }
     }
     for (nodes_count, wiped_count, gone_count) in tier::sample("accidents", 2, cases) {

@@ -37,7 +37,10 @@ struct BackedUp {
 impl BackedUp {
     fn new(mut stage: Stage, spec: KeyspaceSpec) -> Self {
         let keyspace = stage.create_as("app", spec);
-        let keys = (0..).filter(|key| Stage::place(keyspace, *key).partition(spec.class).index == 0).take(4).collect();
+        let keys = (0..)
+            .filter(|key| Stage::place(keyspace, *key).partition(spec.class).index == 0)
+            .take(4)
+            .collect();
         Self { stage, keyspace, keys, via: 0, positions: Vec::new(), saved: BTreeSet::new() }
     }
 
@@ -66,7 +69,8 @@ impl BackedUp {
     fn deliver(&mut self, key: usize, node: usize) -> &mut Self {
         let mint = Mint { dot: Dot { actor: Actor(7), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let delta = bind(&Operation::Enable, &mint, &Object::default()).unwrap().encode();
-        let apply = ReplicaRequest::Apply { place: self.place(key), delta, cause: ApplyCause::Write };
+        let apply =
+            ReplicaRequest::Apply { place: self.place(key), delta, cause: ApplyCause::Write };
         let response = self.stage.request_as((node + 1) % 3, node, PeerRequest::Replica(apply));
         assert!(matches!(response, PeerResponse::Applied(_)), "{response:?}");
         self
@@ -79,7 +83,8 @@ impl BackedUp {
         let keyspace = self.keyspace;
         let is_whole = changes.next.is_empty();
         self.positions = present;
-        self.positions.retain(|at| is_whole || changes.next.iter().any(|next| next.node == at.node));
+        self.positions
+            .retain(|at| is_whole || changes.next.iter().any(|next| next.node == at.node));
         let pinned: Vec<NodeId> = self.positions.iter().map(|at| at.node).collect();
 
         if is_whole {
@@ -104,16 +109,27 @@ impl BackedUp {
     }
 
     fn list(&mut self, after: Option<Vec<FeedPosition>>) -> Result<ChangedKeys, RequestError> {
-        let list = BackupRequest::Changes(ListChanges { keyspace: self.keyspace, partition: 0, after, r: None });
+        let list = BackupRequest::Changes(ListChanges {
+            keyspace: self.keyspace,
+            partition: 0,
+            after,
+            r: None,
+        });
         let response = self.stage.send(self.via, DataRequest::Backup(Box::new(list)))?;
-        if let ClientResponse::ChangedKeys(page) = response { Ok(page) } else { panic!("{response:?}") }
+        if let ClientResponse::ChangedKeys(page) = response {
+            Ok(page)
+        } else {
+            panic!("{response:?}")
+        }
     }
 
     fn save(&mut self, request: BackupRequest) {
         let response = self.stage.send(self.via, DataRequest::Backup(Box::new(request)));
         let Ok(ClientResponse::Page(mut page)) = response else { panic!("{response:?}") };
         assert!(page.complete && page.cursor.is_none());
-        page.rows.retain(|row| Object::is_absent_in(&row.object, Conflict::Siblings, WallTime(0)) == Ok(false));
+        page.rows.retain(|row| {
+            Object::is_absent_in(&row.object, Conflict::Siblings, WallTime(0)) == Ok(false)
+        });
         self.saved.extend(page.rows.into_iter().map(|row| row.key));
     }
 
@@ -170,7 +186,13 @@ fn a_partition_is_saved_whole_when_its_followed_replicas_are_no_quorum() {
     needs(Rule::FeedsNeedQuorum, || {
         let mut cluster = BackedUp::begun(Stage::new(3));
         assert_eq!(cluster.after(&[Crash(2)]).write(1, Operation::Delete).back_up(), Some(1));
-        cluster.after(&[Boot(2)]).after(NO_REPAIR).deliver(2, 1).deliver(2, 2).after(&[Crash(1)]).back_up();
+        cluster
+            .after(&[Boot(2)])
+            .after(NO_REPAIR)
+            .deliver(2, 1)
+            .deliver(2, 2)
+            .after(&[Crash(1)])
+            .back_up();
         cluster.restored() == [0, 2]
     });
 }
@@ -194,15 +216,22 @@ fn backups_stay_incremental_through_an_outage_of_all_nodes_and_the_loss_of_one_d
     assert_eq!(cluster.after(&[Crash(0), Boot(0), Boot(1), Boot(2)]).back_up(), Some(1));
 
     cluster.write(0, Operation::Delete).after(&[]).after(&[Wipe(1), Boot(1)]).stage.rest();
-    assert_eq!((cluster.back_up(), cluster.positions.len(), cluster.restored()), (Some(1), 2, vec![1, 2]));
+    assert_eq!(
+        (cluster.back_up(), cluster.positions.len(), cluster.restored()),
+        (Some(1), 2, vec![1, 2])
+    );
     cluster.write(1, Operation::Delete).after(&[]).after(&[Wipe(2), Boot(2)]).stage.rest();
-    assert_eq!((cluster.back_up(), cluster.positions.len(), cluster.restored()), (None, 3, vec![2]));
+    assert_eq!(
+        (cluster.back_up(), cluster.positions.len(), cluster.restored()),
+        (None, 3, vec![2])
+    );
 }
 
 #[test]
 fn backups_follow_a_partition_through_changes_of_the_layout() {
     let mut cluster = BackedUp::begun(Stage::new(5));
-    let holds = |node: &usize| cluster.positions.iter().any(|at| at.node == cluster.stage.id(*node));
+    let holds =
+        |node: &usize| cluster.positions.iter().any(|at| at.node == cluster.stage.id(*node));
     let holders: Vec<usize> = (1..5).filter(holds).collect();
 
     cluster.stage.begin_leave(holders[0]);
@@ -222,7 +251,10 @@ fn an_increment_has_a_deletion_whose_tombstone_was_purged() {
     stage.purge(0);
     let mut cluster = BackedUp::begun(stage);
     cluster.write(0, Operation::Delete).stage.purge(2);
-    assert_eq!(cluster.stage.read_through(0, cluster.keyspace, cluster.keys[0]), Ok(Object::default()));
+    assert_eq!(
+        cluster.stage.read_through(0, cluster.keyspace, cluster.keys[0]),
+        Ok(Object::default())
+    );
     assert_eq!((cluster.back_up(), cluster.restored()), (Some(1), vec![1]));
 }
 
@@ -231,7 +263,9 @@ fn an_increment_has_the_changes_of_consistent_keys() {
     let mut cluster = BackedUp::new(Stage::new(3), CONSISTENT);
     let add = Change::Add { by: 1, least: None, most: None };
     let delete = Change::Delete { condition: Condition::Always };
-    for (key, change, restored) in [(0, add.clone(), &[0][..]), (1, add, &[0, 1]), (0, delete, &[1])] {
+    for (key, change, restored) in
+        [(0, add.clone(), &[0][..]), (1, add, &[0, 1]), (0, delete, &[1])]
+    {
         let is_first = cluster.positions.is_empty();
         cluster.stage.decide(0, cluster.keyspace, cluster.keys[key], change).unwrap().unwrap();
         assert_eq!((cluster.back_up().is_none(), &cluster.restored()[..]), (is_first, restored));

@@ -17,7 +17,8 @@ const TRUSTED: u64 = 700;
 
 fn cluster() -> (Stage, KeyspaceId) {
     let mut stage = Stage::new(3);
-    let keyspace = stage.create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
+    let keyspace = stage
+        .create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
     (stage, keyspace)
 }
 
@@ -82,14 +83,18 @@ fn clocks_that_are_far_from_the_trusted_time_give_no_value_a_lifetime() {
     needs(&[Rule::LifetimesNeedTrust], |stage, _| {
         let sessions = stage.create_as("sessions", USUAL.with_ttl(Some(3_600)));
         let is_written =
-            [(Act::SetClock as fn(_, _) -> _, 365), (Act::SetClockBack, 1), (Act::SetClock, 0)].map(|(set, days)| {
-                for node in ALL.iter() {
-                    stage.act(set(*node, DAY * days));
-                }
-                stage.pause(10);
-                assert_eq!(stage.warnings(0).contains("the last time that the cluster knows"), days > 0);
-                stage.write_through(0, sessions, 0).is_ok()
-            });
+            [(Act::SetClock as fn(_, _) -> _, 365), (Act::SetClockBack, 1), (Act::SetClock, 0)]
+                .map(|(set, days)| {
+                    for node in ALL.iter() {
+                        stage.act(set(*node, DAY * days));
+                    }
+                    stage.pause(10);
+                    assert_eq!(
+                        stage.warnings(0).contains("the last time that the cluster knows"),
+                        days > 0
+                    );
+                    stage.write_through(0, sessions, 0).is_ok()
+                });
         is_written == [false, false, true]
     });
 }
@@ -170,7 +175,9 @@ fn a_node_that_still_has_a_value_from_wrong_clocks_drops_no_later_put() {
 
 /// Keeps hinted handoff and anti-entropy from node 2.
 fn keep_from_repair(stage: &mut Stage) {
-    for act in [Act::Hush(0, Talk::Handoff), Act::Hush(1, Talk::Handoff), Act::Hush(2, Talk::Repair)] {
+    for act in
+        [Act::Hush(0, Talk::Handoff), Act::Hush(1, Talk::Handoff), Act::Hush(2, Talk::Repair)]
+    {
         stage.act(act);
     }
 }

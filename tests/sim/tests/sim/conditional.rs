@@ -8,7 +8,9 @@ use std::time::Duration;
 use shoal_protocol::conditional::{Ballot, Change, Condition, VERSIONED_BYTES_MAX, VoteRequest};
 use shoal_protocol::id::{KeyspaceId, RefillCount};
 use shoal_protocol::object::{Object, Value, Versioned};
-use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
+use shoal_protocol::peer::{
+    NodeRequest, PeerRequest, PeerResponse, Refusal, ReplicaRequest, StoreGeneration,
+};
 use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage};
 use shoal_sim::cluster::{Options, run};
@@ -29,14 +31,26 @@ fn the_histories_of_whole_nodes_are_linearizable() {
     let mut seen = Vec::new();
     for seed in tier::seeds([1, 4, 30]) {
         let report = run(seed, Options { consistent: true, mix: true, ..Options::default() });
-        let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --mix --consistent --trace");
-        assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
+        let again =
+            format!("cargo run -p shoal-sim --bin sim -- {seed} --mix --consistent --trace");
+        assert!(
+            report.findings.is_empty(),
+            "{}{}\nto see it: {again}",
+            report.scenario,
+            report.findings.join("\n")
+        );
         seen.extend(report.metrics.into_keys());
     }
     tier::coverage(|| {
-        for ending in
-            ["conditional writes made", "locks acquired", "changed", "unmatched", "too_little", "held", "fenced"]
-        {
+        for ending in [
+            "conditional writes made",
+            "locks acquired",
+            "changed",
+            "unmatched",
+            "too_little",
+            "held",
+            "fenced",
+        ] {
             assert!(seen.contains(&ending), "no call has ended with: {ending}");
         }
     });
@@ -57,7 +71,10 @@ fn a_crash_of_any_node_stops_no_key_for_half_a_second() {
             let outcome = stage.decide((crashed + 1) % 3, core, key, INCREMENT);
 
             assert_eq!(outcome.unwrap().unwrap().number, Some(2));
-            assert!(stage.now().since(began) < Duration::from_millis(500), "key {key} without node {crashed}");
+            assert!(
+                stage.now().since(began) < Duration::from_millis(500),
+                "key {key} without node {crashed}"
+            );
         }
     }
 }
@@ -88,12 +105,18 @@ fn a_vote_from_before_a_loss_is_void_once_another_replica_has_given_the_row_back
     let core = stage.create_as("core", CONSISTENT);
     stage.decide(0, core, 0, INCREMENT).unwrap().unwrap();
     let place = Stage::place(core, 0);
-    let read = ReplicaRequest::Vote { place: place.clone(), request: VoteRequest::Read { have: Ballot(0) } };
-    let PeerResponse::Voted(voted) = stage.request_as(0, 1, PeerRequest::Replica(read)) else { panic!("no vote") };
+    let read = ReplicaRequest::Vote {
+        place: place.clone(),
+        request: VoteRequest::Read { have: Ballot(0) },
+    };
+    let PeerResponse::Voted(voted) = stage.request_as(0, 1, PeerRequest::Replica(read)) else {
+        panic!("no vote")
+    };
 
     // Node 1 itself knows of no loss, so each of its votes is like one that was in flight.
     let store = StoreGeneration { refill: RefillCount(1), ..voted.applied.store };
-    let read = Box::new(ReplicaRequest::Get { place, have: None, bytes_max: None, footprint: None });
+    let read =
+        Box::new(ReplicaRequest::Get { place, have: None, bytes_max: None, footprint: None });
     let refill = PeerRequest::Node(NodeRequest::Refill { read, store });
     assert_eq!(stage.request_as(1, 0, refill.clone()), PeerResponse::Refused(Refusal::NotSynced));
     assert!(matches!(stage.request_as(1, 0, refill), PeerResponse::State { .. }));
@@ -111,7 +134,9 @@ fn a_value_expires_for_all_readers_but_not_by_one_fast_clock() {
     let mut stage = Stage::new(3);
     let core = stage.create_as("core", CONSISTENT.with_ttl(Some(20)));
     let shown_count = |stage: &mut Stage, node| {
-        (0..6).filter(|key| !stage.read_through(node, core, *key).unwrap().has_only_ledger()).count()
+        (0..6)
+            .filter(|key| !stage.read_through(node, core, *key).unwrap().has_only_ledger())
+            .count()
     };
     for key in 0..6 {
         stage.decide(0, core, key, INCREMENT).unwrap().unwrap();
@@ -130,7 +155,10 @@ fn values_of_any_size_expire_unasked_although_their_proposer_is_lost() {
     let core = stage.create_as("core", CONSISTENT.with_ttl(Some(10)));
     for key in 0..6 {
         let value = Value::json("1".repeat(if key == 0 { VERSIONED_BYTES_MAX } else { 1 }));
-        stage.decide(0, core, key, Change::Put { value, condition: Condition::Absent }).unwrap().unwrap();
+        stage
+            .decide(0, core, key, Change::Put { value, condition: Condition::Absent })
+            .unwrap()
+            .unwrap();
     }
     assert!(stored_state(&mut stage, core, 0).value.is_some());
 
@@ -145,7 +173,10 @@ fn a_watch_reports_no_refused_write_but_the_write_before_one() {
     let core = stage.create_as("core", CONSISTENT);
     stage.decide(0, core, 0, INCREMENT).unwrap().unwrap();
     let refuse = |stage: &mut Stage, key| {
-        stage.decide(0, core, key, Change::Add { by: -9, least: Some(0), most: None }).unwrap().unwrap_err();
+        stage
+            .decide(0, core, key, Change::Add { by: -9, least: Some(0), most: None })
+            .unwrap()
+            .unwrap_err();
     };
 
     // Key 0 has a value, and key 1 has no row.
@@ -167,7 +198,10 @@ fn a_watch_reports_no_key_that_never_existed_also_after_a_restart() {
     let mut stage = Stage::new(3);
     let core = stage.create_as("core", CONSISTENT);
     let cursor = stage.watch(core, 0, None).cursor;
-    stage.decide(0, core, 0, Change::Delete { condition: Condition::Present }).unwrap().unwrap_err();
+    stage
+        .decide(0, core, 0, Change::Delete { condition: Condition::Present })
+        .unwrap()
+        .unwrap_err();
     for act in [Act::Crash(1), Act::Boot(1)] {
         stage.pause(1);
         stage.act(act);
@@ -188,8 +222,13 @@ fn stores_lease(stage: &mut Stage, core: KeyspaceId, key: u32) -> bool {
 
 /// Returns what node 0 stores for a key. This takes a second, and no proposer learns of it.
 fn stored_state(stage: &mut Stage, core: KeyspaceId, key: u32) -> Versioned {
-    let read = ReplicaRequest::Vote { place: Stage::place(core, key), request: VoteRequest::Read { have: Ballot(0) } };
-    let PeerResponse::Voted(voted) = stage.request_as(1, 0, PeerRequest::Replica(read)) else { panic!("no vote") };
+    let read = ReplicaRequest::Vote {
+        place: Stage::place(core, key),
+        request: VoteRequest::Read { have: Ballot(0) },
+    };
+    let PeerResponse::Voted(voted) = stage.request_as(1, 0, PeerRequest::Replica(read)) else {
+        panic!("no vote")
+    };
     Versioned::of(&Object::decode(&voted.vote.object.unwrap()).unwrap()).unwrap()
 }
 
@@ -214,7 +253,8 @@ fn a_lease_ends_on_time_and_a_watch_is_told_although_no_client_asks() {
 
 #[test]
 fn leases_end_unasked_and_not_early_after_their_proposers_have_lost_power() {
-    let power_cut = [Act::Crash, Act::Boot].into_iter().flat_map(|act| (0..3).map(act)).collect::<Vec<_>>();
+    let power_cut =
+        [Act::Crash, Act::Boot].into_iter().flat_map(|act| (0..3).map(act)).collect::<Vec<_>>();
     // The locks are still in the WAL after no pause, and in the rows after ten seconds.
     for (pause, acts) in [(0, vec![Act::Lose(2)]), (0, power_cut.clone()), (10, power_cut)] {
         let mut stage = Stage::new(3);

@@ -49,7 +49,11 @@ impl Sequence {
     }
 
     fn next(&mut self, node: usize, key: u32) -> Option<i64> {
-        self.stage.decide(node, self.core, key, Change::Add { by: 1, least: None, most: None }).ok()?.ok()?.number
+        self.stage
+            .decide(node, self.core, key, Change::Add { by: 1, least: None, most: None })
+            .ok()?
+            .ok()?
+            .number
     }
 }
 
@@ -83,9 +87,14 @@ fn lose(stage: &mut Stage, node: usize, key: &RowKey, loss: Loss) {
         Loss::Row => "rows",
         Loss::Sums => "ranges",
     };
-    let database = redb::Database::builder().create_with_backend(disk.open("rows.redb").unwrap()).unwrap();
+    let database =
+        redb::Database::builder().create_with_backend(disk.open("rows.redb").unwrap()).unwrap();
     let transaction = database.begin_write().unwrap();
-    transaction.open_table(redb::TableDefinition::<&[u8], &[u8]>::new(table)).unwrap().retain(|_, _| false).unwrap();
+    transaction
+        .open_table(redb::TableDefinition::<&[u8], &[u8]>::new(table))
+        .unwrap()
+        .retain(|_, _| false)
+        .unwrap();
     transaction.commit().unwrap();
 }
 
@@ -99,7 +108,9 @@ fn a_vote_does_not_take_a_damaged_key_for_absent() {
 
 #[test]
 fn a_damaged_range_does_not_vote_before_it_was_pulled_from_enough_holders() {
-    needs(Rule::QuarantineAwaitsPull, None, || Sequence::with(Loss::Row).after(&[Boot(0), Boot(1)]).next(0, 0));
+    needs(Rule::QuarantineAwaitsPull, None, || {
+        Sequence::with(Loss::Row).after(&[Boot(0), Boot(1)]).next(0, 0)
+    });
 }
 
 #[test]
@@ -119,7 +130,11 @@ fn a_split_does_not_hide_a_lost_row() {
 fn a_new_disk_does_not_catch_up_from_a_range_in_quarantine() {
     needs(Rule::Storage(StorageRule::QuarantineEqualsNothing), None, || {
         // Node 1 has not reached enough holders when it has to serve the pull.
-        Sequence::with(Loss::Row).after(&[Boot(0), Boot(1)]).after(&[Wipe(2), Boot(2)]).after(&[]).next(0, 0)
+        Sequence::with(Loss::Row)
+            .after(&[Boot(0), Boot(1)])
+            .after(&[Wipe(2), Boot(2)])
+            .after(&[])
+            .next(0, 0)
     });
 }
 
@@ -127,7 +142,14 @@ fn a_new_disk_does_not_catch_up_from_a_range_in_quarantine() {
 fn a_quarantine_outlasts_a_crash_and_ends_when_enough_holders_are_back() {
     for loss in [Loss::FlippedKey, Loss::Row, Loss::Sums] {
         let mut sequence = Sequence::with(loss);
-        assert_eq!(sequence.after(&[Boot(0), Boot(1)]).after(&[Crash(1), Boot(1)]).stage.sum("damaged_rows"), 1);
+        assert_eq!(
+            sequence
+                .after(&[Boot(0), Boot(1)])
+                .after(&[Crash(1), Boot(1)])
+                .stage
+                .sum("damaged_rows"),
+            1
+        );
         assert_eq!(sequence.after(&[Boot(2)]).stage.sum("damaged_rows"), 0);
         sequence.stage.rest();
         assert_eq!(sequence.after(&[Crash(2)]).next(1, 0), Some(2));
@@ -153,7 +175,8 @@ fn a_single_copy_goes_on_without_a_lost_row_unless_it_is_consistent() {
     let class = ReplicationClass::new(1, 0, 0);
     let mut stage = Stage::new(1);
     let app = stage.create_as("app", KeyspaceSpec { class, ..USUAL });
-    let mut sequence = Sequence { core: stage.create_as("core", KeyspaceSpec { class, ..CONSISTENT }), stage };
+    let mut sequence =
+        Sequence { core: stage.create_as("core", KeyspaceSpec { class, ..CONSISTENT }), stage };
     sequence.stage.write(app, 0..1, None);
     assert_eq!(sequence.next(0, 0), Some(1));
     for (keyspace, is_spread) in [(app, false), (sequence.core, true)] {

@@ -73,7 +73,12 @@ fn a_cluster_with_tombstone_gc_keeps_its_promises_in_random_histories() {
     for seed in tier::seeds([1, 2, 10]) {
         let report = run(seed, Options { days: true, ..Options::default() });
         let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --days --trace");
-        assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
+        assert!(
+            report.findings.is_empty(),
+            "{}{}\nto see it: {again}",
+            report.scenario,
+            report.findings.join("\n")
+        );
         numbered_count += report.metrics.get("numbered writes").copied().unwrap_or_default();
         floors_count += report.metrics.get("reads with a floor").copied().unwrap_or_default();
     }

@@ -9,14 +9,21 @@ use std::time::Duration;
 use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
-use shoal_protocol::conditional::{Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
-use shoal_protocol::group::GroupChange::{Accept, Delete, Invite, Leave, Publish, Remove, SetRole, Withdraw};
-use shoal_protocol::group::{AccessRow, Group, GroupRequest, GroupResponse, Nonce, RowChange, UserGroups};
+use shoal_protocol::conditional::{
+    Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp,
+};
+use shoal_protocol::group::GroupChange::{
+    Accept, Delete, Invite, Leave, Publish, Remove, SetRole, Withdraw,
+};
+use shoal_protocol::group::{
+    AccessRow, Group, GroupRequest, GroupResponse, Nonce, RowChange, UserGroups,
+};
 use shoal_protocol::object::{Object, Value, Versioned};
 use shoal_protocol::policy::GroupId;
 use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::teams::{
-    ADA, BOB, EVE, OPERATOR, TeamResponse, Teams, about_groups, change, churn, invitation, read, user_id, write,
+    ADA, BOB, EVE, OPERATOR, TeamResponse, Teams, about_groups, change, churn, invitation, read,
+    user_id, write,
 };
 use shoal_sim::cluster::world::client_clock;
 
@@ -32,7 +39,10 @@ fn play(rules: &[Rule], script: impl Fn(&mut Teams) -> Checked) {
     for rule in rules {
         let mut teams = Teams::quiet();
         Rule::break_only(Some(*rule));
-        println!("without {rule:?}: {}", script(&mut teams).expect_err(&format!("{rule:?} is not missed")));
+        println!(
+            "without {rule:?}: {}",
+            script(&mut teams).expect_err(&format!("{rule:?} is not missed"))
+        );
         Rule::break_only(None);
     }
 }
@@ -48,7 +58,11 @@ fn code(response: &TeamResponse) -> String {
 
 #[track_caller]
 fn same<T: PartialEq<U> + std::fmt::Debug, U: std::fmt::Debug>(found: T, wanted: U) -> Checked {
-    if found == wanted { Ok(()) } else { Err(format!("{}: {found:?}, not {wanted:?}", std::panic::Location::caller())) }
+    if found == wanted {
+        Ok(())
+    } else {
+        Err(format!("{}: {found:?}, not {wanted:?}", std::panic::Location::caller()))
+    }
 }
 
 /// Checks the response of node 0.
@@ -59,36 +73,48 @@ fn expect(teams: &mut Teams, user: usize, request: ClientRequest, wanted: &str) 
 
 /// Sends two requests at the same time, and returns their codes in alphabetical order.
 fn race(teams: &mut Teams, requests: [(usize, ClientRequest); 2]) -> [String; 2] {
-    let mut codes = requests.map(|(user, request)| teams.send(user, 0, request)).map(|sent| code(&teams.finish(sent)));
+    let mut codes = requests
+        .map(|(user, request)| teams.send(user, 0, request))
+        .map(|sent| code(&teams.finish(sent)));
     codes.sort();
     codes
 }
 
 fn show(teams: &mut Teams, user: usize, group: GroupId) -> Group {
-    let GroupResponse::Shown { group, .. } = teams.demand(user, 1, &about_groups(GroupRequest::Show { group })) else {
+    let GroupResponse::Shown { group, .. } =
+        teams.demand(user, 1, &about_groups(GroupRequest::Show { group }))
+    else {
         panic!()
     };
     group
 }
 
 fn is_listed(teams: &mut Teams, user: usize, group: GroupId) -> bool {
-    let GroupResponse::Mine(mine) = teams.demand(user, 1, &about_groups(GroupRequest::Mine)) else { panic!() };
+    let GroupResponse::Mine(mine) = teams.demand(user, 1, &about_groups(GroupRequest::Mine)) else {
+        panic!()
+    };
     mine.groups.iter().any(|membership| membership.id == group)
 }
 
 fn fresh_key(teams: &mut Teams) -> IdempotencyKey {
-    IdempotencyKey { slot: teams.world().dice.number(), stamp: Stamp::of(client_clock(teams.world().now, 0).wall) }
+    IdempotencyKey {
+        slot: teams.world().dice.number(),
+        stamp: Stamp::of(client_clock(teams.world().now, 0).wall),
+    }
 }
 
 fn propose(teams: &mut Teams, place: Place, change: Option<Change>) -> ClientRequest {
-    let write =
-        change.map(|change| Box::new(ConditionalWrite { change, fence: None, idempotency_key: fresh_key(teams) }));
+    let write = change.map(|change| {
+        Box::new(ConditionalWrite { change, fence: None, idempotency_key: fresh_key(teams) })
+    });
     ClientRequest::Data(DataRequest::Propose(Proposal { place, write, is_failover: false }))
 }
 
 fn state_at(teams: &mut Teams, user: usize, place: Place) -> Versioned {
     let request = propose(teams, place, None);
-    let Ok(ClientResponse::Got(got)) = teams.call(user, 0, request) else { panic!("the key is not read") };
+    let Ok(ClientResponse::Got(got)) = teams.call(user, 0, request) else {
+        panic!("the key is not read")
+    };
     Versioned::of(&Object::decode(&got.object).unwrap()).unwrap()
 }
 
@@ -105,7 +131,11 @@ fn members_are_served_and_former_members_are_not_whatever_fails() {
     for seed in shoal_testkit::tier::seeds([1, 3, 12]) {
         let world = churn::run(seed);
         assert_eq!(world.findings, [""; 0], "seed {seed}");
-        assert!(["members served", "former members refused"].iter().all(|count| world.metrics.contains_key(count)));
+        assert!(
+            ["members served", "former members refused"]
+                .iter()
+                .all(|count| world.metrics.contains_key(count))
+        );
         println!("seed {seed}: {:?}", world.metrics);
     }
 }
@@ -133,13 +163,30 @@ fn no_user_takes_over_a_group_by_creating_it_or_by_forging_a_change() {
 
         let group = teams.project(&[(EVE, "editor")]);
         let forged = RowChange::Change { by: Some(user_id(ADA)), email: None, change: Delete };
-        for place in [row::<Group>(teams, group), Place { keyspace: teams.stock, ..teams.place(group, "k") }] {
+        for place in
+            [row::<Group>(teams, group), Place { keyspace: teams.stock, ..teams.place(group, "k") }]
+        {
             let request = propose(teams, place, Some(Change::Group(Box::new(forged.clone()))));
             expect(teams, EVE, request, "forbidden")?;
         }
-        expect(teams, EVE, change(group, SetRole { user: user_id(EVE), role: "admin".into() }), "forbidden")?;
-        expect(teams, ADA, change(group, SetRole { user: user_id(BOB), role: "admin".into() }), "unknown_member")?;
-        expect(teams, ADA, change(group, SetRole { user: user_id(EVE), role: "public".into() }), "bad_request")
+        expect(
+            teams,
+            EVE,
+            change(group, SetRole { user: user_id(EVE), role: "admin".into() }),
+            "forbidden",
+        )?;
+        expect(
+            teams,
+            ADA,
+            change(group, SetRole { user: user_id(BOB), role: "admin".into() }),
+            "unknown_member",
+        )?;
+        expect(
+            teams,
+            ADA,
+            change(group, SetRole { user: user_id(EVE), role: "public".into() }),
+            "bad_request",
+        )
     });
 }
 
@@ -147,10 +194,14 @@ fn no_user_takes_over_a_group_by_creating_it_or_by_forging_a_change() {
 fn one_admin_stays_in_every_race_and_a_busy_one_is_removed_at_the_first_attempt() {
     play(&[Rule::OneAdminStays, Rule::ProposersCheckRoles], |teams| {
         let group = teams.project(&[(BOB, "admin")]);
-        same(race(teams, [ADA, BOB].map(|user| (user, change(group, Leave)))), ["last_admin", "ok"])?;
+        same(
+            race(teams, [ADA, BOB].map(|user| (user, change(group, Leave)))),
+            ["last_admin", "ok"],
+        )?;
 
         let group = teams.project(&[(BOB, "admin")]);
-        let removals = [(ADA, BOB), (BOB, ADA)].map(|(by, user)| (by, change(group, Remove(user_id(user)))));
+        let removals =
+            [(ADA, BOB), (BOB, ADA)].map(|(by, user)| (by, change(group, Remove(user_id(user)))));
         same(race(teams, removals), ["forbidden", "ok"])?;
 
         let group = teams.project(&[(EVE, "admin")]);
@@ -180,7 +231,10 @@ fn a_former_admin_neither_invites_nor_uses_its_old_links() {
             expect(teams, EVE, write(place.clone()), "ok")?;
 
             let invite = change(group, invitation(new, "admin"));
-            same(race(teams, [(ADA, change(group, end)), (EVE, invite.clone())]), ["forbidden", "ok"])?;
+            same(
+                race(teams, [(ADA, change(group, end)), (EVE, invite.clone())]),
+                ["forbidden", "ok"],
+            )?;
             // The cache still has the old role.
             expect(teams, EVE, write(place), "ok")?;
             expect(teams, EVE, invite, "forbidden")?;
@@ -197,7 +251,8 @@ fn a_removed_member_does_not_return_by_a_spare_link() {
         let spare = teams.invite(ADA, group, "editor");
         let addressed = teams.secret();
         let email = Some("bob@example.com".into());
-        let invite = Invite { invitation: addressed.id(), role: "viewer".into(), email, expires_in_s: 60 };
+        let invite =
+            Invite { invitation: addressed.id(), role: "viewer".into(), email, expires_in_s: 60 };
         expect(teams, ADA, change(group, invite), "ok")?;
         expect(teams, BOB, change(group, Remove(user_id(BOB))), "ok")?;
         same(show(teams, ADA, group).invitations.len(), 2)?;
@@ -210,38 +265,52 @@ fn a_removed_member_does_not_return_by_a_spare_link() {
 
 #[test]
 fn a_link_admits_one_user_once_before_its_end_and_with_its_address() {
-    play(&[Rule::InvitationsAreUsedUp, Rule::InvitationsExpire, Rule::InvitationsCheckAddresses], |teams| {
-        let group = teams.project(&[]);
-        let accept = change(group, Accept(teams.invite(ADA, group, "editor")));
-        same(race(teams, [BOB, EVE].map(|user| (user, accept.clone()))), ["invitation_invalid", "ok"])?;
-        for user in [BOB, EVE] {
-            expect(teams, ADA, change(group, Remove(user_id(user))), "ok")?;
-            expect(teams, user, accept.clone(), "invitation_invalid")?;
-        }
+    play(
+        &[Rule::InvitationsAreUsedUp, Rule::InvitationsExpire, Rule::InvitationsCheckAddresses],
+        |teams| {
+            let group = teams.project(&[]);
+            let accept = change(group, Accept(teams.invite(ADA, group, "editor")));
+            same(
+                race(teams, [BOB, EVE].map(|user| (user, accept.clone()))),
+                ["invitation_invalid", "ok"],
+            )?;
+            for user in [BOB, EVE] {
+                expect(teams, ADA, change(group, Remove(user_id(user))), "ok")?;
+                expect(teams, user, accept.clone(), "invitation_invalid")?;
+            }
 
-        let mut invite_bob = |expires_in_s| {
-            let secret = teams.secret();
-            let email = Some("Bob@example.com".into());
-            teams.demand(
-                ADA,
-                0,
-                &change(group, Invite { invitation: secret.id(), role: "viewer".into(), email, expires_in_s }),
-            );
-            secret
-        };
-        let short = invite_bob(1);
-        let withdrawn = invite_bob(9);
-        let addressed = invite_bob(9);
-        invite_bob(9);
-        expect(teams, OPERATOR, change(group, Withdraw(withdrawn.id())), "ok")?;
-        teams.pause_ms(1_000);
-        expect(teams, BOB, change(group, Accept(short)), "invitation_invalid")?;
-        expect(teams, BOB, change(group, Accept(withdrawn)), "invitation_invalid")?;
-        expect(teams, EVE, change(group, Accept(addressed)), "email_required")?;
-        expect(teams, BOB, change(group, Accept(addressed)), "ok")?;
-        _ = teams.invite(ADA, group, "viewer");
-        same([ADA, BOB].map(|user| show(teams, user, group).invitations.len()), [1, 0])
-    });
+            let mut invite_bob = |expires_in_s| {
+                let secret = teams.secret();
+                let email = Some("Bob@example.com".into());
+                teams.demand(
+                    ADA,
+                    0,
+                    &change(
+                        group,
+                        Invite {
+                            invitation: secret.id(),
+                            role: "viewer".into(),
+                            email,
+                            expires_in_s,
+                        },
+                    ),
+                );
+                secret
+            };
+            let short = invite_bob(1);
+            let withdrawn = invite_bob(9);
+            let addressed = invite_bob(9);
+            invite_bob(9);
+            expect(teams, OPERATOR, change(group, Withdraw(withdrawn.id())), "ok")?;
+            teams.pause_ms(1_000);
+            expect(teams, BOB, change(group, Accept(short)), "invitation_invalid")?;
+            expect(teams, BOB, change(group, Accept(withdrawn)), "invitation_invalid")?;
+            expect(teams, EVE, change(group, Accept(addressed)), "email_required")?;
+            expect(teams, BOB, change(group, Accept(addressed)), "ok")?;
+            _ = teams.invite(ADA, group, "viewer");
+            same([ADA, BOB].map(|user| show(teams, user, group).invitations.len()), [1, 0])
+        },
+    );
 }
 
 #[test]
@@ -249,7 +318,8 @@ fn a_late_attempt_undoes_no_later_change() {
     play(&[Rule::StoredResultsAreRead], |teams| {
         let group = teams.project(&[]);
         let idempotency_key = Some(fresh_key(teams));
-        let publish = about_groups(GroupRequest::Change { group, change: Publish(true), idempotency_key });
+        let publish =
+            about_groups(GroupRequest::Change { group, change: Publish(true), idempotency_key });
         for request in [publish.clone(), change(group, Publish(false)), publish] {
             expect(teams, ADA, request, "ok")?;
         }
@@ -271,7 +341,10 @@ fn mine_is_complete_wherever_a_node_stops_between_the_two_rows() {
 
             teams.world().act(Act::Boot(0));
             teams.pause_ms(2_000);
-            same(show(teams, ADA, group).role_of(user_id(BOB)).is_some(), is_listed(teams, BOB, group))?;
+            same(
+                show(teams, ADA, group).role_of(user_id(BOB)).is_some(),
+                is_listed(teams, BOB, group),
+            )?;
         }
         Ok(())
     });
@@ -286,7 +359,8 @@ fn accepting_again_lists_a_group_that_the_restored_row_of_its_member_lacks() {
 
         let place = row::<UserGroups>(teams, user_id(BOB));
         let value = UserGroups::default().encode();
-        let restore = propose(teams, place, Some(Change::Put { value, condition: Condition::Always }));
+        let restore =
+            propose(teams, place, Some(Change::Put { value, condition: Condition::Always }));
         expect(teams, OPERATOR, restore, "ok")?;
         same(is_listed(teams, BOB, group), false)?;
         expect(teams, BOB, accept, "ok")?;
@@ -302,7 +376,8 @@ fn a_group_that_was_left_goes_from_the_row_of_its_user_after_an_hour() {
         expect(teams, BOB, change(left, Leave), "ok")?;
         for count in [2, 1] {
             same([left, kept].map(|group| is_listed(teams, BOB, group)), [false, true])?;
-            let value = state_at(teams, OPERATOR, row::<UserGroups>(teams, user_id(BOB))).value.unwrap();
+            let value =
+                state_at(teams, OPERATOR, row::<UserGroups>(teams, user_id(BOB))).value.unwrap();
             same(UserGroups::decode(&value).unwrap().groups.len(), count)?;
             for node in 0..3 {
                 teams.world().act(Act::SetClock(node, Duration::from_secs(3_600)));
@@ -324,9 +399,16 @@ fn invented_groups_look_like_private_ones_and_get_no_row() {
             let place = teams.place(group, "k");
             let key = row::<Group>(teams, group);
             let before = state_at(teams, OPERATOR, key.clone());
-            let changes =
-                [Accept(secret), invitation(secret, "none"), Remove(user_id(ADA)), Leave, Publish(true), Delete];
-            let others = [read(place.clone()), write(place), about_groups(GroupRequest::Show { group })];
+            let changes = [
+                Accept(secret),
+                invitation(secret, "none"),
+                Remove(user_id(ADA)),
+                Leave,
+                Publish(true),
+                Delete,
+            ];
+            let others =
+                [read(place.clone()), write(place), about_groups(GroupRequest::Show { group })];
             let requests = changes.map(|one| change(group, one)).into_iter().chain(others);
             let responses: Vec<_> = requests.map(|request| teams.call(EVE, 0, request)).collect();
 
@@ -334,7 +416,10 @@ fn invented_groups_look_like_private_ones_and_get_no_row() {
             same(seen.last(), seen.first())?;
             same(state_at(teams, OPERATOR, key).ballot, before.ballot)?;
         }
-        same(state_at(teams, OPERATOR, row::<UserGroups>(teams, user_id(EVE))), Versioned::default())
+        same(
+            state_at(teams, OPERATOR, row::<UserGroups>(teams, user_id(EVE))),
+            Versioned::default(),
+        )
     });
 }
 
@@ -345,10 +430,15 @@ fn a_malformed_row_gives_no_rights() {
         let group = Nonce([1; 16]).group_id("project", user_id(ADA));
         let whole = show(teams, ADA, group).encode();
         for value in [Value::json("{}"), Value { bytes: whole.bytes.slice(..30), ..whole }] {
-            let damage =
-                propose(teams, row::<Group>(teams, group), Some(Change::Put { value, condition: Condition::Always }));
+            let damage = propose(
+                teams,
+                row::<Group>(teams, group),
+                Some(Change::Put { value, condition: Condition::Always }),
+            );
             expect(teams, OPERATOR, damage, "ok")?;
-            for request in [read(teams.place(group, "k")), change(group, Publish(true)), create("project", 1)] {
+            for request in
+                [read(teams.place(group, "k")), change(group, Publish(true)), create("project", 1)]
+            {
                 expect(teams, ADA, request, "forbidden")?;
             }
         }

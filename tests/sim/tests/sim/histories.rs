@@ -40,10 +40,21 @@ fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'st
 }
 
 fn flags(options: Options) -> String {
-    let Options { mix, days, consistent, documents, regions, watches, workers, tenants, .. } = options;
-    let names =
-        [" --mix", " --days", " --consistent", " --documents", " --regions", " --watches", " --workers", " --tenants"];
-    let flags = names.into_iter().zip([mix, days, consistent, documents, regions, watches, workers, tenants]);
+    let Options { mix, days, consistent, documents, regions, watches, workers, tenants, .. } =
+        options;
+    let names = [
+        " --mix",
+        " --days",
+        " --consistent",
+        " --documents",
+        " --regions",
+        " --watches",
+        " --workers",
+        " --tenants",
+    ];
+    let flags = names
+        .into_iter()
+        .zip([mix, days, consistent, documents, regions, watches, workers, tenants]);
     flags.filter_map(|(name, is_set)| is_set.then_some(name)).collect()
 }
 
@@ -55,11 +66,18 @@ fn explain(report: &Report) -> String {
 
 /// Runs the first of `seeds`, as many as `counts` has for this tier. The coverage check then continues with the others
 /// until each of `events` has occurred.
-fn cover(mut seeds: impl Iterator<Item = u64>, counts: [usize; 3], options: Options, events: &[&str]) {
+fn cover(
+    mut seeds: impl Iterator<Item = u64>,
+    counts: [usize; 3],
+    options: Options,
+    events: &[&str],
+) {
     let mut seen = play(seeds.by_ref().take(tier::count("seeds", counts)), options);
     tier::coverage(|| {
         while let Some(missing) = events.iter().find(|event| !seen.contains_key(**event)) {
-            let seed = seeds.next().unwrap_or_else(|| panic!("there was no `{missing}`: {:#?}", seen.keys()));
+            let seed = seeds
+                .next()
+                .unwrap_or_else(|| panic!("there was no `{missing}`: {:#?}", seen.keys()));
             seen.extend(play([seed], options));
         }
     });
@@ -87,13 +105,23 @@ fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
 #[test]
 fn queries_keep_their_promises_in_consistent_keyspaces() {
     let options = Options { documents: true, consistent: true, ..MIX };
-    cover(0..20, [1, 2, 4], options, &["consistent documents written", "rows that had to be found"]);
+    cover(
+        0..20,
+        [1, 2, 4],
+        options,
+        &["consistent documents written", "rows that had to be found"],
+    );
 }
 
 #[test]
 fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_workers() {
     let options = Options { documents: true, days: true, workers: true, ..MIX };
-    cover(0..20, [1, 1, 4], options, &["indexed pages after a purge", "purged reads equal to the model"]);
+    cover(
+        0..20,
+        [1, 1, 4],
+        options,
+        &["indexed pages after a purge", "purged reads equal to the model"],
+    );
 }
 
 /// The seed chooses the clients.
@@ -119,7 +147,12 @@ fn a_put_after_a_failover_halves_no_patch() {
 /// All histories of days have browsers, so the lower tiers need no further ones.
 #[test]
 fn browsers_return_to_a_cluster_that_has_purged_what_they_missed() {
-    let events = ["browser absences", "browser watches restarted", "browser keys with a floor", "browser keys judged"];
+    let events = [
+        "browser absences",
+        "browser watches restarted",
+        "browser keys with a floor",
+        "browser keys judged",
+    ];
     tier::coverage(|| cover(100..140, [1, 1, 1], Options { days: true, ..MIX }, &events));
 }
 
@@ -133,7 +166,11 @@ fn watchers_have_seen_the_final_state_of_every_key() {
         (Options { watches: true, ..Options::default() }, "--watches", (0..2 * count).collect()),
         // Seed 66 once failed: a hint reached a node that had given its partition away, and was dropped with
         // the node's rows.
-        (Options { watches: true, ..MIX }, "--watches --mix", (0..count).chain([66]).collect::<Vec<u64>>()),
+        (
+            Options { watches: true, ..MIX },
+            "--watches --mix",
+            (0..count).chain([66]).collect::<Vec<u64>>(),
+        ),
     ] {
         for seed in seeds {
             let report = run(seed, options);
@@ -228,7 +265,8 @@ fn old_hints_are_handed_off_before_their_space_is_needed() {
 }
 
 #[test]
-fn a_write_without_a_session_is_acknowledged_within_half_a_second_and_counts_once_though_a_replica_is_silent() {
+fn a_write_without_a_session_is_acknowledged_within_half_a_second_and_counts_once_though_a_replica_is_silent()
+ {
     let adds = add_past_silent_replicas();
     assert!(adds.failures.is_empty() && adds.longest < Duration::from_millis(500), "{adds:?}");
     assert_eq!(adds.shown, View::Counter(adds.count));
@@ -239,7 +277,11 @@ fn one_seed_gives_one_trace() {
     for seed in tier::seeds([1, 1, 10]) {
         let first = run(seed, Options::default());
         let second = run(seed, Options::default());
-        assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed} gave two histories");
+        assert_eq!(
+            (first.hash, first.events),
+            (second.hash, second.events),
+            "seed {seed} gave two histories"
+        );
     }
     assert_ne!(run(0, Options::default()).hash, run(1, Options::default()).hash);
 }
@@ -250,8 +292,14 @@ const REGRESSIONS: &[(u64, &str)] = &[
     (137, "the oracle expected an lww value that a write by context had replaced"),
     (241, "a node asked for ticks without end while its store got a new incarnation"),
     (439, "a fault of the simulation: after a loss of power one store continued on the old disk"),
-    (1_416, "a replica without the element minted its removal, which removed nothing and was acknowledged"),
-    (2_278, "a store dropped a losing lww value in memory only, and showed it again after a restart"),
+    (
+        1_416,
+        "a replica without the element minted its removal, which removed nothing and was acknowledged",
+    ),
+    (
+        2_278,
+        "a store dropped a losing lww value in memory only, and showed it again after a restart",
+    ),
     (2_820, "a fault of the simulation: a machine that had to stay off was started"),
     (5_799, "the same"),
     (6_761, "the same"),

@@ -7,7 +7,9 @@ use shoal_core::rules::Rule;
 use shoal_protocol::client::KeyspaceSpec;
 use shoal_protocol::conditional::Change;
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
-use shoal_sim::cluster::faults::Act::{self, Boot, Crash, DeclareSnapshot, LoseWal, Mount, Snapshot, Unmount, Wipe};
+use shoal_sim::cluster::faults::Act::{
+    self, Boot, Crash, DeclareSnapshot, LoseWal, Mount, Snapshot, Unmount, Wipe,
+};
 use shoal_sim::cluster::faults::Talk;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
 use shoal_storage::rules::StorageRule;
@@ -48,7 +50,11 @@ impl Sequences {
     /// Asks a node for the next number of each sequence, and returns the least one; `None` if it gives out none.
     fn next(&mut self, node: usize) -> Option<i64> {
         let increment = Change::Add { by: 1, least: None, most: None };
-        (0..4).filter_map(|key| self.stage.decide(node, self.core, key, increment.clone()).ok()?.ok()?.number).min()
+        (0..4)
+            .filter_map(|key| {
+                self.stage.decide(node, self.core, key, increment.clone()).ok()?.ok()?.number
+            })
+            .min()
     }
 }
 
@@ -74,7 +80,11 @@ fn only_consistent_keys_wait_until_an_operator_accepts_the_loss() {
     assert_eq!(sequences.after(TWO_EMPTY).after(RESTART).next(1), None);
     let Sequences { stage, app, .. } = &mut sequences;
     for node in 0..3 {
-        assert!(stage.warnings(node).contains("256 partitions are unavailable, because node-1, node-2 lost data"));
+        assert!(
+            stage
+                .warnings(node)
+                .contains("256 partitions are unavailable, because node-1, node-2 lost data")
+        );
         assert!(stage.warnings(node).contains("keyspaces that merge"));
         assert!(!stage.read_through(node, *app, 0).unwrap().is_vacant());
         stage.write_through(node, *app, 1).unwrap();
@@ -82,7 +92,10 @@ fn only_consistent_keys_wait_until_an_operator_accepts_the_loss() {
 
     stage.accept_data_loss().unwrap();
     stage.rest();
-    assert_eq!((stage.warnings(0).as_str(), stage.accept_data_loss().unwrap_err().code()), ("", "layout_refused"));
+    assert_eq!(
+        (stage.warnings(0).as_str(), stage.accept_data_loss().unwrap_err().code()),
+        ("", "layout_refused")
+    );
     assert_eq!(sequences.next(0), Some(1));
     assert_eq!(sequences.after(TWO_EMPTY).next(0), None, "the consent was for one loss");
 }
@@ -90,14 +103,27 @@ fn only_consistent_keys_wait_until_an_operator_accepts_the_loss() {
 #[test]
 fn votes_are_recovered_without_an_operator_when_one_or_both_disks_return() {
     for back in [&[Mount(1), Boot(1)][..], &[Mount(1), Mount(2), Boot(1), Boot(2)]] {
-        assert_eq!(Sequences::begun().after(TWO_EMPTY).after(back).after(&[Crash(1)]).next(0), Some(2), "{back:?}");
+        assert_eq!(
+            Sequences::begun().after(TWO_EMPTY).after(back).after(&[Crash(1)]).next(0),
+            Some(2),
+            "{back:?}"
+        );
     }
 }
 
 #[test]
 fn of_five_replicas_the_empty_ones_recover_from_the_disk_that_has_returned() {
     let mut sequences = Sequences::begun_on(5, &[Crash(0), Crash(4)]);
-    sequences.after(&[Unmount(1), Unmount(2), Unmount(3), Boot(0), Boot(4), Boot(1), Boot(2), Boot(3)]);
+    sequences.after(&[
+        Unmount(1),
+        Unmount(2),
+        Unmount(3),
+        Boot(0),
+        Boot(4),
+        Boot(1),
+        Boot(2),
+        Boot(3),
+    ]);
     assert_eq!(sequences.next(0), None);
     assert_eq!(sequences.after(&[Mount(3), Boot(3)]).after(&[Crash(3)]).next(0), Some(2));
 }
@@ -118,7 +144,10 @@ fn tombstone_gc_waits_for_the_disks_with_the_votes() {
 
 #[test]
 fn a_disk_that_returns_damaged_recovers_no_votes() {
-    assert_eq!(Sequences::begun().after(TWO_EMPTY).after(&[Mount(1), LoseWal(1), Boot(1)]).next(0), None);
+    assert_eq!(
+        Sequences::begun().after(TWO_EMPTY).after(&[Mount(1), LoseWal(1), Boot(1)]).next(0),
+        None
+    );
 }
 
 #[test]
@@ -135,7 +164,10 @@ fn a_snapshot_is_recognized_by_a_peer_that_has_lost_power() {
         sequences.stage.pause(5);
         // Without repair, the snapshot does not get its votes back by chance.
         let no_repair = Act::Hush(1, Talk::Repair);
-        sequences.after(&[no_repair, Crash(2), Mount(1), Boot(2), Boot(1)]).after(&[Crash(2), Boot(0)]).next(0)
+        sequences
+            .after(&[no_repair, Crash(2), Mount(1), Boot(2), Boot(1)])
+            .after(&[Crash(2), Boot(0)])
+            .next(0)
     });
 }
 
@@ -153,7 +185,11 @@ fn a_snapshot_that_no_peer_can_recognize_waits_for_its_votes_if_it_is_declared()
 #[test]
 fn restarts_and_one_lost_disk_at_a_time_need_no_operator() {
     let mut sequences = Sequences::begun();
-    sequences.after(RESTART).after(&[Wipe(1), Boot(1)]).after(&[LoseWal(2), Boot(2)]).after(RESTART);
+    sequences
+        .after(RESTART)
+        .after(&[Wipe(1), Boot(1)])
+        .after(&[LoseWal(2), Boot(2)])
+        .after(RESTART);
     assert_eq!((sequences.next(0), sequences.stage.warnings(0).as_str()), (Some(2), ""));
 }
 

@@ -22,8 +22,14 @@ fn after(stage: &mut Stage, acts: &[Act]) {
 
 /// Writes through node 0 with one ack.
 fn write_weakly(stage: &mut Stage, keyspace: KeyspaceId, key: u32, operation: Operation) {
-    let operate =
-        Operate { place: Stage::place(keyspace, key), operation, context: None, w: Some(1), quorum: None, level: None };
+    let operate = Operate {
+        place: Stage::place(keyspace, key),
+        operation,
+        context: None,
+        w: Some(1),
+        quorum: None,
+        level: None,
+    };
     stage.send(0, DataRequest::Operate(operate)).unwrap();
 }
 
@@ -34,10 +40,14 @@ fn shown(stage: &mut Stage, keyspace: KeyspaceId, key: u32) -> View {
 #[test]
 fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
     let mut stage = Stage::new(3);
-    let app = stage.create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
-    let one = stage.create_as("one", KeyspaceSpec { class: ReplicationClass::new(3, 1, 1), ..USUAL });
-    let all = stage.create_as("all", KeyspaceSpec { class: ReplicationClass::new(3, 1, 3), ..USUAL });
-    let put = |field: u32| (vec![format!("f{field}")], Operation::Put { value: Value::json("true") });
+    let app = stage
+        .create_as("app", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL });
+    let one =
+        stage.create_as("one", KeyspaceSpec { class: ReplicationClass::new(3, 1, 1), ..USUAL });
+    let all =
+        stage.create_as("all", KeyspaceSpec { class: ReplicationClass::new(3, 1, 3), ..USUAL });
+    let put =
+        |field: u32| (vec![format!("f{field}")], Operation::Put { value: Value::json("true") });
     let fields = Operation::Patch(Patch::new((0..250).map(put).collect()).unwrap());
 
     for (key, acts) in [(1, &[Crash(1), Crash(2)][..]), (2, RESTART)] {
@@ -58,7 +68,15 @@ fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
         };
         stage.send(0, DataRequest::Numbered { operate: Box::new(operate), number: 1 }).unwrap();
         stage
-            .send(0, DataRequest::Get(Get { place: Stage::place(app, 0), r: Some(1), min_ctx: None, level: None }))
+            .send(
+                0,
+                DataRequest::Get(Get {
+                    place: Stage::place(app, 0),
+                    r: Some(1),
+                    min_ctx: None,
+                    level: None,
+                }),
+            )
             .unwrap();
     }
     let alone = stage.status(0);
@@ -68,8 +86,13 @@ fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
     stage.rest();
     assert_eq!(stage.status(0).incarnation, alone.incarnation);
     after(&mut stage, &[Crash(0)]);
-    assert_eq!([app, one].map(|keyspace| shown(&mut stage, keyspace, 0)), [View::Counter(2), View::Counter(2)]);
-    assert!((1..=2).all(|key| matches!(shown(&mut stage, app, key), View::Map(fields) if fields.len() == 250)));
+    assert_eq!(
+        [app, one].map(|keyspace| shown(&mut stage, keyspace, 0)),
+        [View::Counter(2), View::Counter(2)]
+    );
+    assert!((1..=2).all(
+        |key| matches!(shown(&mut stage, app, key), View::Map(fields) if fields.len() == 250)
+    ));
 }
 
 /// Nodes 0 and 1 are a quorum of some keys, but no majority of the members.
@@ -114,7 +137,10 @@ fn sloppy_writes_without_a_session_or_a_primary_count_once_and_share_an_actor() 
             stage.operate(0, app, key, ADD).unwrap();
         }
     }
-    assert!((10..20).any(|key| stage.operate(0, app, key, Operation::Delete).is_err()), "a delete needs a primary");
+    assert!(
+        (10..20).any(|key| stage.operate(0, app, key, Operation::Delete).is_err()),
+        "a delete needs a primary"
+    );
 
     after(&mut stage, &[Boot(1), Boot(2)]);
     stage.rest();

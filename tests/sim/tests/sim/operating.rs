@@ -34,7 +34,11 @@ fn a_slow_rebuild_shows_its_progress_without_a_warning_and_follows_a_new_rate() 
         stage.act(act);
     }
     stage.pause(30);
-    assert_eq!(stage.sum("repair_rate_limit_bytes"), 3 << 20, "the rate outlasts restarts and a lost disk");
+    assert_eq!(
+        stage.sum("repair_rate_limit_bytes"),
+        3 << 20,
+        "the rate outlasts restarts and a lost disk"
+    );
     let early = stage.status(0).members.iter().find(|member| member.catching_up).unwrap().progress;
     stage.pause(100);
     let status = stage.status(2);
@@ -43,7 +47,10 @@ fn a_slow_rebuild_shows_its_progress_without_a_warning_and_follows_a_new_rate() 
 
     let before = early.bytes_done + early.bytes_left;
     let after = late.bytes_done + late.bytes_left;
-    assert!(before.abs_diff(after) < after / 10 && late.bytes_left < early.bytes_left, "{early:?} {late:?}");
+    assert!(
+        before.abs_diff(after) < after / 10 && late.bytes_left < early.bytes_left,
+        "{early:?} {late:?}"
+    );
     assert!(late.is_transfer && (120..240).contains(&late.seconds_left.unwrap()), "{late:?}");
 
     stage.set_repair_rate(1, RateOverride::default()).unwrap();
@@ -60,7 +67,11 @@ fn every_node_warns_of_a_stalled_repair_unless_the_peer_is_down() {
     assert_eq!(stage.warnings(0), "");
     stage.pause(90);
     let warnings = stage.status(1).warnings.join("\n");
-    let parts = ["node-0 has made no progress with node-2", "in partition 0 (", "node-2 does not respond in time"];
+    let parts = [
+        "node-0 has made no progress with node-2",
+        "in partition 0 (",
+        "node-2 does not respond in time",
+    ];
     assert!(parts.iter().all(|part| warnings.contains(part)), "{warnings}");
     assert_eq!(stage.sum("repair_stalled_partitions"), 4 * 256);
 

@@ -6,21 +6,42 @@ use shoal_sim::cluster::overload::{SPIKES, WORKLOADS, Workload};
 use shoal_testkit::tier;
 
 /// The workloads that lower tiers run, too. They cover each queue, and take little real time.
-const FIRST: [&str; 8] =
-    ["subjects", "two-readers", "large-reads", "two-writers", "batches", "reports", "watches", "hang-ups"];
+const FIRST: [&str; 8] = [
+    "subjects",
+    "two-readers",
+    "large-reads",
+    "two-writers",
+    "batches",
+    "reports",
+    "watches",
+    "hang-ups",
+];
 /// The most idle time of the workloads that keep no single device 95 % busy; see docs/decisions/0083.
 const UNSATURATED: [(&str, f64); 4] =
     [("merges", 0.2), ("queries", 0.15), ("amplified-deletes", 0.15), ("conditional", 0.2)];
 
 #[test]
-fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lone_one_gets_the_node() {
-    let others = WORKLOADS.iter().map(|workload| workload.name).filter(|name| !FIRST.contains(name));
-    for name in FIRST.into_iter().chain(others).take(tier::count("workloads", [1, FIRST.len(), WORKLOADS.len()])) {
+fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lone_one_gets_the_node()
+ {
+    let others =
+        WORKLOADS.iter().map(|workload| workload.name).filter(|name| !FIRST.contains(name));
+    for name in FIRST
+        .into_iter()
+        .chain(others)
+        .take(tier::count("workloads", [1, FIRST.len(), WORKLOADS.len()]))
+    {
         let figures = Workload::named(name).unwrap().measure();
         assert!(figures.findings.is_empty() && figures.share >= 0.5, "{figures:#?}");
-        assert!(figures.beside_light.honest.latency_max < Duration::from_millis(150), "{figures:#?}");
-        assert!(figures.beside_light.honest.latency_median < Duration::from_millis(70), "{figures:#?}");
-        let idle_max = UNSATURATED.iter().find(|(other, _)| *other == name).map_or(0.05, |(_, idle)| *idle);
+        assert!(
+            figures.beside_light.honest.latency_max < Duration::from_millis(150),
+            "{figures:#?}"
+        );
+        assert!(
+            figures.beside_light.honest.latency_median < Duration::from_millis(70),
+            "{figures:#?}"
+        );
+        let idle_max =
+            UNSATURATED.iter().find(|(other, _)| *other == name).map_or(0.05, |(_, idle)| *idle);
         assert!(figures.alone.idle.max(figures.beside_light.idle) <= idle_max, "{figures:#?}");
     }
 }
@@ -28,10 +49,16 @@ fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lo
 /// If weights had no effect, the tenant would get 2.5 and 0.63 of its shares.
 #[test]
 fn credentials_share_processors_links_and_disks_by_their_weights() {
-    for name in ["subjects", "two-readers", "two-writers"].into_iter().take(tier::count("workloads", [1, 2, 3])) {
+    for name in ["subjects", "two-readers", "two-writers"]
+        .into_iter()
+        .take(tier::count("workloads", [1, 2, 3]))
+    {
         let light = Workload::named(name).unwrap().share_with(25);
         let heavy = Workload::named(name).unwrap().share_with(400);
-        assert!((0.5..2.0).contains(&light) && heavy >= 0.7, "{name}: {light:.2} and {heavy:.2} of the shares");
+        assert!(
+            (0.5..2.0).contains(&light) && heavy >= 0.7,
+            "{name}: {light:.2} and {heavy:.2} of the shares"
+        );
     }
 }
 

@@ -12,7 +12,10 @@ use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{Stage, USUAL};
 
 fn put(path: &[&str], json: &str) -> (Path, Operation) {
-    (path.iter().map(|field| (*field).to_owned()).collect(), Operation::Put { value: Value::json(json.to_owned()) })
+    (
+        path.iter().map(|field| (*field).to_owned()).collect(),
+        Operation::Put { value: Value::json(json.to_owned()) },
+    )
 }
 
 fn creation() -> Operation {
@@ -25,7 +28,8 @@ fn vote(voter: usize) -> Operation {
 }
 
 fn shown(stage: &mut Stage, keyspace: KeyspaceId, conflict: Conflict) -> Option<String> {
-    let document = Document::of(&stage.read_through(0, keyspace, 0).unwrap().view(conflict, WallTime(0)))?;
+    let document =
+        Document::of(&stage.read_through(0, keyspace, 0).unwrap().view(conflict, WallTime(0)))?;
     assert!(document.conflicts.is_empty(), "{:?}", document.conflicts);
     Some(document.json)
 }
@@ -34,15 +38,22 @@ fn shown(stage: &mut Stage, keyspace: KeyspaceId, conflict: Conflict) -> Option<
 #[test]
 fn every_node_patches_and_replaces_a_document_without_a_context() {
     let mut stage = Stage::new(4);
-    for (name, conflict) in [("app", Conflict::Siblings), ("cache", Conflict::Lww), ("docs", Conflict::DeleteWins)] {
-        let keyspace = stage.create_as(name, KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL });
+    for (name, conflict) in
+        [("app", Conflict::Siblings), ("cache", Conflict::Lww), ("docs", Conflict::DeleteWins)]
+    {
+        let keyspace =
+            stage.create_as(name, KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL });
         for writer in 0..4 {
             stage.operate(writer, keyspace, 0, creation()).unwrap();
             stage.pause(1);
             for voter in 0..8 {
                 stage.operate(voter / 2, keyspace, 0, vote(voter)).unwrap();
             }
-            assert_eq!(shown(&mut stage, keyspace, conflict).unwrap(), r#"{"last":{"id":7},"votes":18}"#, "{name}");
+            assert_eq!(
+                shown(&mut stage, keyspace, conflict).unwrap(),
+                r#"{"last":{"id":7},"votes":18}"#,
+                "{name}"
+            );
         }
     }
 }
@@ -50,8 +61,10 @@ fn every_node_patches_and_replaces_a_document_without_a_context() {
 #[test]
 fn a_delete_or_whole_write_is_refused_if_too_few_replicas_are_alive_for_its_read() {
     let mut stage = Stage::new(3);
-    let keyspace = stage.create_as("app", KeyspaceSpec { class: ReplicationClass::new(3, 3, 2), ..USUAL });
-    let one = stage.create_as("one", KeyspaceSpec { class: ReplicationClass::new(3, 3, 1), ..USUAL });
+    let keyspace =
+        stage.create_as("app", KeyspaceSpec { class: ReplicationClass::new(3, 3, 2), ..USUAL });
+    let one =
+        stage.create_as("one", KeyspaceSpec { class: ReplicationClass::new(3, 3, 1), ..USUAL });
     stage.act(Act::Lose(2));
     stage.pause(30);
 
@@ -68,7 +81,10 @@ fn a_delete_or_whole_write_is_refused_if_too_few_replicas_are_alive_for_its_read
 #[test]
 fn a_late_patch_of_a_deleted_document_is_hidden_and_leaves_every_node_when_its_writer_has_ended() {
     let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000 });
-    let docs = stage.create_as("docs", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::DeleteWins), ..USUAL });
+    let docs = stage.create_as(
+        "docs",
+        KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::DeleteWins), ..USUAL },
+    );
     stage.purge(0);
     for key in 0..2 {
         stage.operate(0, docs, key, creation()).unwrap();
@@ -85,21 +101,35 @@ fn a_late_patch_of_a_deleted_document_is_hidden_and_leaves_every_node_when_its_w
     assert_eq!((stage.sum("tombstones"), stage.sum("live_rows")), (3, 3));
 
     stage.purge(Actor::BIND_DAYS + Actor::REPEAT_DAYS);
-    assert_eq!(["tombstones", "live_rows", "gc_purged_rows"].map(|metric| stage.sum(metric)), [0, 3, 3]);
+    assert_eq!(
+        ["tombstones", "live_rows", "gc_purged_rows"].map(|metric| stage.sum(metric)),
+        [0, 3, 3]
+    );
 }
 
 #[test]
 fn additions_expire_with_their_number() {
     let mut stage = Stage::new(4);
-    for (name, conflict) in [("app", Conflict::Siblings), ("cache", Conflict::Lww), ("docs", Conflict::DeleteWins)] {
-        let keyspace = stage
-            .create_as(name, KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL }.with_ttl(Some(3_600)));
+    for (name, conflict) in
+        [("app", Conflict::Siblings), ("cache", Conflict::Lww), ("docs", Conflict::DeleteWins)]
+    {
+        let keyspace = stage.create_as(
+            name,
+            KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL }.with_ttl(Some(3_600)),
+        );
         stage.operate(0, keyspace, 0, creation()).unwrap();
         stage.pause(1);
         for voter in 0..4 {
             stage.operate(voter, keyspace, 0, vote(voter)).unwrap();
         }
-        assert_eq!(shown(&mut stage, keyspace, conflict).unwrap(), r#"{"last":{"id":3},"votes":14}"#, "{name}");
-        assert!(stage.read_through(0, keyspace, 0).unwrap().is_absent(conflict, WallTime(u64::MAX)), "{name}");
+        assert_eq!(
+            shown(&mut stage, keyspace, conflict).unwrap(),
+            r#"{"last":{"id":3},"votes":14}"#,
+            "{name}"
+        );
+        assert!(
+            stage.read_through(0, keyspace, 0).unwrap().is_absent(conflict, WallTime(u64::MAX)),
+            "{name}"
+        );
     }
 }

@@ -8,8 +8,8 @@ use shoal_core::rules::Rule;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{
-    BatchItem, ClientRequest, ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate,
-    OperateOnCopy, QuorumMode, Scan, ScanScope,
+    BatchItem, ClientRequest, ClientResponse, DataRequest, Find, KeyspaceKind, KeyspaceLayout,
+    KeyspaceSpec, Operate, OperateOnCopy, QuorumMode, Scan, ScanScope,
 };
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::index::IndexSpec;
@@ -54,8 +54,11 @@ impl Replicas {
     }
 
     fn on(mut stage: Stage, paths: &[&str]) -> Self {
-        let spec =
-            KeyspaceSpec { layout: KeyspaceLayout::Collection, kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
+        let spec = KeyspaceSpec {
+            layout: KeyspaceLayout::Collection,
+            kind: KeyspaceKind::merging(Conflict::Lww),
+            ..USUAL
+        };
         let keyspace = stage.create_as("app", spec);
         stage.create_index("app", index(paths));
         if paths.len() > 1 {
@@ -74,11 +77,14 @@ impl Replicas {
         let (key, field) = at.split_once('.').unwrap();
         let dot = Dot { actor: Actor(self.writes_count), n: 1 };
         let mint = Mint { dot, prev: 0, hlc: Hlc(self.writes_count), total: None };
-        let operation = Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
+        let operation =
+            Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
         let delta = bind(&operation, &mint, &Object::default()).unwrap().encode();
         for &node in nodes {
-            let place = Place { keyspace: self.keyspace, collection: "room".into(), key: key.into() };
-            let apply = ReplicaRequest::Apply { place, delta: delta.clone(), cause: ApplyCause::Write };
+            let place =
+                Place { keyspace: self.keyspace, collection: "room".into(), key: key.into() };
+            let apply =
+                ReplicaRequest::Apply { place, delta: delta.clone(), cause: ApplyCause::Write };
             let response = self.stage.request_as((node + 1) % 3, node, PeerRequest::Replica(apply));
             assert!(matches!(response, PeerResponse::Applied(_)), "{response:?}");
             if is_addition {
@@ -133,14 +139,26 @@ fn a_write_is_found_beside_a_wiped_replica() -> bool {
 }
 
 fn a_replaced_value_is_not_found() -> bool {
-    Replicas::new().put(ALL, "x.a", "1").put(WITHOUT_0, "x.a", "2").find(r#"{"where": {"a": 1}}"#).is_empty()
+    Replicas::new()
+        .put(ALL, "x.a", "1")
+        .put(WITHOUT_0, "x.a", "2")
+        .find(r#"{"where": {"a": 1}}"#)
+        .is_empty()
 }
 
 /// The first query uses the index, and the second one scans.
 fn fields_of_two_replicas_match_together() -> bool {
     let mut replicas = Replicas::new();
-    replicas.put(WITHOUT_0, "x.a", "1").put(WITHOUT_1, "x.b", "1").find(r#"{"where": {"a": 1, "b": 1}}"#) == "x"
-        && replicas.put(WITHOUT_0, "y.c", "1").put(WITHOUT_1, "y.b", "1").find(r#"{"where": {"b": 1, "c": 1}}"#) == "y"
+    replicas
+        .put(WITHOUT_0, "x.a", "1")
+        .put(WITHOUT_1, "x.b", "1")
+        .find(r#"{"where": {"a": 1, "b": 1}}"#)
+        == "x"
+        && replicas
+            .put(WITHOUT_0, "y.c", "1")
+            .put(WITHOUT_1, "y.b", "1")
+            .find(r#"{"where": {"b": 1, "c": 1}}"#)
+            == "y"
 }
 
 /// The first response of node 0 names only `x`. Before its second one, a long array takes the entry of `y` away.
@@ -149,12 +167,19 @@ fn a_row_that_becomes_wild_is_found() -> bool {
     replicas.put(ALL, "x.a", "1").put(ALL, "y.b", "1");
     replicas.write(WITHOUT_1, "y.a", Operation::SetAdd { element: Element::Int(2) });
     replicas.stage.act(Act::Freeze(1, Duration::from_millis(300)));
-    let grow = |replicas: &mut Replicas| _ = replicas.put(WITHOUT_1, "y.a", &format!("{:?}", Vec::from_iter(3..300)));
+    let grow = |replicas: &mut Replicas| {
+        _ = replicas.put(WITHOUT_1, "y.a", &format!("{:?}", Vec::from_iter(3..300)))
+    };
     replicas.find_during(r#"{"where": {"b": 1}, "order": "a"}"#, grow) == "y"
 }
 
 fn a_row_with_several_entries_comes_once() -> bool {
-    Replicas::new().put(ALL, "x.a", "[1, 3]").put(ALL, "y.a", "0").put(WITHOUT_0, "y.a", "2").find(BY_A) == "xy"
+    Replicas::new()
+        .put(ALL, "x.a", "[1, 3]")
+        .put(ALL, "y.a", "0")
+        .put(WITHOUT_0, "y.a", "2")
+        .find(BY_A)
+        == "xy"
 }
 
 /// An old entry of `z` fills the first response of node 0, while that of node 1 lies beyond `x`.
@@ -200,7 +225,9 @@ fn a_combination_with_a_relayed_write_is_found() -> bool {
     replicas.stage.send(3, DataRequest::Operate(operate)).unwrap();
     replicas.stage.pause(1);
 
-    for act in [Act::Hush(1, Talk::Handoff), Act::Hush(3, Talk::FarCopies), Act::Crash(2), Act::Boot(1)] {
+    for act in
+        [Act::Hush(1, Talk::Handoff), Act::Hush(3, Talk::FarCopies), Act::Crash(2), Act::Boot(1)]
+    {
         replicas.stage.act(act);
     }
     replicas.stage.pause(30);
@@ -208,9 +235,15 @@ fn a_combination_with_a_relayed_write_is_found() -> bool {
 }
 
 /// Each of two regions acknowledges an addition of 1 to one of `fields`, and neither write crosses. Only their merge matches.
-fn a_merge_of_two_regions_is_found(paths: &[&str], fields: [&'static str; 2], json: &str, level: Level) -> bool {
+fn a_merge_of_two_regions_is_found(
+    paths: &[&str],
+    fields: [&'static str; 2],
+    json: &str,
+    level: Level,
+) -> bool {
     let mut stage = Stage::in_regions(&[("eu", 2), ("us", 1)]);
-    let keyspace = stage.create_as("app", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL });
+    let keyspace =
+        stage.create_as("app", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL });
     let place = |key: &'static str| Place { keyspace, collection: "room".into(), key: key.into() };
     stage.create_index("app", index(paths));
     stage.create_index("app", index(&["plain"]));
@@ -220,13 +253,21 @@ fn a_merge_of_two_regions_is_found(paths: &[&str], fields: [&'static str; 2], js
 
     stage.act(Act::Hush(2, Talk::FarCopies));
     for (node, field) in [0, 2].into_iter().zip(fields) {
-        let operation = Operation::MapUpdate { field: field.into(), operation: Operation::CounterAdd { by: 1 }.into() };
-        stage.send(node, DataRequest::Operate(Operate { operation, ..addition(place("x")) })).unwrap();
+        let operation = Operation::MapUpdate {
+            field: field.into(),
+            operation: Operation::CounterAdd { by: 1 }.into(),
+        };
+        stage
+            .send(node, DataRequest::Operate(Operate { operation, ..addition(place("x")) }))
+            .unwrap();
     }
     stage.pause(1);
 
     let mut find = |json: &str, level| {
-        let scan = Scan { level: Some(level), ..Scan::new(keyspace, ScanScope::Collection("room".into()), 10) };
+        let scan = Scan {
+            level: Some(level),
+            ..Scan::new(keyspace, ScanScope::Collection("room".into()), 10)
+        };
         let request = Find { scan, query: QueryForm::parse(json).unwrap().query, count: false };
         let response = stage.send(0, DataRequest::Find(Box::new(request)));
         let Ok(ClientResponse::Page(page)) = response else { panic!("{response:?}") };
@@ -238,7 +279,12 @@ fn a_merge_of_two_regions_is_found(paths: &[&str], fields: [&'static str; 2], js
 }
 
 fn a_combination_of_two_regions_is_found() -> bool {
-    a_merge_of_two_regions_is_found(&["b", "a"], ["b", "a"], r#"{"where": {"b": 1}, "order": "a"}"#, Level::Each)
+    a_merge_of_two_regions_is_found(
+        &["b", "a"],
+        ["b", "a"],
+        r#"{"where": {"b": 1}, "order": "a"}"#,
+        Level::Each,
+    )
 }
 
 fn a_sum_of_two_regions_is_found() -> bool {
@@ -258,7 +304,8 @@ fn a_sum_from_before_the_repair_is_found() -> bool {
 fn a_filter_sees_what_its_replica_has_missed() -> bool {
     let mut replicas = Replicas::new();
     replicas.put(ALL, "x.b", "0").put(ALL, "y.b", "1").put(ALL, "z.b", "1");
-    replicas.put(WITHOUT_0, "x.b", "1").put(WITHOUT_0, "y.b", "0").find(r#"{"where": {"b": 1}}"#) == "xz"
+    replicas.put(WITHOUT_0, "x.b", "1").put(WITHOUT_0, "y.b", "0").find(r#"{"where": {"b": 1}}"#)
+        == "xz"
 }
 
 /// No two of the six nodes hold all partitions.
@@ -319,7 +366,10 @@ fn without_read_quorum(mode: QuorumMode) -> (Stage, KeyspaceId) {
 }
 
 fn addition(place: Place) -> Operate {
-    let operation = Operation::MapUpdate { field: "a".into(), operation: Operation::CounterAdd { by: 1 }.into() };
+    let operation = Operation::MapUpdate {
+        field: "a".into(),
+        operation: Operation::CounterAdd { by: 1 }.into(),
+    };
     Operate { place, operation, context: None, w: None, quorum: None, level: None }
 }
 
@@ -328,8 +378,12 @@ fn a_compound_index_refuses_no_weak_or_sloppy_write_that_lacks_a_read_quorum() {
     let (mut stage, keyspace) = without_read_quorum(QuorumMode::Strict);
     for (w, quorum) in [(Some(1), None), (None, Some(QuorumMode::Sloppy))] {
         let place = Place { keyspace, collection: "room".into(), key: "x".into() };
-        let response = stage.send(0, DataRequest::Operate(Operate { w, quorum, ..addition(place) }));
-        assert!(matches!(&response, Ok(ClientResponse::Written(written)) if written.weak), "{response:?}");
+        let response =
+            stage.send(0, DataRequest::Operate(Operate { w, quorum, ..addition(place) }));
+        assert!(
+            matches!(&response, Ok(ClientResponse::Written(written)) if written.weak),
+            "{response:?}"
+        );
     }
 }
 
@@ -340,9 +394,17 @@ fn each_kind_of_write_and_its_repetition_end_with_a_read_only_in_the_scope_of_th
     for collection in ["room", "hall"] {
         let operate = |key| addition(Place { keyspace, collection: collection.into(), key });
         let Operate { place, operation, .. } = operate("copy".into());
-        let on_copy = OperateOnCopy { place, operation, seen: None, contexts: Vec::new(), offline: None, level: None };
+        let on_copy = OperateOnCopy {
+            place,
+            operation,
+            seen: None,
+            contexts: Vec::new(),
+            offline: None,
+            level: None,
+        };
         // The node turns this into a bound write, as sessions and browsers send them.
-        let numbered = DataRequest::Numbered { operate: Box::new(operate("numbered".into())), number: 1 };
+        let numbered =
+            DataRequest::Numbered { operate: Box::new(operate("numbered".into())), number: 1 };
         for request in [
             ClientRequest::Data(DataRequest::Operate(operate("plain".into()))),
             ClientRequest::Data(DataRequest::OperateOnCopy(on_copy)),
@@ -351,8 +413,11 @@ fn each_kind_of_write_and_its_repetition_end_with_a_read_only_in_the_scope_of_th
             ClientRequest::Batch(vec![BatchItem::Operate(operate("batch".into()))]),
         ] {
             let response = stage.demand(&request);
-            let response =
-                if let ClientResponse::Batch(mut all) = response { all.remove(0).unwrap() } else { response };
+            let response = if let ClientResponse::Batch(mut all) = response {
+                all.remove(0).unwrap()
+            } else {
+                response
+            };
             let ClientResponse::Written(written) = response else { panic!("{response:?}") };
             assert_eq!(written.weak, collection == "room", "{request:?}");
         }

@@ -1,7 +1,9 @@
 //! Storage quotas in a cluster in which no node has all partitions.
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{DataRequest, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate, QuorumMode};
+use shoal_protocol::client::{
+    DataRequest, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Operate, QuorumMode,
+};
 use shoal_protocol::conditional::{Change, Condition};
 use shoal_protocol::error::{Quota, RequestError};
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
@@ -26,7 +28,10 @@ fn exceeded<T>(scope: &str, limit: u64) -> Result<T, RequestError> {
 #[track_caller]
 fn await_use(stage: &mut Stage, nodes: &[usize], kilobytes: u64) {
     for waited_s in 0.. {
-        let used: Vec<_> = nodes.iter().map(|node| stage.quotas(*node, QuotaRequest::List)[0].used_bytes).collect();
+        let used: Vec<_> = nodes
+            .iter()
+            .map(|node| stage.quotas(*node, QuotaRequest::List)[0].used_bytes)
+            .collect();
         if used.iter().all(|bytes| bytes.is_some_and(|bytes| bytes / 1_000 == kilobytes)) {
             return;
         }
@@ -39,11 +44,23 @@ fn list(keyspace: KeyspaceId, user: &str, number: usize) -> Place {
     Place { keyspace, collection: format!("user:{user}:list{number}").into(), key: "k".into() }
 }
 
-fn operate(stage: &mut Stage, node: usize, place: Place, operation: Operation) -> Result<(), RequestError> {
+fn operate(
+    stage: &mut Stage,
+    node: usize,
+    place: Place,
+    operation: Operation,
+) -> Result<(), RequestError> {
     stage
         .send(
             node,
-            DataRequest::Operate(Operate { place, operation, context: None, w: None, quorum: None, level: None }),
+            DataRequest::Operate(Operate {
+                place,
+                operation,
+                context: None,
+                w: None,
+                quorum: None,
+                level: None,
+            }),
         )
         .map(drop)
 }
@@ -54,7 +71,8 @@ fn a_pattern_limits_each_user_across_nodes_and_restarts_until_deletes_make_room(
     let all = [0, 1, 2, 3];
     let app = stage.create_as("app", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL });
     for number in 0..6 {
-        operate(&mut stage, 0, list(app, "ada", number), Operation::Put { value: value() }).unwrap();
+        operate(&mut stage, 0, list(app, "ada", number), Operation::Put { value: value() })
+            .unwrap();
     }
     set(&mut stage, 1, "app/user:*", Some(5_000));
     await_use(&mut stage, &all, 6);
@@ -69,7 +87,10 @@ fn a_pattern_limits_each_user_across_nodes_and_restarts_until_deletes_make_room(
     await_use(&mut stage, &all, 6);
     assert_eq!(stage.quotas(2, QuotaRequest::List)[0].fullest, "app/user:ada".parse().ok());
     for node in all {
-        assert_eq!(operate(&mut stage, node, list(app, "ada", 9), Operation::Enable), exceeded("app/user:ada", 5_000));
+        assert_eq!(
+            operate(&mut stage, node, list(app, "ada", 9), Operation::Enable),
+            exceeded("app/user:ada", 5_000)
+        );
         assert_eq!(stage.put(node, &list(app, "ada", 9), 1, 0), exceeded("app/user:ada", 5_000));
         operate(&mut stage, node, list(app, "adam", 9), Operation::Enable).unwrap();
     }
@@ -113,8 +134,10 @@ fn a_full_keyspace_is_repaired_and_moved_and_keeps_its_use() {
 #[test]
 fn expiry_frees_a_quota() {
     let mut stage = Stage::new(3);
-    let cache = stage
-        .create_as("cache", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL }.with_ttl(Some(20)));
+    let cache = stage.create_as(
+        "cache",
+        KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL }.with_ttl(Some(20)),
+    );
     set(&mut stage, 0, "cache", Some(1_500));
     for key in 0..2 {
         stage.operate(0, cache, key, Operation::Put { value: value() }).unwrap();
@@ -139,7 +162,8 @@ fn conditional_and_sloppy_writes_do_not_pass_a_full_quota() {
 
     // Some of these keys have no primary left that could check them.
     let class = ReplicationClass::new(1, 1, 1);
-    let app = stage.create_as("app", KeyspaceSpec { class, ..USUAL }.with_quorum(QuorumMode::Sloppy));
+    let app =
+        stage.create_as("app", KeyspaceSpec { class, ..USUAL }.with_quorum(QuorumMode::Sloppy));
     set(&mut stage, 0, "app", Some(0));
     stage.act(Act::Lose(2));
     stage.pause(20);
@@ -152,16 +176,23 @@ fn conditional_and_sloppy_writes_do_not_pass_a_full_quota() {
 fn deleted_and_expired_keys_use_no_quota_in_any_kind_of_keyspace() {
     let mut stage = Stage::new(3);
     let mut keyspaces = Vec::new();
-    for (name, conflict) in [("app", Conflict::Siblings), ("last", Conflict::Lww), ("docs", Conflict::DeleteWins)] {
-        let keyspace = stage.create_as(name, KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL });
-        for (key, operation) in [(0, Operation::Put { value: value() }), (1, Operation::CounterAdd { by: 1 })] {
+    for (name, conflict) in
+        [("app", Conflict::Siblings), ("last", Conflict::Lww), ("docs", Conflict::DeleteWins)]
+    {
+        let keyspace =
+            stage.create_as(name, KeyspaceSpec { kind: KeyspaceKind::merging(conflict), ..USUAL });
+        for (key, operation) in
+            [(0, Operation::Put { value: value() }), (1, Operation::CounterAdd { by: 1 })]
+        {
             stage.operate(0, keyspace, key, operation).unwrap();
             stage.operate(0, keyspace, key, Operation::Delete).unwrap();
         }
         keyspaces.push(keyspace);
     }
-    let cache = stage
-        .create_as("cache", KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL }.with_ttl(Some(2)));
+    let cache = stage.create_as(
+        "cache",
+        KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL }.with_ttl(Some(2)),
+    );
     stage.operate(0, cache, 0, Operation::Put { value: value() }).unwrap();
     keyspaces.push(cache);
     let core = stage.create_as("core", CONSISTENT);
@@ -187,7 +218,14 @@ fn removed_elements_marks_and_reset_counters_of_a_live_document_use_no_quota() {
     let mut stage = Stage::new(3);
     let app = stage.create_as("app", USUAL);
     let edit = |stage: &mut Stage, field: &str, operation| {
-        stage.operate(0, app, 0, Operation::MapUpdate { field: field.into(), operation: Box::new(operation) }).unwrap();
+        stage
+            .operate(
+                0,
+                app,
+                0,
+                Operation::MapUpdate { field: field.into(), operation: Box::new(operation) },
+            )
+            .unwrap();
     };
     let names: Vec<String> = (0..30).map(|n| format!("{n:097}")).collect();
     edit(&mut stage, "list", Operation::Put { value: Value::json(format!("{:?}", &names[..20])) });
@@ -199,7 +237,11 @@ fn removed_elements_marks_and_reset_counters_of_a_live_document_use_no_quota() {
 
     // Ten of these hide an element, and ten marks are idle.
     for name in &names[10..] {
-        edit(&mut stage, "list", Operation::SetRemove { element: Element::Text(name.as_str().into()) });
+        edit(
+            &mut stage,
+            "list",
+            Operation::SetRemove { element: Element::Text(name.as_str().into()) },
+        );
     }
     await_use(&mut stage, &[0, 1, 2], 2);
     for name in &names[..10] {

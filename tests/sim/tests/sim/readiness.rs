@@ -28,7 +28,10 @@ fn only_the_restarted_node_waits_for_a_link_with_a_live_member() {
     let mut stage = Stage::new(3);
     let pairs = vec![(0, 2), (2, 0)];
     stage.pause(5);
-    assert_eq!(ready_after(&mut stage, &[Crash(2), Stop(pairs.clone()), Boot(2)]), [true, true, false]);
+    assert_eq!(
+        ready_after(&mut stage, &[Crash(2), Stop(pairs.clone()), Boot(2)]),
+        [true, true, false]
+    );
     assert_eq!(ready_after(&mut stage, &[Free(pairs)]), [true; 3]);
 }
 
@@ -37,7 +40,10 @@ fn a_node_is_not_ready_until_it_has_rebuilt_its_lost_disk() {
     let mut stage = Stage::new(3);
     let app = stage.create_as("app", USUAL);
     stage.write(app, 0..10, None);
-    assert_eq!(ready_after(&mut stage, &[Wipe(2), Hush(2, Talk::Repair), Boot(2)]), [true, true, false]);
+    assert_eq!(
+        ready_after(&mut stage, &[Wipe(2), Hush(2, Talk::Repair), Boot(2)]),
+        [true, true, false]
+    );
     stage.act(Hear(2));
     // The last dropped request must time out first, and each timeout has made the next one longer.
     stage.pause(240);
@@ -51,5 +57,9 @@ fn a_node_that_has_left_is_not_ready_and_the_others_name_the_command_to_join() {
     stage.let_leave(3);
     assert_eq!(ready_after(&mut stage, &[Crash(3), Boot(3)]), [true; 3]);
     let reason = stage.status(3).ready.unwrap_err();
-    assert!(reason.contains("`shoal cluster join node-3`") && stage.status(0).warnings.contains(&reason), "{reason}");
+    assert!(
+        reason.contains("`shoal cluster join node-3`")
+            && stage.status(0).warnings.contains(&reason),
+        "{reason}"
+    );
 }

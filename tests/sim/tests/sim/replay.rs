@@ -33,7 +33,11 @@ fn check(name: &str) {
         }
         assert_eq!(result["reads"].as_object().unwrap().len(), reads.len(), "{id}");
         for replica in ["A", "B", "C"] {
-            assert_eq!(result["final"][replica], *expected(&case["expect_after_full_sync"]), "{id}, final {replica}");
+            assert_eq!(
+                result["final"][replica],
+                *expected(&case["expect_after_full_sync"]),
+                "{id}, final {replica}"
+            );
         }
     }
 }

@@ -11,7 +11,11 @@ const MINUTE: Option<Duration> = Some(Duration::from_secs(60));
 /// Seconds in which a change is flushed and swept.
 const SWEPT: u64 = 10;
 const EXPIRING: KeyspaceSpec = KeyspaceSpec {
-    kind: KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: USUAL.quorum(), ttl_max_s: Some(120) },
+    kind: KeyspaceKind::Merging {
+        conflict: Conflict::Lww,
+        quorum: USUAL.quorum(),
+        ttl_max_s: Some(120),
+    },
     ..USUAL
 };
 /// Seconds after its last write in which a row of `EXPIRING` ends: `ttl_max`, a minute for the clocks, and a slot.
@@ -19,7 +23,9 @@ const ENDED: u64 = 120 + 60 + 15 + SWEPT;
 
 #[test]
 fn expired_values_lose_their_bytes_on_every_replica_and_are_counted() {
-    for (conflict, counted_as) in [(Conflict::Siblings, "tombstones"), (Conflict::Lww, "expired_rows")] {
+    for (conflict, counted_as) in
+        [(Conflict::Siblings, "tombstones"), (Conflict::Lww, "expired_rows")]
+    {
         let mut stage = Stage::new(3);
         let keyspace = stage.create("sessions", conflict);
         stage.write(keyspace, 0..20, MINUTE);
@@ -29,12 +35,20 @@ fn expired_values_lose_their_bytes_on_every_replica_and_are_counted() {
 
         stage.act(Act::Crash(2));
         stage.pause(60);
-        assert_eq!((stage.sum(counted_as), stage.copies_count(keyspace, 0)), (2 * 20, 0), "{conflict:?}");
+        assert_eq!(
+            (stage.sum(counted_as), stage.copies_count(keyspace, 0)),
+            (2 * 20, 0),
+            "{conflict:?}"
+        );
 
         stage.act(Act::Boot(2));
         stage.rest();
         stage.pause(SWEPT);
-        assert_eq!((stage.sum(counted_as), stage.sum("live_rows")), (3 * 20, 3 * 5), "{conflict:?}");
+        assert_eq!(
+            (stage.sum(counted_as), stage.sum("live_rows")),
+            (3 * 20, 3 * 5),
+            "{conflict:?}"
+        );
         assert_eq!((stage.copies_count(keyspace, 0), stage.copies_count(keyspace, 20)), (0, 3));
     }
 }
@@ -82,7 +96,11 @@ fn a_dropped_keyspace_leaves_no_row_and_no_hint_also_on_a_node_that_was_away() {
     stage.rest();
     stage.pause(SWEPT);
     assert_eq!((stage.sum("dropped_rows"), stage.sum("live_rows")), (0, 3 * 20));
-    assert_eq!(stage.sum("pending_handoffs_lost"), 0, "the change feeds of the other keyspace must stay complete");
+    assert_eq!(
+        stage.sum("pending_handoffs_lost"),
+        0,
+        "the change feeds of the other keyspace must stay complete"
+    );
 }
 
 #[test]
@@ -117,8 +135,11 @@ fn a_watch_of_an_expiring_keyspace_sees_each_expiry_or_must_restart() {
     let mut cursor = paused.clone();
     let mut seen = Vec::new();
     while stage.sum("rows_bytes") > 0 || seen.is_empty() {
-        let changes = stage.watch(expiring, 0, Some(cursor.expect("a running watch keeps its position")));
-        seen.extend(changes.rows.iter().map(|row| Object::decode(&row.object).unwrap().expiring().len()));
+        let changes =
+            stage.watch(expiring, 0, Some(cursor.expect("a running watch keeps its position")));
+        seen.extend(
+            changes.rows.iter().map(|row| Object::decode(&row.object).unwrap().expiring().len()),
+        );
         cursor = changes.cursor;
     }
     assert_eq!(seen.last(), Some(&0));
@@ -140,5 +161,8 @@ fn a_delete_in_an_expiring_keyspace_hides_the_value_of_a_node_that_missed_it() {
     stage.act(Act::Boot(2));
     stage.rest();
     assert_eq!(stage.copies_count(keyspace, 0), 0);
-    assert_eq!(stage.operate(0, keyspace, 1, Operation::Enable).map_err(|error| error.code()), Err("bad_request"));
+    assert_eq!(
+        stage.operate(0, keyspace, 1, Operation::Enable).map_err(|error| error.code()),
+        Err("bad_request")
+    );
 }

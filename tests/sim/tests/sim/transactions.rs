@@ -21,7 +21,8 @@ use self::accounts::{A, Accounts, B, ScriptedAttempt, balance_in, outcome_in};
 
 const DEPOSIT: Change = Change::Add { by: 10, least: None, most: None };
 const WITHDRAWAL: Change = Change::Add { by: -10, least: Some(0), most: None };
-const TWO_DEPOSITS: [(&str, ActionKind); 2] = [(A, ActionKind::Write(DEPOSIT)), (B, ActionKind::Write(DEPOSIT))];
+const TWO_DEPOSITS: [(&str, ActionKind); 2] =
+    [(A, ActionKind::Write(DEPOSIT)), (B, ActionKind::Write(DEPOSIT))];
 
 #[test]
 fn random_histories_are_strictly_serializable_and_leave_no_intent() {
@@ -29,7 +30,12 @@ fn random_histories_are_strictly_serializable_and_leave_no_intent() {
     for seed in tier::seeds([1, 6, 60]) {
         let report = run(seed, Options { transactions: true, ..Options::default() });
         let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --transactions --trace");
-        assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
+        assert!(
+            report.findings.is_empty(),
+            "{}{}\nto see it: {again}",
+            report.scenario,
+            report.findings.join("\n")
+        );
         seen.extend(report.metrics.into_keys());
     }
     tier::coverage(|| {
@@ -41,7 +47,9 @@ fn random_histories_are_strictly_serializable_and_leave_no_intent() {
             "clocks wrong by years",
             "bits flipped",
         ];
-        for event in faults.into_iter().chain(["changed", "too_little", "held", "fenced", "unknown"]) {
+        for event in
+            faults.into_iter().chain(["changed", "too_little", "held", "fenced", "unknown"])
+        {
             assert!(seen.contains(&event), "no history has: {event}");
         }
     });
@@ -61,13 +69,17 @@ fn prepare_deposits(accounts: &mut Accounts) -> (ScriptedAttempt, [PreparedKey; 
 fn commit_deposits(accounts: &mut Accounts) -> (ScriptedAttempt, TransactionStep) {
     let (attempt, keys) = prepare_deposits(accounts);
     assert!(accounts.commit(attempt, &keys));
-    let [first, second] = keys.map(|key| TransactionStep::Resolve { intent: key.intent, commits: true });
+    let [first, second] =
+        keys.map(|key| TransactionStep::Resolve { intent: key.intent, commits: true });
     accounts.step(attempt, A, first);
     (attempt, second)
 }
 
 fn put_expiring(accounts: &mut Accounts) {
-    let value = Value { expires_at: Some(WallTime(accounts.stage.client_time().0 + 200)), ..Value::json("10") };
+    let value = Value {
+        expires_at: Some(WallTime(accounts.stage.client_time().0 + 200)),
+        ..Value::json("10")
+    };
     accounts.write(B, Change::Put { value, condition: Condition::Always }).unwrap();
 }
 
@@ -147,7 +159,8 @@ fn the_values_of_an_acknowledged_transaction_are_in_their_rows() {
 #[test]
 fn a_repetition_is_refused_although_its_condition_holds_by_now() {
     needs(Rule::RefusalsAreRecorded, |accounts| {
-        let request = accounts.transaction(&[(A, ActionKind::Write(WITHDRAWAL)), (B, ActionKind::Write(DEPOSIT))]);
+        let request = accounts
+            .transaction(&[(A, ActionKind::Write(WITHDRAWAL)), (B, ActionKind::Write(DEPOSIT))]);
         let unmet = outcome_in(accounts.send(request.clone())).unwrap_err();
         accounts.write(A, DEPOSIT).unwrap();
         outcome_in(accounts.send(request)) == Err(unmet)
@@ -164,7 +177,8 @@ fn a_repetition_has_no_effect_after_its_record_was_dropped() {
         for _ in 0..3 {
             accounts.transact(&deposit).unwrap();
         }
-        accounts.stage.response_to(accounts.owner, &request).is_err() && accounts.read(A) == Some(40)
+        accounts.stage.response_to(accounts.owner, &request).is_err()
+            && accounts.read(A) == Some(40)
     });
 }
 
@@ -248,7 +262,11 @@ fn a_checked_value_expires_only_after_the_transaction() {
     needs(Rule::ExpiryWaitsForIntents, |accounts| {
         put_expiring(accounts);
         let attempt = accounts.begin();
-        let check = accounts.prepare(attempt, B, ActionKind::Check { condition: Condition::Present, filter: None });
+        let check = accounts.prepare(
+            attempt,
+            B,
+            ActionKind::Check { condition: Condition::Present, filter: None },
+        );
         accounts.stage.pause(2);
         let was_present = accounts.read(B).is_some();
         assert!(accounts.commit(attempt, std::slice::from_ref(&check)));
@@ -278,7 +296,9 @@ fn a_committed_transaction_is_completed_and_a_late_intent_dropped_without_any_re
         }
         accounts.stage.pause(30);
         let states = [A, B].map(|key| accounts.stored(key));
-        states.iter().all(|state| !state.ledger.has_open_transaction() && state.value == Some(Value::json("10")))
+        states.iter().all(|state| {
+            !state.ledger.has_open_transaction() && state.value == Some(Value::json("10"))
+        })
     });
 }
 

@@ -27,26 +27,35 @@ fn rows(numbers: impl IntoIterator<Item = u64>) -> Vec<RowKey> {
 
 /// Returns replicas with so many of the same rows. Their pages and cuts are small.
 fn holding(counts: &[u64]) -> Replicas {
-    let repair = RepairConfig { cut_ranges_max: 16, page_bytes_max: 16 << 10, ..RepairConfig::default() };
+    let repair =
+        RepairConfig { cut_ranges_max: 16, page_bytes_max: 16 << 10, ..RepairConfig::default() };
     let settings = WalkSettings { repair, ..WalkSettings::default() };
     let mut replicas = Replicas::new(counts.len(), vec![partition()], settings, Dice::new(0));
     for (side, count) in replicas.sides.iter_mut().zip(counts).filter(|(_, count)| **count > 0) {
         let mut dice = Dice::new(1);
         side.load(
-            rows(0..*count).into_iter().map(|key| (key, value(&mut dice, Day(9), VALUE_BYTES).encode())).collect(),
+            rows(0..*count)
+                .into_iter()
+                .map(|key| (key, value(&mut dice, Day(9), VALUE_BYTES).encode()))
+                .collect(),
         );
     }
     replicas
 }
 
 fn pull(replicas: &mut Replicas) {
-    let pulls = (1..replicas.sides.len()).map(|source| (partition(), NodeId(source as u64))).collect();
+    let pulls =
+        (1..replicas.sides.len()).map(|source| (partition(), NodeId(source as u64))).collect();
     replicas.sides[0].tell(RepairInput::Wanted { pulls });
     replicas.connect(0);
 }
 
 fn held_count(replicas: &Replicas, side: usize, count: u64) -> u64 {
-    replicas.sides[side].durable(&rows(0..count)).into_iter().filter(|held| *held != Object::default()).count() as u64
+    replicas.sides[side]
+        .durable(&rows(0..count))
+        .into_iter()
+        .filter(|held| *held != Object::default())
+        .count() as u64
 }
 
 /// Returns the objects that a side has received, whether it needed them or not.
@@ -182,7 +191,9 @@ fn a_writer_does_not_stay_ahead_of_a_walk() {
         assert!(replicas.step(replicas.after(Duration::from_mins(1))) && pages_count < 30);
         if replicas.sides[1].pages_count > pages_count {
             let object = value(&mut replicas.dice, Day(9), VALUE_BYTES).encode();
-            replicas.sides[1].load(rows(count..count + 300).into_iter().map(|key| (key, object.clone())).collect());
+            replicas.sides[1].load(
+                rows(count..count + 300).into_iter().map(|key| (key, object.clone())).collect(),
+            );
             count += 300;
         }
     }
@@ -205,7 +216,11 @@ fn a_row_that_the_peer_refuses_ends_a_pull_but_no_handover() {
     pull(&mut replicas);
     replicas.run();
     assert_eq!(
-        (held_count(&replicas, 1, 20), replicas.sides[0].pulled.len(), replicas.sides[0].equal.len()),
+        (
+            held_count(&replicas, 1, 20),
+            replicas.sides[0].pulled.len(),
+            replicas.sides[0].equal.len()
+        ),
         (19, 1, 0)
     );
 }
@@ -225,7 +240,11 @@ fn a_pull_ends_without_an_object_that_is_too_large_but_its_partition_does_not_co
     pull(&mut replicas);
     replicas.run();
     assert_eq!(
-        (held_count(&replicas, 0, 300), replicas.sides[0].pulled.len(), replicas.sides[0].equal.len()),
+        (
+            held_count(&replicas, 0, 300),
+            replicas.sides[0].pulled.len(),
+            replicas.sides[0].equal.len()
+        ),
         (299, 1, 0)
     );
 }
@@ -248,7 +267,10 @@ fn a_past_owner_hands_its_rows_over_and_merges_none() {
     replicas.hold(0, true);
     replicas.connect(0);
     replicas.run();
-    assert_eq!((replicas.sides[0].equal.len(), received_count(&replicas, 0), received_count(&replicas, 1)), (1, 0, 1));
+    assert_eq!(
+        (replicas.sides[0].equal.len(), received_count(&replicas, 0), received_count(&replicas, 1)),
+        (1, 0, 1)
+    );
     assert!(replicas.wire_bytes < 500 * VALUE_BYTES as u64);
 }
 
@@ -282,8 +304,8 @@ fn periodic_exchanges_wait_up_to_an_hour_for_a_side_that_purges() {
     replicas.connect(0);
     replicas.run();
     replicas.sides[1].write(&rows([10])[0], &value(&mut replicas.dice, Day(9), 16));
-    for (until, count) in
-        [(55, 1), (75, 2)].map(|(minutes, count)| (replicas.after(Duration::from_mins(minutes)), count))
+    for (until, count) in [(55, 1), (75, 2)]
+        .map(|(minutes, count)| (replicas.after(Duration::from_mins(minutes)), count))
     {
         while replicas.step(until) {}
         assert_eq!(received_count(&replicas, 0), count);
@@ -302,22 +324,31 @@ fn hinted_handoff_does_not_send_a_wiped_node_what_it_pulls() {
     stage.pause(10);
     stage.act(Act::Hear(2));
     stage.rest();
-    let received =
-        ["transfer", "anti_entropy", "hinted_handoff"].map(|cause| stage.sum(&format!("repair_keys_{cause}")));
+    let received = ["transfer", "anti_entropy", "hinted_handoff"]
+        .map(|cause| stage.sum(&format!("repair_keys_{cause}")));
     assert!(received[0] >= 90 && received.iter().sum::<u64>() <= 110, "{received:?}");
 }
 
 /// Returns regions of `size` replicas that have just been connected. Each has so many rows that the others lack.
 fn after_split(size: usize, counts: &[u64]) -> Replicas {
-    let mut replicas = Replicas::new(size * counts.len(), vec![partition()], WalkSettings::default(), Dice::new(0));
-    replicas.regions = (0..replicas.sides.len()).map(|side| ["eu", "us", "ap"][side / size]).collect();
+    let mut replicas = Replicas::new(
+        size * counts.len(),
+        vec![partition()],
+        WalkSettings::default(),
+        Dice::new(0),
+    );
+    replicas.regions =
+        (0..replicas.sides.len()).map(|side| ["eu", "us", "ap"][side / size]).collect();
     for side in 0..replicas.sides.len() {
         let first: u64 = counts[..side / size].iter().sum();
         let mut dice = Dice::new(first);
         let keys = rows(first..first + counts[side / size]);
         if !keys.is_empty() {
-            replicas.sides[side]
-                .load(keys.into_iter().map(|key| (key, value(&mut dice, Day(9), 8_000).encode())).collect());
+            replicas.sides[side].load(
+                keys.into_iter()
+                    .map(|key| (key, value(&mut dice, Day(9), 8_000).encode()))
+                    .collect(),
+            );
         }
         replicas.hold(side, false);
         replicas.connect(side);
@@ -379,7 +410,8 @@ fn a_region_does_not_wait_for_a_gateway_that_cannot_serve() {
 }
 
 #[test]
-fn a_missed_write_lags_until_it_has_crossed_and_reaches_all_holders_although_the_first_cannot_serve() {
+fn a_missed_write_lags_until_it_has_crossed_and_reaches_all_holders_although_the_first_cannot_serve()
+ {
     let mut replicas = after_split(3, &[1, 1]);
     assert_eq!(replicas.sides[0].repair.compared_age(replicas.after(Duration::ZERO), "us"), None);
     replicas.run();

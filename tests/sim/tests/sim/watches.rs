@@ -1,7 +1,9 @@
 //! What watches cost, in events, messages and bytes.
 
 use bytes::Bytes;
-use shoal_protocol::client::{ClientResponse, DataRequest, KeyspaceKind, KeyspaceSpec, Scan, ScanScope};
+use shoal_protocol::client::{
+    ClientResponse, DataRequest, KeyspaceKind, KeyspaceSpec, Scan, ScanScope,
+};
 use shoal_protocol::object::{Conflict, Operation, Value};
 use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{Stage, USUAL};
@@ -34,7 +36,10 @@ fn a_write_gives_each_watcher_one_event_and_costs_the_same_messages_for_any_numb
         });
         let (events, messages) = write(&mut stage);
         assert_eq!(events, count);
-        assert!(messages <= unwatched + 8 + NOISE, "{messages} messages, and {unwatched} without watchers");
+        assert!(
+            messages <= unwatched + 8 + NOISE,
+            "{messages} messages, and {unwatched} without watchers"
+        );
     }
     assert!(idle(&mut stage) <= background + NOISE);
 
@@ -48,7 +53,9 @@ fn one_copy_of_a_large_object_moves_for_a_watch_or_a_scan_at_a_node_without_it()
     let mut stage = Stage::new(4);
     let app = stage.create_as("app", LWW);
     let put = |stage: &mut Stage| {
-        stage.operate(0, app, 0, Operation::Put { value: Value::json("1".repeat(BYTES as usize)) }).unwrap();
+        stage
+            .operate(0, app, 0, Operation::Put { value: Value::json("1".repeat(BYTES as usize)) })
+            .unwrap();
     };
     let unwatched = stage.traffic(put)[2] / BYTES;
     stage.traffic(|stage| {

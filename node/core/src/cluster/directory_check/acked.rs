@@ -45,14 +45,20 @@ impl Sender {
 impl Acked {
     /// Notes an ack of a process.
     pub(crate) fn note(&mut self, process: u64, applied: &Applied) {
-        self.note_lsn(Sender { home: applied.store.incarnation, process, cell: applied.cell }, applied.lsn);
+        self.note_lsn(
+            Sender { home: applied.store.incarnation, process, cell: applied.cell },
+            applied.lsn,
+        );
     }
 
     /// Notes the positions that a process has reported. They include the writes that it has coordinated itself, whose acks
     /// no other node gets.
     pub(super) fn note_synced(&mut self, synced: &SyncedStores) {
         for (cell, lsn) in (0..=u8::MAX).zip(&synced.held) {
-            self.note_lsn(Sender { home: synced.incarnation, process: synced.boot_nonce, cell }, *lsn);
+            self.note_lsn(
+                Sender { home: synced.incarnation, process: synced.boot_nonce, cell },
+                *lsn,
+            );
         }
     }
 
@@ -107,7 +113,9 @@ mod tests {
             from: NodeId(1),
             stores: vec![HOME],
             boot_nonce: process,
-            earlier: (1..process).map(|boot_nonce| EarlierProcess { boot_nonce, held: held.map(Lsn).into() }).collect(),
+            earlier: (1..process)
+                .map(|boot_nonce| EarlierProcess { boot_nonce, held: held.map(Lsn).into() })
+                .collect(),
         }
     }
 
@@ -142,7 +150,11 @@ mod tests {
     fn a_copy_that_reports_its_position_before_its_claim_is_recognized() {
         let mut acked = Acked::default();
         acked.note(1, &ack(0, 9));
-        acked.note_synced(&SyncedStores { boot_nonce: 2, incarnation: HOME, held: vec![Lsn(5), Lsn(0)] });
+        acked.note_synced(&SyncedStores {
+            boot_nonce: 2,
+            incarnation: HOME,
+            held: vec![Lsn(5), Lsn(0)],
+        });
         assert!(acked.is_beyond(&claim(2, [5, 0])));
     }
 }

@@ -37,7 +37,12 @@ impl Confirmation {
 impl<T: Copy> DirectoryCheck<T> {
     /// Asks all reachable nodes to confirm this node's stores, except those that were asked about the same
     /// ones already. Only the layout's members count, but any node may know of a later state.
-    pub(super) fn confirm(&mut self, now: Instant, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn confirm(
+        &mut self,
+        now: Instant,
+        view: &DirectoryView<'_>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         if view.layout.is_none() {
             return;
         }
@@ -51,7 +56,8 @@ impl<T: Copy> DirectoryCheck<T> {
         }
 
         let me = view.me;
-        let confirmation = self.confirmation.take().filter(|confirmation| confirmation.stores == stores);
+        let confirmation =
+            self.confirmation.take().filter(|confirmation| confirmation.stores == stores);
         let mut confirmation = confirmation.unwrap_or_else(|| Confirmation {
             stores,
             confirmed_by: BTreeSet::from([me]),
@@ -69,7 +75,8 @@ impl<T: Copy> DirectoryCheck<T> {
                 let number = self.next_number();
                 let stores = confirmation.stores.values().copied().collect();
                 let earlier = self.witness.notes.earlier.clone();
-                let request = NodeRequest::ConfirmDirectory { stores, boot_nonce: self.boot_nonce, earlier };
+                let request =
+                    NodeRequest::ConfirmDirectory { stores, boot_nonce: self.boot_nonce, earlier };
                 confirmation.in_flight.insert(number, to);
                 out.push(Effect::Request {
                     to,
@@ -86,12 +93,20 @@ impl<T: Copy> DirectoryCheck<T> {
     }
 
     /// Asks the nodes again that have not responded in time.
-    pub(super) fn tick(&mut self, now: Instant, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn tick(
+        &mut self,
+        now: Instant,
+        view: &DirectoryView<'_>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         if self.next_deadline().is_none_or(|at| at > now) {
             return;
         }
         self.expire_claim_probes(now, out);
-        if self.confirmation.as_ref().is_some_and(|confirmation| confirmation.is_taken && confirmation.again_at <= now)
+        if self
+            .confirmation
+            .as_ref()
+            .is_some_and(|confirmation| confirmation.is_taken && confirmation.again_at <= now)
         {
             return self.restart_confirmation(now, view, out);
         }
@@ -103,7 +118,12 @@ impl<T: Copy> DirectoryCheck<T> {
     }
 
     /// Asks all nodes again, including those that have responded.
-    pub(super) fn restart_confirmation(&mut self, now: Instant, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn restart_confirmation(
+        &mut self,
+        now: Instant,
+        view: &DirectoryView<'_>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         self.confirmation = None;
         self.confirm(now, view, out);
     }
@@ -139,9 +159,15 @@ impl<T: Copy> DirectoryCheck<T> {
         if let PeerResponse::Processes { seen } = response {
             confirmation.in_flight.remove(&number);
             let own = self.boot_nonce;
-            let is_used = |store: &Actor| seen.iter().any(|seen| seen.store == *store && seen.boot_nonce != own);
-            let used: Vec<CellId> =
-                confirmation.stores.iter().filter(|(_, store)| is_used(store)).map(|(cell, _)| *cell).collect();
+            let is_used = |store: &Actor| {
+                seen.iter().any(|seen| seen.store == *store && seen.boot_nonce != own)
+            };
+            let used: Vec<CellId> = confirmation
+                .stores
+                .iter()
+                .filter(|(_, store)| is_used(store))
+                .map(|(cell, _)| *cell)
+                .collect();
             if used.is_empty() && seen.len() == confirmation.stores.len() {
                 confirmation.confirmed_by.insert(from);
             }
@@ -152,7 +178,8 @@ impl<T: Copy> DirectoryCheck<T> {
                 // another process runs on a copy of it.
                 self.confirmation = None;
                 let count = u8::try_from(view.all_cells().len()).unwrap_or(u8::MAX);
-                let stores: Vec<String> = used.iter().map(|&cell| CellPlace { cell, count }.to_string()).collect();
+                let stores: Vec<String> =
+                    used.iter().map(|&cell| CellPlace { cell, count }.to_string()).collect();
                 tracing::error!(
                     ?stores, witness = %from,
                     "this data directory is an older copy, and lacks acknowledged writes; \
@@ -163,21 +190,29 @@ impl<T: Copy> DirectoryCheck<T> {
         }
     }
 
-    fn count_confirmations(&mut self, now: Instant, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
+    fn count_confirmations(
+        &mut self,
+        now: Instant,
+        view: &DirectoryView<'_>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         if self.waits_for_duplicate(now) {
             return;
         }
         let Some(layout) = view.layout else { return };
         let Some(confirmation) = &mut self.confirmation else { return };
 
-        let confirmed = confirmation.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
+        let confirmed =
+            confirmation.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
         // The node that knows better need not be among the first to respond. So every claim waits for all nodes that
         // were asked, and the first one also for members that are not connected. After `RESPONSE_TIMEOUT` a majority
         // is enough.
         let is_complete = self.is_proven || confirmed == layout.members().len();
-        let is_heard = confirmation.in_flight.is_empty() && is_complete || confirmation.again_at <= now;
+        let is_heard =
+            confirmation.in_flight.is_empty() && is_complete || confirmation.again_at <= now;
         self.is_overdue |= !self.is_proven && confirmation.again_at <= now;
-        let has_majority = is_majority(layout, view.me, |node| confirmation.confirmed_by.contains(&node));
+        let has_majority =
+            is_majority(layout, view.me, |node| confirmation.confirmed_by.contains(&node));
         if confirmation.has_response || confirmation.is_taken || !is_heard || !has_majority {
             return;
         }
@@ -196,7 +231,11 @@ impl<T: Copy> DirectoryCheck<T> {
 
 /// Returns whether the nodes that `agree` can confirm a process of `claimant`: most members of its region, or of the
 /// cluster if the region is small. Never either of the two, because those need not have a witness in common.
-pub(super) fn is_majority(layout: &Layout, claimant: NodeId, agree: impl Fn(NodeId) -> bool) -> bool {
+pub(super) fn is_majority(
+    layout: &Layout,
+    claimant: NodeId,
+    agree: impl Fn(NodeId) -> bool,
+) -> bool {
     let members = || layout.members().iter().copied();
     let is_near = |node: NodeId| layout.region_of(node) == layout.region_of(claimant);
     let near_count = members().filter(|node| is_near(*node)).count();
@@ -204,7 +243,8 @@ pub(super) fn is_majority(layout: &Layout, claimant: NodeId, agree: impl Fn(Node
     if near_count < REGION_MEMBERS_MIN || Rule::RegionConfirmsAlone.is_broken() {
         return agreeing.count() >= layout.majority();
     }
-    agreeing.filter(|node| is_near(*node) || Rule::OwnRegionConfirms.is_broken()).count() > near_count / 2
+    agreeing.filter(|node| is_near(*node) || Rule::OwnRegionConfirms.is_broken()).count()
+        > near_count / 2
 }
 
 /// Fewest members with which a region confirms alone. One has no witness, and two could not start without each other.
@@ -224,8 +264,10 @@ mod tests {
     fn a_region_of_three_confirms_alone_and_a_smaller_one_needs_the_cluster() {
         let role = |region: &str| NodeRole { region: region.into(), ..NodeRole::active("z") };
         let roles = ["eu", "eu", "eu", "us", "us", "ap"].map(role);
-        let layout = Layout::new(Intent::first((1..=6).map(NodeId).zip(roles).collect()), BTreeMap::new());
-        let confirm_first = |nodes: &[u64]| is_majority(&layout, NodeId(nodes[0]), |node| nodes.contains(&node.0));
+        let layout =
+            Layout::new(Intent::first((1..=6).map(NodeId).zip(roles).collect()), BTreeMap::new());
+        let confirm_first =
+            |nodes: &[u64]| is_majority(&layout, NodeId(nodes[0]), |node| nodes.contains(&node.0));
         assert!(confirm_first(&[1, 2]) && !confirm_first(&[1, 4, 5, 6]));
         assert!(confirm_first(&[4, 1, 2, 6]) && !confirm_first(&[4, 5, 6]));
     }

@@ -16,7 +16,9 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::CellId;
 
-use super::{CheckPurpose, CheckResponse, Claim, DirectoryCheck, DirectoryView, Effect, GONE_AFTER};
+use super::{
+    CheckPurpose, CheckResponse, Claim, DirectoryCheck, DirectoryView, Effect, GONE_AFTER,
+};
 
 /// Claims that wait for the response of another process of the same node.
 #[derive(Debug)]
@@ -101,7 +103,11 @@ impl<T: Copy> DirectoryCheck<T> {
     }
 
     /// Handles the response to a request of `probe_duplicate`.
-    pub(super) fn on_claim_probe_response(&mut self, received: CheckResponse<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn on_claim_probe_response(
+        &mut self,
+        received: CheckResponse<'_>,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let CheckResponse { from, number, response } = received;
         let disputed = &mut self.duplicate_claims.disputed;
         if disputed.get(&number).is_none_or(|(claim, _)| claim.from != from) {
@@ -126,7 +132,12 @@ impl<T: Copy> DirectoryCheck<T> {
 
     /// Handles the news that another process of this node is running. These stores will lack the writes that
     /// it takes from now on, so they get new incarnations.
-    pub(super) fn found_duplicate(&mut self, view: &DirectoryView<'_>, witness: NodeId, out: &mut Vec<Effect<T>>) {
+    pub(super) fn found_duplicate(
+        &mut self,
+        view: &DirectoryView<'_>,
+        witness: NodeId,
+        out: &mut Vec<Effect<T>>,
+    ) {
         if !std::mem::replace(&mut self.duplicate_claims.has_own, true) {
             tracing::error!(
                 %witness,

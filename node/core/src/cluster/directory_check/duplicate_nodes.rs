@@ -61,14 +61,20 @@ impl DuplicateConnections {
     /// Notes that a process asks for a confirmation. If it has given way before, it must be asked again.
     pub(super) fn note_claim(&mut self, now: Instant, node: NodeId, process: u64) {
         self.claimants.insert(node, (process, now));
-        if self.in_flight.get(&node).is_some_and(|inquiry| inquiry.process == process && inquiry.stays != Some(true)) {
+        if self
+            .in_flight
+            .get(&node)
+            .is_some_and(|inquiry| inquiry.process == process && inquiry.stays != Some(true))
+        {
             self.in_flight.remove(&node);
         }
     }
 
     /// Returns whether another process of the node has asked for a confirmation a moment ago.
     fn has_other_claimant(&self, now: Instant, node: NodeId, process: u64) -> bool {
-        self.claimants.get(&node).is_some_and(|(other, at)| *other != process && now < *at + GONE_AFTER)
+        self.claimants
+            .get(&node)
+            .is_some_and(|(other, at)| *other != process && now < *at + GONE_AFTER)
     }
 }
 
@@ -91,12 +97,18 @@ impl<T: Copy> DirectoryCheck<T> {
         }
         let linked = match view.linked.get(&node).copied() {
             // The claimant cannot be asked before this node has dialed it.
-            None if self.duplicate_connections.has_other_claimant(now, node, process) => return Err(not_yet(PROBING)),
+            None if self.duplicate_connections.has_other_claimant(now, node, process) => {
+                return Err(not_yet(PROBING));
+            }
             Some(linked) if linked != process => linked,
             Some(_) | None => return Ok(()),
         };
 
-        let known = self.duplicate_connections.in_flight.get(&node).filter(|inquiry| inquiry.process == linked);
+        let known = self
+            .duplicate_connections
+            .in_flight
+            .get(&node)
+            .filter(|inquiry| inquiry.process == linked);
         match known {
             Some(Inquiry { stays: Some(false), at, .. }) if now < *at + PROBE_AGAIN_AFTER => {
                 self.duplicate_connections.claimants.remove(&node);
@@ -121,7 +133,11 @@ impl<T: Copy> DirectoryCheck<T> {
     /// Handles the response to a request of `accept_process`.
     pub(super) fn on_connection_probe_response(&mut self, received: CheckResponse<'_>) {
         let CheckResponse { from, number, response } = received;
-        let inquiry = self.duplicate_connections.in_flight.get_mut(&from).filter(|inquiry| inquiry.number == number);
+        let inquiry = self
+            .duplicate_connections
+            .in_flight
+            .get_mut(&from)
+            .filter(|inquiry| inquiry.number == number);
         if let Some(inquiry) = inquiry {
             inquiry.stays = Some(matches!(response, PeerResponse::Processes { .. }));
         }
@@ -155,7 +171,9 @@ impl<T: Copy> DirectoryCheck<T> {
         }
         if view.metadata.state().is_given_up(view.me) {
             // Other nodes have taken this node's place since, so it must not continue from its old data.
-            tracing::error!("an operator has accepted the loss of this node's data; rejoining as a new node");
+            tracing::error!(
+                "an operator has accepted the loss of this node's data; rejoining as a new node"
+            );
             out.push(Effect::Renew(Vec::new()));
         } else if view.metadata.is_superseded() {
             self.found_superseded(view, out);
@@ -180,7 +198,11 @@ impl<T: Copy> DirectoryCheck<T> {
                 "another data directory was used under this node's id; resyncing from other replicas: check \
                  that only one process runs as this node"
             );
-            out.push(if self.is_proven { Effect::RenewIntact } else { Effect::Renew(view.all_cells()) });
+            out.push(if self.is_proven {
+                Effect::RenewIntact
+            } else {
+                Effect::Renew(view.all_cells())
+            });
         } else if !std::mem::replace(&mut self.duplicate_connections.has_own, true) {
             tracing::error!(
                 "another process runs as this node; refusing requests: stop the other process, then restart this one"
@@ -193,7 +215,8 @@ fn not_yet(reason: &str) -> RequestError {
     RequestError::NotServing { reason: reason.into() }
 }
 
-const PROBING: &str = "another process with the same node id is connected; checking whether it still runs";
+const PROBING: &str =
+    "another process with the same node id is connected; checking whether it still runs";
 /// How long the response of a process counts. Guess: a few attempts of the other process.
 const PROBE_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How long a refusal counts: longer than a process waits between two attempts to link.

@@ -43,14 +43,22 @@ struct StoredNotes {
 
 impl WitnessNotes {
     /// Decodes the blob that a store has kept (`None`: there is none yet), and lists this process in it.
-    pub(super) fn open(stored: Option<&[u8]>, boot_nonce: u64, held: Vec<Lsn>) -> Result<Self, NotesError> {
+    pub(super) fn open(
+        stored: Option<&[u8]>,
+        boot_nonce: u64,
+        held: Vec<Lsn>,
+    ) -> Result<Self, NotesError> {
         let damaged = |reason: String| NotesError { reason };
         let StoredNotes { mut earlier, last, seen, acked } = match stored.map(<[u8]>::split_first) {
             None => StoredNotes::default(),
             Some(None) => return Err(damaged("empty".into())),
-            Some(Some((&VERSION, body))) => codec::decode(body).map_err(|error| damaged(error.to_string()))?,
+            Some(Some((&VERSION, body))) => {
+                codec::decode(body).map_err(|error| damaged(error.to_string()))?
+            }
             Some(Some((version, _))) => {
-                return Err(damaged(format!("unsupported version {version}; this build reads {VERSION}")));
+                return Err(damaged(format!(
+                    "unsupported version {version}; this build reads {VERSION}"
+                )));
             }
         };
         earlier.extend(last.map(|boot_nonce| EarlierProcess { boot_nonce, held }));
@@ -63,21 +71,32 @@ impl WitnessNotes {
     pub(super) fn bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION];
         let seen = self.seen.values().copied().collect();
-        let stored =
-            StoredNotes { earlier: self.earlier.clone(), last: Some(self.boot_nonce), seen, acked: self.acked.clone() };
+        let stored = StoredNotes {
+            earlier: self.earlier.clone(),
+            last: Some(self.boot_nonce),
+            seen,
+            acked: self.acked.clone(),
+        };
         bytes.extend_from_slice(&codec::encode(&stored));
         bytes.into()
     }
 
     /// Notes a process that used its directory after the processes in `earlier`. Returns `None` if
     /// there is no capacity.
-    pub(super) fn note(&mut self, stores: &[Actor], boot_nonce: u64, earlier: &[EarlierProcess]) -> Option<()> {
+    pub(super) fn note(
+        &mut self,
+        stores: &[Actor],
+        boot_nonce: u64,
+        earlier: &[EarlierProcess],
+    ) -> Option<()> {
         let new = stores.iter().filter(|store| !self.seen.contains_key(*store)).count();
         if self.seen.len() + new > SEEN_COUNT_MAX {
             return None;
         }
         for &store in stores {
-            let goes_on = |seen: &ProcessSeen| earlier.iter().any(|process| process.boot_nonce == seen.boot_nonce);
+            let goes_on = |seen: &ProcessSeen| {
+                earlier.iter().any(|process| process.boot_nonce == seen.boot_nonce)
+            };
             if self.seen.get(&store).is_none_or(goes_on) {
                 self.seen.insert(store, ProcessSeen { store, boot_nonce });
                 self.is_behind = true;
@@ -97,7 +116,9 @@ impl WitnessNotes {
     }
 
     pub(super) fn seen(&self, stores: &[Actor]) -> PeerResponse {
-        PeerResponse::Processes { seen: stores.iter().filter_map(|store| self.seen.get(store)).copied().collect() }
+        PeerResponse::Processes {
+            seen: stores.iter().filter_map(|store| self.seen.get(store)).copied().collect(),
+        }
     }
 }
 
@@ -112,16 +133,23 @@ mod tests {
     use super::*;
 
     fn earlier(processes: &[u64]) -> Vec<EarlierProcess> {
-        processes.iter().map(|&boot_nonce| EarlierProcess { boot_nonce, held: vec![Lsn(boot_nonce + 1)] }).collect()
+        processes
+            .iter()
+            .map(|&boot_nonce| EarlierProcess { boot_nonce, held: vec![Lsn(boot_nonce + 1)] })
+            .collect()
     }
 
     /// Processes 8 and 9 run on a directory that was restored from a time before process 7.
     #[test]
     fn a_noted_process_is_replaced_only_by_one_that_lists_it() {
         let mut notes = WitnessNotes::default();
-        for (process, listed, noted) in
-            [(7, vec![6], 7), (8, vec![6], 7), (9, vec![6, 8], 7), (10, vec![6, 7], 10), (7, vec![6], 10)]
-        {
+        for (process, listed, noted) in [
+            (7, vec![6], 7),
+            (8, vec![6], 7),
+            (9, vec![6, 8], 7),
+            (10, vec![6, 7], 10),
+            (7, vec![6], 10),
+        ] {
             notes.note(&[Actor(1)], process, &earlier(&listed)).unwrap();
             assert_eq!(notes.seen[&Actor(1)].boot_nonce, noted);
             assert_eq!(std::mem::take(&mut notes.is_behind), process == noted);
@@ -132,7 +160,9 @@ mod tests {
     fn a_directory_lists_its_latest_processes_each_with_the_end_that_the_next_one_found() {
         let mut stored = None;
         for process in 0..300 {
-            stored = Some(WitnessNotes::open(stored.as_deref(), process, vec![Lsn(process)]).unwrap().bytes());
+            stored = Some(
+                WitnessNotes::open(stored.as_deref(), process, vec![Lsn(process)]).unwrap().bytes(),
+            );
         }
         let notes = WitnessNotes::open(stored.as_deref(), 300, vec![Lsn(300)]).unwrap();
         assert_eq!(notes.earlier, earlier(&Vec::from_iter(300 - EARLIER_MAX as u64..300)));

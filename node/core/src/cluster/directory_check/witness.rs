@@ -35,7 +35,13 @@ struct WaitingClaim<T> {
 
 impl<T: Copy> Witness<T> {
     pub(super) fn new(notes: WitnessNotes) -> Self {
-        Self { notes, positions_due: Instant(0), is_listed: false, is_writing: false, waiting: Vec::new() }
+        Self {
+            notes,
+            positions_due: Instant(0),
+            is_listed: false,
+            is_writing: false,
+            waiting: Vec::new(),
+        }
     }
 
     /// Notes a claim that no other process disputes. The response follows when the note is

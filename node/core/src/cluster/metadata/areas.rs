@@ -66,7 +66,9 @@ impl MetadataState {
         if let Some((number, known)) = self.area_named(name) {
             let differs = !wanted.regions.is_empty() && wanted.regions != known.area.regions;
             if differs || (wanted.is_confined && !known.area.is_confined) {
-                return Err(bad(format!("area `{name}` exists with other settings; name another area")));
+                return Err(bad(format!(
+                    "area `{name}` exists with other settings; name another area"
+                )));
             }
             spec.class.area = number;
             return Ok(AreaClaim::Shared(known.generation));
@@ -79,7 +81,9 @@ impl MetadataState {
         // The search begins at a hash, so that concurrent claims meet if they have one name, and rarely otherwise.
         let claimed: BTreeSet<u8> = self.keyspaces.records.values().map(area_of).collect();
         let start = fingerprint(name.as_bytes()) as u8;
-        let free = (start..=u8::MAX).chain(0..start).find(|number| *number != 0 && !claimed.contains(number));
+        let free = (start..=u8::MAX)
+            .chain(0..start)
+            .find(|number| *number != 0 && !claimed.contains(number));
         let max = u64::from(u8::MAX);
         spec.class.area = intent.area_named(name).or(free).ok_or_else(|| RequestError::Limit {
             limit: "areas".into(),
@@ -90,7 +94,11 @@ impl MetadataState {
     }
 
     /// Checks a claim that a majority holds, and publishes a new area. Returns false while too many layouts are active.
-    pub(super) fn settle_claim(&mut self, info: &KeyspaceInfo, claim: &AreaClaim) -> Result<bool, RequestError> {
+    pub(super) fn settle_claim(
+        &mut self,
+        info: &KeyspaceInfo,
+        claim: &AreaClaim,
+    ) -> Result<bool, RequestError> {
         let intent = self.intent();
         let number = info.spec.class.area;
         let is_valid = match claim {
@@ -101,7 +109,11 @@ impl MetadataState {
             AreaClaim::New(area, _) => {
                 check_regions(area, &intent)?;
                 intent.area_named(&area.name).is_none_or(|known| known == number)
-                    && self.keyspaces.records.iter().all(|(id, other)| *id == info.id || area_of(other) != number)
+                    && self
+                        .keyspaces
+                        .records
+                        .iter()
+                        .all(|(id, other)| *id == info.id || area_of(other) != number)
             }
         };
         if !is_valid {
@@ -111,19 +123,29 @@ impl MetadataState {
         }
 
         let AreaClaim::New(area, hlc) = claim else { return Ok(true) };
-        let generation = intent.areas.get(&number).map_or(0, |last| last.generation).saturating_add(1).max(hlc.0);
-        let areas = BTreeMap::from([(number, AreaRecord { generation, revision: 0, area: area.clone() })]);
+        let generation = intent
+            .areas
+            .get(&number)
+            .map_or(0, |last| last.generation)
+            .saturating_add(1)
+            .max(hlc.0);
+        let areas =
+            BTreeMap::from([(number, AreaRecord { generation, revision: 0, area: area.clone() })]);
         Ok(self.may_publish() && self.publish(&Intent { areas, ..Intent::default() }, |_| false))
     }
 
     /// Returns the change that gives an area these settings.
     pub(super) fn area_change(&self, area: Area) -> Result<Intent, RequestError> {
         let Some((number, known)) = self.area_named(&area.name) else {
-            let unknown = format!("no keyspace uses an area `{:.64}`; see `shoal region status`", area.name);
+            let unknown =
+                format!("no keyspace uses an area `{:.64}`; see `shoal region status`", area.name);
             return Err(bad(if area.name == Area::DEFAULT { UNNAMED.into() } else { unknown }));
         };
         check_regions(&area, &self.intent())?;
-        Ok(Intent { areas: BTreeMap::from([(number, known.changed_to(area))]), ..Intent::default() })
+        Ok(Intent {
+            areas: BTreeMap::from([(number, known.changed_to(area))]),
+            ..Intent::default()
+        })
     }
 
     /// Returns the change that puts all nodes without a region into this one.
@@ -139,7 +161,8 @@ impl MetadataState {
         let unnamed = AreaRecord::first(vec![String::new()]);
         let known = intent.areas.get(&0).unwrap_or(&unnamed);
         let mut seen = BTreeSet::new();
-        let named = known.area.regions.iter().map(|one| if one.is_empty() { region } else { one.as_str() });
+        let named =
+            known.area.regions.iter().map(|one| if one.is_empty() { region } else { one.as_str() });
         let regions = named.filter(|one| seen.insert(*one)).map(str::to_owned).collect();
         change.areas.insert(0, known.changed_to(Area { regions, ..known.area.clone() }));
         Ok(change)
@@ -148,9 +171,12 @@ impl MetadataState {
     /// Returns the change by which a region's nodes leave. It stays only in the areas that have no other region.
     pub(super) fn region_removal(&self, region: &str) -> Result<Intent, RequestError> {
         check_name(region)?;
-        let mut change = roles_changed(&self.intent(), region, |role| role.state = NodeState::Leaving);
+        let mut change =
+            roles_changed(&self.intent(), region, |role| role.state = NodeState::Leaving);
         if change.nodes.is_empty() {
-            return Err(refused(format!("no node is in region `{region}`; see `shoal region status`")));
+            return Err(refused(format!(
+                "no node is in region `{region}`; see `shoal region status`"
+            )));
         }
         if self.intent().holders().iter().all(|(_, role)| role.region == region) {
             return Err(refused(format!("`{region}` is the only region")));
@@ -169,10 +195,13 @@ impl MetadataState {
     pub(super) fn check_areas_keep_members(&self, change: &Intent) -> Result<(), RequestError> {
         let before = self.intent();
         let after = before.join(change);
-        let has_members =
-            |intent: &Intent, area: u8| intent.regions_of(area).iter().any(|one| intent.has_members_in(one));
-        let emptied =
-            self.used_areas().into_iter().find(|area| has_members(&before, *area) && !has_members(&after, *area));
+        let has_members = |intent: &Intent, area: u8| {
+            intent.regions_of(area).iter().any(|one| intent.has_members_in(one))
+        };
+        let emptied = self
+            .used_areas()
+            .into_iter()
+            .find(|area| has_members(&before, *area) && !has_members(&after, *area));
         emptied.map_or(Ok(()), |number| {
             let name = before.area(number).map_or(Area::DEFAULT, |area| area.name.as_str());
             Err(refused(format!(
@@ -182,7 +211,11 @@ impl MetadataState {
     }
 
     fn check_nothing_staged(&self) -> Result<(), RequestError> {
-        if self.staged().is_empty() { Ok(()) } else { Err(refused("commit the staged changes first".into())) }
+        if self.staged().is_empty() {
+            Ok(())
+        } else {
+            Err(refused("commit the staged changes first".into()))
+        }
     }
 }
 
@@ -200,13 +233,19 @@ fn roles_changed(intent: &Intent, region: &str, change: impl Fn(&mut NodeRole)) 
 
 fn check_regions(area: &Area, intent: &Intent) -> Result<(), RequestError> {
     let count = area.regions.len();
-    if !(1..=REGIONS_COUNT_MAX).contains(&count) || BTreeSet::from_iter(&area.regions).len() < count {
-        return Err(bad(format!("area `{}` needs 1 to {REGIONS_COUNT_MAX} different regions", area.name)));
+    if !(1..=REGIONS_COUNT_MAX).contains(&count) || BTreeSet::from_iter(&area.regions).len() < count
+    {
+        return Err(bad(format!(
+            "area `{}` needs 1 to {REGIONS_COUNT_MAX} different regions",
+            area.name
+        )));
     }
     for region in &area.regions {
         check_name(region)?;
         if !intent.has_members_in(region) {
-            return Err(bad(format!("no member is in region `{region}`; see `shoal region status`")));
+            return Err(bad(format!(
+                "no member is in region `{region}`; see `shoal region status`"
+            )));
         }
     }
     Ok(())

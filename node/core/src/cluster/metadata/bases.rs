@@ -57,7 +57,8 @@ impl DiffBases {
 
     /// Encodes `state` for a peer that has this fingerprint.
     pub(super) fn respond(&self, state: &EncodedState, theirs: MetadataId) -> Bytes {
-        let base = self.own.iter().chain(self.peers.values()).find(|known| known.fingerprint() == theirs);
+        let base =
+            self.own.iter().chain(self.peers.values()).find(|known| known.fingerprint() == theirs);
         base.map_or_else(|| state.whole(), |base| state.since(base).encode())
     }
 }

@@ -89,13 +89,20 @@ impl PendingChange {
             || match &self.step {
                 ChangeStage::Propose(_) => record.is_some(),
                 ChangeStage::Establish => record.is_some_and(|record| record.is_established),
-                ChangeStage::Set { change, marker } => record.is_some_and(|record| record.has(*change, *marker)),
+                ChangeStage::Set { change, marker } => {
+                    record.is_some_and(|record| record.has(*change, *marker))
+                }
                 ChangeStage::Drop => false,
             }
     }
 
     /// Returns the verdict when there is one. May start the next step in `state`.
-    fn advance(&mut self, now: Instant, state: &mut MetadataState, reachable: &[NodeId]) -> Option<KeyspaceResult> {
+    fn advance(
+        &mut self,
+        now: Instant,
+        state: &mut MetadataState,
+        reachable: &[NodeId],
+    ) -> Option<KeyspaceResult> {
         if self.wait.awaits_any(now, reachable.iter().copied()) {
             return None;
         }
@@ -110,17 +117,23 @@ impl PendingChange {
                 state.keyspaces.drop(id);
                 Some(Err(self.wait.unavailable(state)))
             }
-            ChangeStage::Propose(_) | ChangeStage::Establish | ChangeStage::Set { .. } if state.is_dropped(id) => {
+            ChangeStage::Propose(_) | ChangeStage::Establish | ChangeStage::Set { .. }
+                if state.is_dropped(id) =>
+            {
                 Some(Err(RequestError::KeyspaceGone { id }))
             }
             ChangeStage::Establish | ChangeStage::Set { .. } => stored?
-                .map(|()| state.keyspaces.records.get(&id).map(|record| record.info(id, &state.intent())))
+                .map(|()| {
+                    state.keyspaces.records.get(&id).map(|record| record.info(id, &state.intent()))
+                })
                 .transpose(),
             ChangeStage::Propose(ref claim) => {
                 let outcome = self.rivalry(state, now >= self.wait.deadline);
                 if let Rivalry::Lost = outcome {
                     state.keyspaces.drop(id);
-                    return Some(Err(RequestError::KeyspaceExists { name: self.info.name.clone() }));
+                    return Some(Err(RequestError::KeyspaceExists {
+                        name: self.info.name.clone(),
+                    }));
                 }
                 if now >= self.wait.deadline {
                     state.keyspaces.drop(id);
@@ -182,7 +195,14 @@ pub(super) struct Changes {
 
 impl Changes {
     pub(super) const fn new(node: NodeId, store: Actor) -> Self {
-        Self { node, store, hlc: Hlc(0), last_ids: [None; 2], pending: Vec::new(), is_proven: false }
+        Self {
+            node,
+            store,
+            hlc: Hlc(0),
+            last_ids: [None; 2],
+            pending: Vec::new(),
+            is_proven: false,
+        }
     }
 
     /// Continues under a new incarnation, whose state is not proven yet.
@@ -210,13 +230,16 @@ impl Changes {
         rng: &mut ChaCha8Rng,
     ) -> Option<KeyspaceResult> {
         if state.formed().is_none() {
-            return Some(Err(RequestError::NotServing { reason: "the cluster is not formed yet".into() }));
+            return Some(Err(RequestError::NotServing {
+                reason: "the cluster is not formed yet".into(),
+            }));
         }
         self.hlc = self.hlc.max(state.keyspaces.newest_hlc()).next(now.wall);
         let marker = Marker(self.hlc, self.store);
         let started = match change.command {
             KeyspaceCommand::Create { name, spec, area } => {
-                prepare(&name, spec, area, self.hlc, state).and_then(|new| self.create(name, new, state, rng))
+                prepare(&name, spec, area, self.hlc, state)
+                    .and_then(|new| self.create(name, new, state, rng))
             }
             KeyspaceCommand::Set { name, change } => set(name, change, marker, state),
             KeyspaceCommand::Drop { name } => drop_all(name, state),
@@ -226,9 +249,20 @@ impl Changes {
             Ok((info, None)) => Some(Ok(info)),
             Ok((info, Some(step))) => {
                 let wait = WAIT_FOR_ALL_MAX.min(change.deadline.since(now.instant) / 2);
-                let for_all_until = (!matches!(step, ChangeStage::Propose(_))).then_some(now.instant + wait);
-                let wait = MajorityWait { deadline: change.deadline, for_all_until, stores: BTreeMap::new() };
-                self.pending.push(PendingChange { request: change.request, wait, info, step, has_response: false });
+                let for_all_until =
+                    (!matches!(step, ChangeStage::Propose(_))).then_some(now.instant + wait);
+                let wait = MajorityWait {
+                    deadline: change.deadline,
+                    for_all_until,
+                    stores: BTreeMap::new(),
+                };
+                self.pending.push(PendingChange {
+                    request: change.request,
+                    wait,
+                    info,
+                    step,
+                    has_response: false,
+                });
                 None
             }
         }
@@ -283,15 +317,22 @@ impl Changes {
 
     /// Returns the keyspaces that this store has established, and that no majority is known to hold yet.
     pub(super) fn spreading(&self) -> impl Iterator<Item = KeyspaceId> {
-        self.pending.iter().filter(|pending| matches!(pending.step, ChangeStage::Establish)).map(|one| one.info.id)
+        self.pending
+            .iter()
+            .filter(|pending| matches!(pending.step, ChangeStage::Establish))
+            .map(|one| one.info.id)
     }
 
     /// Follows the keyspaces that were `spreading` before a restart, until a majority holds them. `state` is durable.
     pub(super) fn resume(&mut self, spreading: &[KeyspaceId], state: &MetadataState) {
-        let established = state.keyspaces().into_values().filter(|info| spreading.contains(&info.id));
+        let established =
+            state.keyspaces().into_values().filter(|info| spreading.contains(&info.id));
         self.pending.extend(established.map(|info| PendingChange {
             request: RequestId(0),
-            wait: MajorityWait { stores: BTreeMap::from([(self.node, self.store)]), ..MajorityWait::default() },
+            wait: MajorityWait {
+                stores: BTreeMap::from([(self.node, self.store)]),
+                ..MajorityWait::default()
+            },
             info,
             step: ChangeStage::Establish,
             has_response: true,
@@ -300,9 +341,15 @@ impl Changes {
 
     /// Fails while this store waits for a majority to hold a new keyspace of this name. The keyspace can still be lost,
     /// but it is not absent, either.
-    pub(super) fn check_established(&self, name: &KeyspaceName, state: &MetadataState) -> Result<(), RequestError> {
-        let is_new = |step: &ChangeStage| matches!(step, ChangeStage::Propose(_) | ChangeStage::Establish);
-        let spreading = self.pending.iter().find(|pending| pending.info.name == *name && is_new(&pending.step));
+    pub(super) fn check_established(
+        &self,
+        name: &KeyspaceName,
+        state: &MetadataState,
+    ) -> Result<(), RequestError> {
+        let is_new =
+            |step: &ChangeStage| matches!(step, ChangeStage::Propose(_) | ChangeStage::Establish);
+        let spreading =
+            self.pending.iter().find(|pending| pending.info.name == *name && is_new(&pending.step));
         spreading.map_or(Ok(()), |pending| Err(pending.wait.unavailable(state)))
     }
 
@@ -327,11 +374,16 @@ impl Changes {
     /// Returns proposals that this store made before a restart. No caller waits for them, and only this store
     /// could establish them.
     fn left_over(&self, state: &MetadataState) -> Vec<KeyspaceId> {
-        let is_mine =
-            |record: &KeyspaceRecord| self.is_proven && record.created.1 == self.store && !record.is_established;
-        let is_pending = |id: &KeyspaceId| self.pending.iter().any(|pending| pending.info.id == *id);
+        let is_mine = |record: &KeyspaceRecord| {
+            self.is_proven && record.created.1 == self.store && !record.is_established
+        };
+        let is_pending =
+            |id: &KeyspaceId| self.pending.iter().any(|pending| pending.info.id == *id);
         let records = state.keyspaces.records.iter();
-        records.filter(|(id, record)| is_mine(record) && !is_pending(id)).map(|(&id, _)| id).collect()
+        records
+            .filter(|(id, record)| is_mine(record) && !is_pending(id))
+            .map(|(&id, _)| id)
+            .collect()
     }
 }
 
@@ -384,10 +436,16 @@ fn drop_all(
     name: KeyspaceName,
     state: &mut MetadataState,
 ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
-    let found: Vec<KeyspaceInfo> =
-        state.keyspaces.named(&name).into_iter().map(|(id, r)| r.info(id, &state.intent())).collect();
+    let found: Vec<KeyspaceInfo> = state
+        .keyspaces
+        .named(&name)
+        .into_iter()
+        .map(|(id, r)| r.info(id, &state.intent()))
+        .collect();
     let established = state.keyspace_by_name(&name);
-    let info = established.or_else(|| found.first().cloned()).ok_or(RequestError::UnknownKeyspace { name })?;
+    let info = established
+        .or_else(|| found.first().cloned())
+        .ok_or(RequestError::UnknownKeyspace { name })?;
     for keyspace in found {
         state.keyspaces.drop(keyspace.id);
     }

@@ -25,14 +25,20 @@ pub(super) struct MetadataCheckpoint(EncodedState);
 
 impl MetadataCheckpoint {
     /// Reads the checkpoint and the latest state.
-    pub(super) fn open(blobs: &BTreeMap<String, Bytes>) -> Result<(Self, MetadataState), StateError> {
-        let whole = blobs.get(CHECKPOINT_BLOB).map(|bytes| EncodedState::from_whole(bytes)).transpose()?;
+    pub(super) fn open(
+        blobs: &BTreeMap<String, Bytes>,
+    ) -> Result<(Self, MetadataState), StateError> {
+        let whole =
+            blobs.get(CHECKPOINT_BLOB).map(|bytes| EncodedState::from_whole(bytes)).transpose()?;
         let base = whole.clone().unwrap_or_default();
-        let latest = match blobs.get(CHANGES_BLOB).map(|bytes| StateDiff::decode(bytes)).transpose()? {
-            Some(diff) if diff.has_base(&base) => diff.apply(std::iter::once(&base))?,
-            Some(_) if whole.is_none() => return Err(encoding::malformed("the checkpoint is missing")),
-            Some(_) | None => whole,
-        };
+        let latest =
+            match blobs.get(CHANGES_BLOB).map(|bytes| StateDiff::decode(bytes)).transpose()? {
+                Some(diff) if diff.has_base(&base) => diff.apply(std::iter::once(&base))?,
+                Some(_) if whole.is_none() => {
+                    return Err(encoding::malformed("the checkpoint is missing"));
+                }
+                Some(_) | None => whole,
+            };
         let state = latest.map(|latest| encoding::decode(&latest, None)).transpose()?;
         Ok((Self(base), state.unwrap_or_default()))
     }

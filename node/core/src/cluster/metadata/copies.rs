@@ -86,7 +86,12 @@ impl Copies {
         // Keyspaces show their areas, which are in the layouts.
         if encoded.schema.fingerprint != self.encoded.schema.fingerprint || active != self.active {
             self.keyspaces = durable.keyspaces();
-            self.indexes = durable.keyspaces.records.iter().map(|(id, one)| (*id, one.indexes.indexes())).collect();
+            self.indexes = durable
+                .keyspaces
+                .records
+                .iter()
+                .map(|(id, one)| (*id, one.indexes.indexes()))
+                .collect();
         }
         self.bases.note_own(encoded.clone());
         self.encoded = encoded;

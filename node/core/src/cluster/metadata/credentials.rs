@@ -45,7 +45,11 @@ impl Credentials {
     }
 
     /// Changes the limits of a name, and returns their new revision.
-    pub(super) fn set_limits(&mut self, name: &str, change: LimitsChange) -> Result<u64, RequestError> {
+    pub(super) fn set_limits(
+        &mut self,
+        name: &str,
+        change: LimitsChange,
+    ) -> Result<u64, RequestError> {
         if !self.records.values().any(|credential| credential.name == name) {
             return Err(RequestError::BadRequest {
                 reason: "no token or signing key has this name; see `shoal token list`".into(),
@@ -64,11 +68,18 @@ impl Credentials {
         let wrong = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         match self.records.get(&id) {
             Some(known) if *known == credential => return Ok(id),
-            Some(_) => return wrong("the credential is already registered with another name or other grants"),
-            None if self.revoked.contains(&id) => return wrong("the credential was revoked; create a new one"),
+            Some(_) => {
+                return wrong(
+                    "the credential is already registered with another name or other grants",
+                );
+            }
+            None if self.revoked.contains(&id) => {
+                return wrong("the credential was revoked; create a new one");
+            }
             None => {}
         }
-        if let Some(other) = self.records.values().find(|other| can_share_users(&credential, other)) {
+        if let Some(other) = self.records.values().find(|other| can_share_users(&credential, other))
+        {
             return wrong(&format!(
                 "this name could give the same user ids as the signing key `{}`; choose another name",
                 other.name
@@ -95,7 +106,8 @@ impl Credentials {
 
 /// Returns whether two signing keys have different names, and can still give two users the same principal, `user SUB of KEY`.
 fn can_share_users(one: &Credential, other: &Credential) -> bool {
-    let are_keys = [one, other].iter().all(|credential| matches!(credential.proof, Proof::SigningKey(_)));
+    let are_keys =
+        [one, other].iter().all(|credential| matches!(credential.proof, Proof::SigningKey(_)));
     let one = format!(" of {}", one.name);
     let other = format!(" of {}", other.name);
     are_keys && one != other && (one.ends_with(&other) || other.ends_with(&one))
@@ -125,7 +137,10 @@ mod tests {
         other.join(&one);
         one.join(&other);
         assert!(one.records.is_empty() && one == other);
-        assert_eq!(one.revoke(CredentialId(5)), Err(RequestError::UnknownCredential { id: CredentialId(5) }));
+        assert_eq!(
+            one.revoke(CredentialId(5)),
+            Err(RequestError::UnknownCredential { id: CredentialId(5) })
+        );
     }
 
     #[test]
@@ -158,7 +173,10 @@ mod tests {
         one.join(&other);
         other.join(&before);
         assert_eq!(one, other);
-        assert!(one.add(credential(1, "admin:app")).is_err(), "the grants of a registered credential do not change");
+        assert!(
+            one.add(credential(1, "admin:app")).is_err(),
+            "the grants of a registered credential do not change"
+        );
     }
 
     #[test]

@@ -15,7 +15,9 @@ use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
 use shoal_protocol::codec;
 use shoal_protocol::healing::RateOverride;
-use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, PARTITIONS_COUNT, ReplicationClass};
+use shoal_protocol::id::{
+    Actor, CredentialId, KeyspaceId, LayoutId, NodeId, PARTITIONS_COUNT, ReplicationClass,
+};
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::region::Level;
@@ -112,20 +114,31 @@ type SimilarState<'a> = Option<(&'a MetadataState, &'a EncodedState)>;
 
 pub(super) fn encode(state: &MetadataState, similar: SimilarState<'_>) -> EncodedState {
     let base = similar.map(|(_, encoded)| encoded.clone()).unwrap_or_default();
-    let replace =
-        |set: &PartSet, parts: Vec<StatePart>| set.replaced_by(parts.iter().map(|part| codec::encode(part).freeze()));
+    let replace = |set: &PartSet, parts: Vec<StatePart>| {
+        set.replaced_by(parts.iter().map(|part| codec::encode(part).freeze()))
+    };
     let has_same_schema = similar.is_some_and(|(other, _)| {
-        other.keyspaces == state.keyspaces && other.credentials == state.credentials && other.policy == state.policy
+        other.keyspaces == state.keyspaces
+            && other.credentials == state.credentials
+            && other.policy == state.policy
     });
     EncodedState {
         progress: replace(&base.progress, progress_parts(state)),
-        schema: if has_same_schema { base.schema } else { replace(&base.schema, schema_parts(state)) },
+        schema: if has_same_schema {
+            base.schema
+        } else {
+            replace(&base.schema, schema_parts(state))
+        },
     }
 }
 
-pub(super) fn decode(encoded: &EncodedState, similar: SimilarState<'_>) -> Result<MetadataState, StateError> {
+pub(super) fn decode(
+    encoded: &EncodedState,
+    similar: SimilarState<'_>,
+) -> Result<MetadataState, StateError> {
     let mut state = MetadataState::default();
-    let same_schema = similar.filter(|(_, other)| other.schema.fingerprint == encoded.schema.fingerprint);
+    let same_schema =
+        similar.filter(|(_, other)| other.schema.fingerprint == encoded.schema.fingerprint);
     if let Some((other, _)) = same_schema {
         state.keyspaces.clone_from(&other.keyspaces);
         state.credentials.clone_from(&other.credentials);
@@ -145,8 +158,8 @@ pub(super) fn decode(encoded: &EncodedState, similar: SimilarState<'_>) -> Resul
         || state.keyspaces.records.keys().all(|id| !state.keyspaces.dropped.contains(id))
             && records.keys().all(|id| !revoked.contains(id));
     let again = encode(&state, similar);
-    let is_same =
-        again.schema.fingerprint == encoded.schema.fingerprint && again.fingerprint() == encoded.fingerprint();
+    let is_same = again.schema.fingerprint == encoded.schema.fingerprint
+        && again.fingerprint() == encoded.fingerprint();
     if is_disjoint && is_same { Ok(state) } else { Err(malformed("not canonical")) }
 }
 
@@ -158,7 +171,12 @@ fn schema_parts(state: &MetadataState) -> Vec<StatePart> {
     let Credentials { records, revoked, limits } = &state.credentials;
     let keyspaces = &state.keyspaces;
     let mut parts = vec![StatePart::Policy(state.policy.marker.clone())];
-    parts.extend(keyspaces.records.iter().map(|(id, one)| StatePart::Keyspace(*id, Box::new(WireRecord::from(one)))));
+    parts.extend(
+        keyspaces
+            .records
+            .iter()
+            .map(|(id, one)| StatePart::Keyspace(*id, Box::new(WireRecord::from(one)))),
+    );
     parts.extend(keyspaces.dropped.ranges().map(|(first, last)| StatePart::Dropped(first, last)));
     parts.extend(records.values().cloned().map(StatePart::Credential));
     parts.extend(limits.iter().map(|(name, limits)| StatePart::Limits(name.clone(), *limits)));
@@ -194,24 +212,41 @@ fn progress_parts(state: &MetadataState) -> Vec<StatePart> {
         StatePart::RepairRate(repair_rate.marker),
         StatePart::LastBackup(last_backup.marker),
     ];
-    parts.extend(founding.proposals.values().map(|one| StatePart::Proposal(Box::new(WireProposal::from(one)))));
+    parts.extend(
+        founding
+            .proposals
+            .values()
+            .map(|one| StatePart::Proposal(Box::new(WireProposal::from(one)))),
+    );
     for (store, rounds) in &founding.votes {
         parts.extend(rounds.iter().map(|(round, vote)| StatePart::Vote(*store, *round, vote.0)));
     }
     parts.extend(layouts.values().cloned().map(StatePart::Layout));
     parts.extend(retired.read().into_iter().map(StatePart::Retired));
     parts.extend(fenced.iter().map(|one| StatePart::Fenced(one.store, one.layout)));
-    parts.extend(synced.iter().map(|one| StatePart::Synced(one.store, one.from, one.to, one.class, one.stores.0)));
+    parts.extend(
+        synced
+            .iter()
+            .map(|one| StatePart::Synced(one.store, one.from, one.to, one.class, one.stores.0)),
+    );
     parts.extend(given_up.read().into_iter().map(StatePart::GivenUp));
-    parts.extend(incarnations.iter().map(|(node, register)| StatePart::Incarnation(*node, register.marker)));
+    parts.extend(
+        incarnations.iter().map(|(node, register)| StatePart::Incarnation(*node, register.marker)),
+    );
     parts.extend(rejoined.read().into_iter().map(StatePart::Rejoined));
     for (id, evidence) in index_evidence {
         parts.extend(evidence.iter().map(|one| StatePart::Index(*id, *one)));
     }
 
     let mut rest = stability.clone();
-    parts.extend(std::mem::take(&mut rest.members).into_iter().map(|(node, one)| StatePart::Member(node, one)));
-    parts.extend(std::mem::take(&mut rest.names).into_iter().map(|(node, name)| StatePart::Name(node, name)));
+    parts.extend(
+        std::mem::take(&mut rest.members)
+            .into_iter()
+            .map(|(node, one)| StatePart::Member(node, one)),
+    );
+    parts.extend(
+        std::mem::take(&mut rest.names).into_iter().map(|(node, name)| StatePart::Name(node, name)),
+    );
     parts.push(StatePart::Horizon(std::mem::take(&mut rest.horizon)));
     parts.push(StatePart::Stability(rest));
     parts
@@ -227,9 +262,13 @@ fn add_all(state: &mut MetadataState, set: &PartSet) -> Result<(), StateError> {
 /// Puts a part into a state that is being decoded. Parts come in any order.
 fn add(state: &mut MetadataState, part: StatePart) {
     match part {
-        StatePart::Keyspace(id, record) => _ = state.keyspaces.records_mut().insert(id, KeyspaceRecord::from(*record)),
+        StatePart::Keyspace(id, record) => {
+            _ = state.keyspaces.records_mut().insert(id, KeyspaceRecord::from(*record))
+        }
         StatePart::Dropped(first, last) => state.keyspaces.dropped.insert(first, last),
-        StatePart::Credential(credential) => _ = state.credentials.records.insert(credential.id(), credential),
+        StatePart::Credential(credential) => {
+            _ = state.credentials.records.insert(credential.id(), credential)
+        }
         StatePart::Limits(name, limits) => _ = state.credentials.limits.insert(name, limits),
         StatePart::Revoked(id) => state.credentials.revoked.insert(id),
         StatePart::Policy(marker) => state.policy = register::from_marker(marker),
@@ -248,7 +287,9 @@ fn add(state: &mut MetadataState, part: StatePart) {
         }
         StatePart::Staged(staged) => state.staged = staged,
         StatePart::GivenUp(store) => state.given_up.insert(store),
-        StatePart::Incarnation(node, marker) => _ = state.incarnations.insert(node, register::from_marker(marker)),
+        StatePart::Incarnation(node, marker) => {
+            _ = state.incarnations.insert(node, register::from_marker(marker))
+        }
         StatePart::Rejoined(store) => state.rejoined.insert(store),
         StatePart::Losses(losses) => state.losses = losses,
         StatePart::RepairRate(marker) => state.repair_rate = register::from_marker(marker),
@@ -283,8 +324,11 @@ impl From<&Proposal> for WireProposal {
 
 impl From<WireProposal> for Proposal {
     fn from(wire: WireProposal) -> Self {
-        let keys =
-            ClusterKeys { digest: DigestKey(wire.digest_key), contexts: wire.context_keys, session: wire.session_key };
+        let keys = ClusterKeys {
+            digest: DigestKey(wire.digest_key),
+            contexts: wire.context_keys,
+            session: wire.session_key,
+        };
         Self { round: wire.round, layout: wire.layout, keys }
     }
 }

@@ -11,7 +11,9 @@ use shoal_protocol::id::{MetadataId, NodeId, RequestId};
 use shoal_protocol::time::Instant;
 
 use super::parts::EncodedState;
-use super::{ClusterMetadata, MetadataEffect, MetadataRequest, MetadataResponse, StateError, encoding};
+use super::{
+    ClusterMetadata, MetadataEffect, MetadataRequest, MetadataResponse, StateError, encoding,
+};
 
 impl ClusterMetadata {
     /// Returns the fingerprint of the durable state.
@@ -33,10 +35,13 @@ impl ClusterMetadata {
         body: MetadataRequest,
         out: &mut Vec<MetadataEffect>,
     ) {
-        let has_room = self.waiting.iter().filter(|(to, ..)| *to == from).count() < WAITING_COUNT_MAX;
+        let has_room =
+            self.waiting.iter().filter(|(to, ..)| *to == from).count() < WAITING_COUNT_MAX;
         let response = match body {
             MetadataRequest::Compare(_) if !self.may_speak() => MetadataResponse::NotYet,
-            MetadataRequest::Compare(theirs) if theirs == self.fingerprint() => MetadataResponse::Same,
+            MetadataRequest::Compare(theirs) if theirs == self.fingerprint() => {
+                MetadataResponse::Same
+            }
             MetadataRequest::Compare(theirs) => {
                 MetadataResponse::State(self.copies.bases.respond(&self.copies.encoded, theirs))
             }
@@ -99,15 +104,20 @@ impl ClusterMetadata {
             out.push(MetadataEffect::Distrust { node: from, error });
             MetadataResponse::Malformed
         };
-        let theirs = self.copies.bases.read(bytes).map_err(&mut distrust)?.ok_or(MetadataResponse::UnknownBase)?;
+        let theirs = self
+            .copies
+            .bases
+            .read(bytes)
+            .map_err(&mut distrust)?
+            .ok_or(MetadataResponse::UnknownBase)?;
 
         // Every peer passes a change on, so most states that arrive are already here.
         let decoded;
         let state = if let Some(own) = self.copies.find(&theirs) {
             own
         } else {
-            decoded =
-                encoding::decode(&theirs, Some((&self.copies.durable, &self.copies.encoded))).map_err(distrust)?;
+            decoded = encoding::decode(&theirs, Some((&self.copies.durable, &self.copies.encoded)))
+                .map_err(distrust)?;
             if self.copies.working.join(&decoded) {
                 self.copies.version += 1;
             }
@@ -178,7 +188,11 @@ impl ClusterMetadata {
         if now >= self.next_compare {
             self.next_compare = now + COMPARE_PERIOD;
             if let Some(to) = self.peers.begin_compare(mine, now) {
-                out.push(MetadataEffect::Request { to, round, body: MetadataRequest::Compare(mine) });
+                out.push(MetadataEffect::Request {
+                    to,
+                    round,
+                    body: MetadataRequest::Compare(mine),
+                });
             }
         }
     }

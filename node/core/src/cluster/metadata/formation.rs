@@ -68,7 +68,9 @@ impl fmt::Display for Standing {
             }
             Self::AwaitingMembers { seen, expect } => write!(f, "{seen} of {expect} members found"),
             Self::AwaitingSeeds(seeds) => write!(f, "waiting for seeds {}", seeds.join(", ")),
-            Self::AwaitingProposal { from } => write!(f, "waiting for node {from} to propose a layout"),
+            Self::AwaitingProposal { from } => {
+                write!(f, "waiting for node {from} to propose a layout")
+            }
             Self::AwaitingVotes(nodes) => {
                 f.write_str("waiting for the votes of")?;
                 nodes.iter().try_for_each(|node| write!(f, " {node}"))
@@ -90,7 +92,12 @@ pub(super) struct Formation {
 }
 
 impl Formation {
-    pub(super) const fn new(node: NodeId, role: NodeRole, store: Actor, config: FormationConfig) -> Self {
+    pub(super) const fn new(
+        node: NodeId,
+        role: NodeRole,
+        store: Actor,
+        config: FormationConfig,
+    ) -> Self {
         Self { node, role, store, config, seeds: BTreeMap::new() }
     }
 
@@ -105,7 +112,12 @@ impl Formation {
     }
 
     /// Votes or proposes if it is time to. Returns whether `state` changed.
-    pub(super) fn advance(&self, state: &mut MetadataState, peers: &MetadataPeers, rng: &mut ChaCha8Rng) -> bool {
+    pub(super) fn advance(
+        &self,
+        state: &mut MetadataState,
+        peers: &MetadataPeers,
+        rng: &mut ChaCha8Rng,
+    ) -> bool {
         if let Some((round, id)) = state.founding.votable(self.node, self.store) {
             state.founding.votes.entry(self.store).or_default().insert(round, id);
             return true;
@@ -113,7 +125,8 @@ impl Formation {
         if state.founding.formed().is_some() {
             return false;
         }
-        let (Some(round), Ok(())) = (state.founding.open_round(), self.may_propose(state, peers)) else {
+        let (Some(round), Ok(())) = (state.founding.open_round(), self.may_propose(state, peers))
+        else {
             return false;
         };
         let layout = self.first_layout(peers);
@@ -128,7 +141,9 @@ impl Formation {
         if founding.formed().is_some() {
             return Standing::Formed;
         }
-        if let Some((&id, proposal)) = founding.proposals.iter().find(|&(&id, _)| !founding.is_dead(id)) {
+        if let Some((&id, proposal)) =
+            founding.proposals.iter().find(|&(&id, _)| !founding.is_dead(id))
+        {
             return Standing::AwaitingVotes(founding.missing_votes(id, proposal));
         }
         match self.may_propose(state, peers) {
@@ -138,7 +153,10 @@ impl Formation {
     }
 
     /// Returns the members of a proposal: this node, and the reachable peers whose state was read.
-    fn members<'a>(&'a self, peers: &'a MetadataPeers) -> impl Iterator<Item = (NodeId, NodeRole, Actor)> + 'a {
+    fn members<'a>(
+        &'a self,
+        peers: &'a MetadataPeers,
+    ) -> impl Iterator<Item = (NodeId, NodeRole, Actor)> + 'a {
         let others = peers.by_id.iter().filter(|(_, peer)| peer.is_up && peer.has_responded);
         let others = others.map(|(&node, peer)| (node, peer.role.clone(), peer.incarnation));
         others.chain([(self.node, self.role.clone(), self.store)])
@@ -153,7 +171,8 @@ impl Formation {
         if members.len() < config.expect {
             return Err(Standing::AwaitingMembers { seen: members.len(), expect: config.expect });
         }
-        let is_missing = |seed: &&String| self.seeds.get(*seed).is_none_or(|node| !members.contains(node));
+        let is_missing =
+            |seed: &&String| self.seeds.get(*seed).is_none_or(|node| !members.contains(node));
         let missing: Vec<String> = config.seeds.iter().filter(is_missing).cloned().collect();
         if !missing.is_empty() {
             return Err(Standing::AwaitingSeeds(missing));

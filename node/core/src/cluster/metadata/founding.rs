@@ -54,7 +54,9 @@ impl Founding {
             for (round, vote) in rounds {
                 // A store votes only once in a round. Taking the smaller id keeps the join commutative even
                 // if two votes arrive.
-                mine.entry(*round).and_modify(|known| *known = (*known).min(*vote)).or_insert(*vote);
+                mine.entry(*round)
+                    .and_modify(|known| *known = (*known).min(*vote))
+                    .or_insert(*vote);
             }
         }
     }
@@ -66,12 +68,17 @@ impl Founding {
             false => 0,
         };
         let is_formed = |id, proposal| self.missing_votes(id, proposal).len() <= may_miss(proposal);
-        self.proposals.iter().find(|(id, proposal)| is_formed(**id, proposal)).map(|(_, proposal)| proposal)
+        self.proposals
+            .iter()
+            .find(|(id, proposal)| is_formed(**id, proposal))
+            .map(|(_, proposal)| proposal)
     }
 
     /// Returns the members whose vote for this proposal is not known.
     pub(super) fn missing_votes(&self, id: ProposalId, proposal: &Proposal) -> Vec<NodeId> {
-        let voted = |store: &Actor| self.votes.get(store).and_then(|rounds| rounds.get(&proposal.round)) == Some(&id);
+        let voted = |store: &Actor| {
+            self.votes.get(store).and_then(|rounds| rounds.get(&proposal.round)) == Some(&id)
+        };
         let stores = proposal.layout.stores().iter();
         stores.filter(|(_, store)| !voted(&store.incarnation)).map(|(&node, _)| node).collect()
     }
@@ -79,9 +86,15 @@ impl Founding {
     /// Returns whether the proposal can never be formed. Returns false for an unknown proposal.
     pub(super) fn is_dead(&self, id: ProposalId) -> bool {
         self.proposals.get(&id).is_some_and(|proposal| {
-            proposal.layout.stores().values().filter_map(|store| self.votes.get(&store.incarnation)).any(|rounds| {
-                rounds.range(proposal.round..).next().is_some() && rounds.get(&proposal.round) != Some(&id)
-            })
+            proposal
+                .layout
+                .stores()
+                .values()
+                .filter_map(|store| self.votes.get(&store.incarnation))
+                .any(|rounds| {
+                    rounds.range(proposal.round..).next().is_some()
+                        && rounds.get(&proposal.round) != Some(&id)
+                })
         })
     }
 
@@ -97,7 +110,9 @@ impl Founding {
         let names_me = |p: &Proposal| p.layout.names(node, StoreMark::first(store));
         self.proposals
             .iter()
-            .filter(|(id, p)| names_me(p) && last.is_none_or(|&last| p.round > last) && !self.is_dead(**id))
+            .filter(|(id, p)| {
+                names_me(p) && last.is_none_or(|&last| p.round > last) && !self.is_dead(**id)
+            })
             // Prefer the lowest round: then every member of a live proposal votes in its round or makes it
             // dead. Among competitors prefer the one with the smallest member, so that most stores choose the
             // same.
@@ -129,9 +144,17 @@ mod tests {
 
     /// Adds a proposal with these nodes; each store has the number of its node.
     fn propose(founding: &mut Founding, round: u32, nodes: &[u64]) -> ProposalId {
-        let intent = Intent::of(nodes.iter().map(|&n| (NodeId(n), NodeRole::active("z"))).collect());
-        let layout = Layout::new(intent, nodes.iter().map(|&n| (NodeId(n), StoreMark::first(Actor(n)))).collect());
-        let proposal = Proposal { round, layout, keys: ClusterKeys::draw(&mut ChaCha8Rng::from_seed([0; 32])) };
+        let intent =
+            Intent::of(nodes.iter().map(|&n| (NodeId(n), NodeRole::active("z"))).collect());
+        let layout = Layout::new(
+            intent,
+            nodes.iter().map(|&n| (NodeId(n), StoreMark::first(Actor(n)))).collect(),
+        );
+        let proposal = Proposal {
+            round,
+            layout,
+            keys: ClusterKeys::draw(&mut ChaCha8Rng::from_seed([0; 32])),
+        };
         let id = proposal.id();
         founding.proposals.insert(id, proposal);
         id

@@ -96,7 +96,10 @@ impl MetadataState {
 impl KeyspaceTable {
     /// Returns the part of a view that says which writes end with a read. It is empty if none does.
     pub(super) fn index_fence(&self) -> Vec<u8> {
-        let stamps = self.records.iter().flat_map(|(id, record)| record.indexes.stages.keys().map(move |at| (id, at)));
+        let stamps = self
+            .records
+            .iter()
+            .flat_map(|(id, record)| record.indexes.stages.keys().map(move |at| (id, at)));
         stamps.flat_map(|stamp| codec::encode(&stamp).to_vec()).collect()
     }
 }
@@ -129,7 +132,10 @@ impl ClusterMetadata {
 
     /// Returns the stages of all indexes that are not plain.
     pub(crate) fn index_stages(&self) -> BTreeMap<(KeyspaceId, IndexId), IndexStage> {
-        let all = self.all_indexes().iter().flat_map(|(id, all)| all.iter().map(move |one| ((*id, one.id), one.stage)));
+        let all = self
+            .all_indexes()
+            .iter()
+            .flat_map(|(id, all)| all.iter().map(move |one| ((*id, one.id), one.stage)));
         all.filter(|(_, stage)| *stage != IndexStage::Plain).collect()
     }
 
@@ -140,8 +146,10 @@ impl ClusterMetadata {
 
 impl IndexTable {
     pub(super) fn join(&mut self, other: &Self) {
-        let new: Vec<_> = other.definitions.iter().filter(|one| !self.has_seen(one.stamp)).cloned().collect();
-        self.definitions.retain(|one| !other.has_seen(one.stamp) || other.definitions.contains(one));
+        let new: Vec<_> =
+            other.definitions.iter().filter(|one| !self.has_seen(one.stamp)).cloned().collect();
+        self.definitions
+            .retain(|one| !other.has_seen(one.stamp) || other.definitions.contains(one));
         self.definitions.extend(new);
         for (&store, &time) in &other.seen {
             self.seen.entry(store).and_modify(|own| *own = time.max(*own)).or_insert(time);
@@ -165,7 +173,8 @@ impl IndexTable {
     /// Returns the indexes that count, in the order of their names.
     pub(super) fn indexes(&self) -> Vec<Index> {
         let mut names = BTreeSet::new();
-        let oldest = self.definitions.iter().filter(|one| names.insert(&one.name)).take(INDEXES_COUNT_MAX);
+        let oldest =
+            self.definitions.iter().filter(|one| names.insert(&one.name)).take(INDEXES_COUNT_MAX);
         let mut indexes: Vec<_> = oldest
             .map(|one| Index {
                 id: one.spec.id(),
@@ -194,24 +203,36 @@ impl IndexTable {
                 "the index `{name}` exists with another definition; drop it, or choose another name"
             )));
         }
-        let names: BTreeSet<&str> = self.definitions.iter().map(|one| one.name.as_str()).chain([name]).collect();
+        let names: BTreeSet<&str> =
+            self.definitions.iter().map(|one| one.name.as_str()).chain([name]).collect();
         within("indexes", names.len(), INDEXES_COUNT_MAX)
     }
 }
 
 impl IndexCommand {
     /// Changes the definitions, or refuses to.
-    pub(super) fn apply(mut self, keyspaces: &mut KeyspaceTable) -> Result<IndexChange, RequestError> {
-        let all_count: usize = keyspaces.records.values().map(|record| record.indexes.definitions.len()).sum();
-        let record =
-            keyspaces.records_mut().get_mut(&self.keyspace).ok_or(RequestError::KeyspaceGone { id: self.keyspace })?;
+    pub(super) fn apply(
+        mut self,
+        keyspaces: &mut KeyspaceTable,
+    ) -> Result<IndexChange, RequestError> {
+        let all_count: usize =
+            keyspaces.records.values().map(|record| record.indexes.definitions.len()).sum();
+        let record = keyspaces
+            .records_mut()
+            .get_mut(&self.keyspace)
+            .ok_or(RequestError::KeyspaceGone { id: self.keyspace })?;
         let table = &mut record.indexes;
         let name = &self.name;
         let time = table.seen.values().max().map_or(0, |last| last.saturating_add(1));
 
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-        if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) || name.bytes().all(|byte| byte == b'.') {
-            return Err(bad(format!("invalid index name: use 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 _ - .")));
+        if name.len() > NAME_BYTES_MAX
+            || !name.bytes().all(is_allowed)
+            || name.bytes().all(|byte| byte == b'.')
+        {
+            return Err(bad(format!(
+                "invalid index name: use 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 _ - ."
+            )));
         }
         if let Some(spec) = &mut self.spec {
             spec.across |= record.created_as.layout == KeyspaceLayout::Key;
@@ -226,14 +247,22 @@ impl IndexCommand {
             if !table.has(name, spec) {
                 within("cluster_indexes", all_count + 1, CLUSTER_COUNT_MAX)?;
                 // A slice would keep the client's whole frame in memory.
-                let spec = IndexSpec { collection: spec.collection.to_vec().into(), ..spec.clone() };
+                let spec =
+                    IndexSpec { collection: spec.collection.to_vec().into(), ..spec.clone() };
                 if spec.paths.len() > 1 {
                     table.stages.insert((time, self.store), IndexStage::Repairing);
                 }
-                table.definitions.insert(IndexDefinition { stamp: (time, self.store), name: name.clone(), spec });
+                table.definitions.insert(IndexDefinition {
+                    stamp: (time, self.store),
+                    name: name.clone(),
+                    spec,
+                });
             }
         } else if table.definitions.extract_if(.., |one| one.name == *name).count() == 0 {
-            return Err(bad(format!("the keyspace `{}` has no index `{name}`; see `shoal index list`", record.name)));
+            return Err(bad(format!(
+                "the keyspace `{}` has no index `{name}`; see `shoal index list`",
+                record.name
+            )));
         }
         table.prune_stages();
         table.seen.insert(self.store, time);
@@ -245,19 +274,32 @@ impl IndexChange {
     pub(super) fn is_in(&self, keyspaces: &KeyspaceTable) -> bool {
         let IndexCommand { keyspace, store, .. } = self.command;
         keyspaces.dropped.contains(&keyspace)
-            || keyspaces.records.get(&keyspace).is_some_and(|record| record.indexes.has_seen((self.time, store)))
+            || keyspaces
+                .records
+                .get(&keyspace)
+                .is_some_and(|record| record.indexes.has_seen((self.time, store)))
     }
 
     /// Returns the verdict on a change that a majority has stored. In a conflict, the oldest creation waits for the others
     /// to be withdrawn, until its time `is_over`. A creation that fails is withdrawn.
-    pub(super) fn verdict(&self, keyspaces: &mut KeyspaceTable, is_over: bool) -> Option<Result<(), RequestError>> {
-        let IndexCommand { keyspace, name, spec: Some(spec), store } = &self.command else { return Some(Ok(())) };
-        let Some(table) = keyspaces.records_mut().get_mut(keyspace).map(|record| &mut record.indexes) else {
+    pub(super) fn verdict(
+        &self,
+        keyspaces: &mut KeyspaceTable,
+        is_over: bool,
+    ) -> Option<Result<(), RequestError>> {
+        let IndexCommand { keyspace, name, spec: Some(spec), store } = &self.command else {
+            return Some(Ok(()));
+        };
+        let Some(table) =
+            keyspaces.records_mut().get_mut(keyspace).map(|record| &mut record.indexes)
+        else {
             return Some(Err(RequestError::KeyspaceGone { id: *keyspace }));
         };
         match (table.admit(name, spec), table.has(name, spec)) {
             (Ok(()), true) => Some(Ok(())),
-            (Ok(()), false) => Some(Err(bad(format!("the index `{name}` was dropped concurrently; create it again")))),
+            (Ok(()), false) => Some(Err(bad(format!(
+                "the index `{name}` was dropped concurrently; create it again"
+            )))),
             (Err(_), true) if !is_over => None,
             (Err(conflict), _) => {
                 table.definitions.retain(|one| one.stamp != (self.time, *store));

@@ -135,7 +135,9 @@ impl PendingIntent {
 
         let verdict = self.wait.verdict(now, state);
         match &self.step {
-            IntentStage::Hear { command, .. } if verdict == Some(Ok(())) || !command.follows_others() => {
+            IntentStage::Hear { command, .. }
+                if verdict == Some(Ok(())) || !command.follows_others() =>
+            {
                 let sought = match apply(command.clone(), state, peers) {
                     Ok(sought) => sought,
                     Err(error) => return Some(Err(error)),
@@ -197,17 +199,28 @@ impl Sought {
     fn is_in(&self, state: &MetadataState) -> bool {
         let (revisions, areas, staged) = match self {
             Self::Roles { revisions, areas, staged } => (revisions, areas, *staged),
-            Self::Limits(name, revision) => return state.credentials.limits_of(name).0 >= *revision,
+            Self::Limits(name, revision) => {
+                return state.credentials.limits_of(name).0 >= *revision;
+            }
             Self::Revocation(id) => return state.credentials.revoked.contains(id),
-            Self::GivenUp(stores) => return stores.iter().all(|store| state.given_up.contains(store)),
-            Self::Accepted(stores) => return stores.iter().all(|store| state.losses.accepted.contains(store)),
+            Self::GivenUp(stores) => {
+                return stores.iter().all(|store| state.given_up.contains(store));
+            }
+            Self::Accepted(stores) => {
+                return stores.iter().all(|store| state.losses.accepted.contains(store));
+            }
             Self::Quota(keyspace, stamp) => return state.has_quota_change(*keyspace, *stamp),
             Self::Index(change) => return change.is_in(&state.keyspaces),
-            Self::RepairRate(revision) => return register::revision(&state.repair_rate) >= *revision,
-            Self::LastBackup(revision) => return register::revision(&state.last_backup) >= *revision,
+            Self::RepairRate(revision) => {
+                return register::revision(&state.repair_rate) >= *revision;
+            }
+            Self::LastBackup(revision) => {
+                return register::revision(&state.last_backup) >= *revision;
+            }
             Self::Policy(revision) => return register::revision(&state.policy) >= *revision,
             Self::Credential(id) => {
-                return state.credentials().contains_key(id) || state.credentials.revoked.contains(id);
+                return state.credentials().contains_key(id)
+                    || state.credentials.revoked.contains(id);
             }
         };
         let target = state.target();
@@ -233,14 +246,24 @@ pub(super) struct Intents {
 
 impl Intents {
     /// Begins a change, or refuses it.
-    pub(super) fn begin(&mut self, change: IntentCall, state: &MetadataState) -> Result<(), RequestError> {
+    pub(super) fn begin(
+        &mut self,
+        change: IntentCall,
+        state: &MetadataState,
+    ) -> Result<(), RequestError> {
         let IntentCall { request, deadline, command } = change;
         if state.formed().is_none() {
-            return Err(RequestError::NotServing { reason: "the cluster is not formed yet".into() });
+            return Err(RequestError::NotServing {
+                reason: "the cluster is not formed yet".into(),
+            });
         }
         self.round += 1;
         let step = IntentStage::Hear { round: self.round, command };
-        self.pending.push(PendingIntent { request, step, wait: MajorityWait { deadline, ..MajorityWait::default() } });
+        self.pending.push(PendingIntent {
+            request,
+            step,
+            wait: MajorityWait { deadline, ..MajorityWait::default() },
+        });
         Ok(())
     }
 
@@ -288,7 +311,10 @@ impl Intents {
             let verdict = pending.advance(now, state, peers);
             has_changed |= was_hearing && matches!(pending.step, IntentStage::Store(_));
             // A creation that fails is withdrawn.
-            has_changed |= matches!((&pending.step, &verdict), (IntentStage::Store(Sought::Index(_)), Some(Err(_))));
+            has_changed |= matches!(
+                (&pending.step, &verdict),
+                (IntentStage::Store(Sought::Index(_)), Some(Err(_)))
+            );
             verdict.is_none_or(|verdict| {
                 verdicts.push((pending.request, verdict));
                 false
@@ -316,17 +342,24 @@ enum When {
 }
 
 /// Applies a command to `state`, or refuses it.
-fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeers) -> Result<Sought, RequestError> {
+fn apply(
+    command: IntentCommand,
+    state: &mut MetadataState,
+    peers: &MetadataPeers,
+) -> Result<Sought, RequestError> {
     match command {
-        IntentCommand::SetLimits(name, change) => {
-            state.credentials.set_limits(&name, change).map(|revision| Sought::Limits(name, revision))
-        }
+        IntentCommand::SetLimits(name, change) => state
+            .credentials
+            .set_limits(&name, change)
+            .map(|revision| Sought::Limits(name, revision)),
         IntentCommand::SetPolicy(json) => state.set_policy(&json).map(Sought::Policy),
-        IntentCommand::Register(credential) => Ok(Sought::Credential(state.credentials.add(credential)?)),
-        IntentCommand::Index(command) => command.apply(&mut state.keyspaces).map(Sought::Index),
-        IntentCommand::SetQuota { scope, bytes, store } => {
-            state.set_quota(scope, bytes, store).map(|(keyspace, stamp)| Sought::Quota(keyspace, stamp))
+        IntentCommand::Register(credential) => {
+            Ok(Sought::Credential(state.credentials.add(credential)?))
         }
+        IntentCommand::Index(command) => command.apply(&mut state.keyspaces).map(Sought::Index),
+        IntentCommand::SetQuota { scope, bytes, store } => state
+            .set_quota(scope, bytes, store)
+            .map(|(keyspace, stamp)| Sought::Quota(keyspace, stamp)),
         IntentCommand::Revoke(id) => {
             state.credentials.revoke(id)?;
             Ok(Sought::Revocation(id))
@@ -358,16 +391,23 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
         }
         IntentCommand::Commit => assign(Intent::of(state.staged().clone()), When::Now, state),
         IntentCommand::SetArea(area) => assign(state.area_change(area)?, When::Now, state),
-        IntentCommand::NameRegion(region) => assign(state.region_naming(&region)?, When::Now, state),
-        IntentCommand::RemoveRegion(region) => assign(state.region_removal(&region)?, When::Now, state),
+        IntentCommand::NameRegion(region) => {
+            assign(state.region_naming(&region)?, When::Now, state)
+        }
+        IntentCommand::RemoveRegion(region) => {
+            assign(state.region_removal(&region)?, When::Now, state)
+        }
         IntentCommand::GiveUpRegion(region) => give_up_region(&region, state),
-        IntentCommand::AcceptLoss(stores) if stores.is_empty() => Err(refused("there is no loss to accept")),
+        IntentCommand::AcceptLoss(stores) if stores.is_empty() => {
+            Err(refused("there is no loss to accept"))
+        }
         IntentCommand::AcceptLoss(stores) => {
             state.losses.accepted.extend(&stores);
             Ok(Sought::Accepted(stores))
         }
         IntentCommand::GiveUp { nodes } => {
-            let gone: Vec<Actor> = nodes.iter().filter_map(|node| state.incarnation(*node)).collect();
+            let gone: Vec<Actor> =
+                nodes.iter().filter_map(|node| state.incarnation(*node)).collect();
             if gone.is_empty() {
                 return remove(&nodes, When::Now, state, peers);
             }
@@ -382,7 +422,8 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
 
 fn give_up_region(region: &str, state: &mut MetadataState) -> Result<Sought, RequestError> {
     let change = state.region_removal(region)?;
-    let gone: Vec<Actor> = change.nodes.keys().filter_map(|node| state.incarnation(*node)).collect();
+    let gone: Vec<Actor> =
+        change.nodes.keys().filter_map(|node| state.incarnation(*node)).collect();
     assign(change.clone(), When::Unconditionally, state)?;
     for (node, role) in change.nodes {
         state.stability.release(node, role.revision);
@@ -402,7 +443,15 @@ fn remove(
 ) -> Result<Sought, RequestError> {
     let mut roles = BTreeMap::new();
     for &node in nodes {
-        roles.insert(node, changed(node, RoleChange { leaving: Some(true), ..RoleChange::default() }, state, peers)?);
+        roles.insert(
+            node,
+            changed(
+                node,
+                RoleChange { leaving: Some(true), ..RoleChange::default() },
+                state,
+                peers,
+            )?,
+        );
     }
     let sought = assign(Intent::of(roles.clone()), when, state)?;
     for (node, role) in roles {
@@ -432,7 +481,9 @@ fn assign(change: Intent, when: When, state: &mut MetadataState) -> Result<Sough
     } else if when == When::Unconditionally || state.may_publish() {
         state.publish(&change, |_| false);
     } else {
-        return Err(refused("too many layout changes are in progress; wait until one has finished"));
+        return Err(refused(
+            "too many layout changes are in progress; wait until one has finished",
+        ));
     }
     Ok(sought)
 }
@@ -455,7 +506,8 @@ fn changed(
     let published = target.intent().nodes.get(&node);
     let staged = state.staged().get(&node);
     let known = staged.or(published);
-    let present = peers.by_id.get(&node).map(|peer| &peer.role).filter(|_| state.incarnation(node).is_some());
+    let present =
+        peers.by_id.get(&node).map(|peer| &peer.role).filter(|_| state.incarnation(node).is_some());
     let Some(role) = known.or(present) else {
         return Err(refused("the node is unknown; see `shoal members`"));
     };
@@ -479,7 +531,9 @@ fn changed(
     changed.revision = last.map_or(0, |last| last.saturating_add(1));
 
     let stays = |other: &NodeId| *other != node;
-    if (changed.state == NodeState::Leaving || changed.weight == 0) && !target.members().iter().any(stays) {
+    if (changed.state == NodeState::Leaving || changed.weight == 0)
+        && !target.members().iter().any(stays)
+    {
         return Err(refused("the node is the last member that holds data; add another node first"));
     }
     Ok(changed)
@@ -489,7 +543,9 @@ fn changed(
 fn may_leave(node: NodeId, state: &MetadataState) -> Result<(), RequestError> {
     let is_waited_for = |other: &NodeId| *other != node && !state.is_given_up(*other);
     match state.replaced().keys().find(|other| is_waited_for(other)) {
-        Some(other) => Err(refused(&format!("node {other} is still catching up; try again when it has finished"))),
+        Some(other) => Err(refused(&format!(
+            "node {other} is still catching up; try again when it has finished"
+        ))),
         None => Ok(()),
     }
 }
@@ -498,7 +554,9 @@ fn check_rate(rate: Option<u64>, min: u64, unit: &str) -> Result<(), RequestErro
     if rate.is_none_or(|rate| (min..=RATE_MAX).contains(&rate)) {
         return Ok(());
     }
-    Err(RequestError::BadRequest { reason: format!("the rate must be from {min} to {RATE_MAX} {unit} per second") })
+    Err(RequestError::BadRequest {
+        reason: format!("the rate must be from {min} to {RATE_MAX} {unit} per second"),
+    })
 }
 
 fn refused(reason: &str) -> RequestError {

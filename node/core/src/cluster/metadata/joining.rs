@@ -62,14 +62,21 @@ impl Joining {
     }
 
     /// Stages new nodes, or publishes them after `GATHER`. Returns whether `state` changed.
-    pub(super) fn advance(&mut self, now: Instant, state: &mut MetadataState, peers: &MetadataPeers) -> bool {
+    pub(super) fn advance(
+        &mut self,
+        now: Instant,
+        state: &mut MetadataState,
+        peers: &MetadataPeers,
+    ) -> bool {
         let changes = self.newcomers(state, peers);
         if changes.is_empty() {
             self.since = None;
             return false;
         }
         if self.mode == JoinMode::Manual {
-            return changes.into_iter().fold(false, |changed, (node, role)| state.stage(node, role) | changed);
+            return changes
+                .into_iter()
+                .fold(false, |changed, (node, role)| state.stage(node, role) | changed);
         }
         if now < *self.since.get_or_insert(now) + GATHER {
             return false;
@@ -80,10 +87,22 @@ impl Joining {
     }
 
     /// Returns the new nodes, if this node is the one to accept them.
-    fn newcomers(&self, state: &MetadataState, peers: &MetadataPeers) -> BTreeMap<NodeId, NodeRole> {
+    fn newcomers(
+        &self,
+        state: &MetadataState,
+        peers: &MetadataPeers,
+    ) -> BTreeMap<NodeId, NodeRole> {
         let Some(target) = state.target() else { return BTreeMap::new() };
-        let up = || peers.by_id.iter().filter(|(_, peer)| peer.is_up).map(|(&node, peer)| (node, &peer.role));
-        let is_up = |node: &NodeId| *node == self.node || peers.by_id.get(node).is_some_and(|peer| peer.is_up);
+        let up = || {
+            peers
+                .by_id
+                .iter()
+                .filter(|(_, peer)| peer.is_up)
+                .map(|(&node, peer)| (node, &peer.role))
+        };
+        let is_up = |node: &NodeId| {
+            *node == self.node || peers.by_id.get(node).is_some_and(|peer| peer.is_up)
+        };
         if target.members().iter().find(|node| is_up(node)) != Some(&self.node) {
             return BTreeMap::new();
         }

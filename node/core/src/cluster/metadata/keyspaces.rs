@@ -47,7 +47,12 @@ pub(super) struct KeyspaceRecord {
 }
 
 impl KeyspaceRecord {
-    pub(super) fn proposed(name: KeyspaceName, spec: KeyspaceSpec, creator: NodeId, created: Marker) -> Self {
+    pub(super) fn proposed(
+        name: KeyspaceName,
+        spec: KeyspaceSpec,
+        creator: NodeId,
+        created: Marker,
+    ) -> Self {
         Self {
             name,
             created_as: spec,
@@ -63,7 +68,8 @@ impl KeyspaceRecord {
     }
 
     pub(super) fn info(&self, id: KeyspaceId, intent: &Intent) -> KeyspaceInfo {
-        let spec = self.created_as.changed(self.quorum.val, self.ttl_s.val).unwrap_or(self.created_as);
+        let spec =
+            self.created_as.changed(self.quorum.val, self.ttl_s.val).unwrap_or(self.created_as);
         KeyspaceInfo {
             id,
             name: self.name.clone(),
@@ -122,7 +128,10 @@ impl KeyspaceTable {
             self.dropped.insert(first, last);
         }
         for (id, record) in other.records.iter() {
-            self.records_mut().entry(*id).and_modify(|mine| mine.join(record)).or_insert_with(|| record.clone());
+            self.records_mut()
+                .entry(*id)
+                .and_modify(|mine| mine.join(record))
+                .or_insert_with(|| record.clone());
         }
         Arc::make_mut(&mut self.records).retain(|id, _| !self.dropped.contains(id));
     }
@@ -185,14 +194,19 @@ impl KeyspaceTable {
 
     /// Returns the established and proposed records of a name, the oldest first.
     pub(super) fn named(&self, name: &KeyspaceName) -> Vec<(KeyspaceId, &KeyspaceRecord)> {
-        let mut found: Vec<_> = self.records.iter().filter(|(_, r)| r.name == *name).map(|(&id, r)| (id, r)).collect();
+        let mut found: Vec<_> =
+            self.records.iter().filter(|(_, r)| r.name == *name).map(|(&id, r)| (id, r)).collect();
         found.sort_by_key(|&(id, record)| (record.created, id));
         found
     }
 
     /// Returns the keyspaces that clients can use.
     pub(super) fn established(&self, intent: &Intent) -> BTreeMap<KeyspaceId, KeyspaceInfo> {
-        self.records.iter().filter(|(_, r)| r.is_established).map(|(&id, r)| (id, r.info(id, intent))).collect()
+        self.records
+            .iter()
+            .filter(|(_, r)| r.is_established)
+            .map(|(&id, r)| (id, r.info(id, intent)))
+            .collect()
     }
 
     /// Returns the replication classes of all records.
@@ -202,7 +216,10 @@ impl KeyspaceTable {
 
     /// Returns the latest clock reading in any marker.
     pub(super) fn newest_hlc(&self) -> Hlc {
-        let readings = self.records.values().flat_map(|r| [r.created, r.quorum.marker, r.ttl_s.marker, r.level.marker]);
+        let readings = self
+            .records
+            .values()
+            .flat_map(|r| [r.created, r.quorum.marker, r.ttl_s.marker, r.level.marker]);
         readings.map(|marker| marker.0).max().unwrap_or_default()
     }
 }
@@ -250,6 +267,9 @@ mod tests {
 
         table.close_gaps_before(Day(10));
         assert_eq!(table.dropped.ranges().len(), 1);
-        assert!(ids.iter().all(|id| table.dropped.contains(id)) && !table.dropped.contains(&first_id(Day(10))));
+        assert!(
+            ids.iter().all(|id| table.dropped.contains(id))
+                && !table.dropped.contains(&first_id(Day(10)))
+        );
     }
 }

@@ -52,7 +52,8 @@ impl MetadataState {
     pub fn active(&self) -> Vec<Layout> {
         let Some(first) = self.formed() else { return Vec::new() };
         let first = Some(first).filter(|first| !self.retired.contains(&first.id()));
-        let mut active: Vec<Layout> = first.into_iter().chain(self.layouts.values()).cloned().collect();
+        let mut active: Vec<Layout> =
+            first.into_iter().chain(self.layouts.values()).cloned().collect();
         let is_above_all = |layout: &Layout| active.iter().all(|other| other.is_within(layout));
         if let Some(target) = active.iter().position(is_above_all) {
             active.swap(0, target);
@@ -66,9 +67,9 @@ impl MetadataState {
     /// Returns the join of all active layouts. If no active layout equals it, `unite` will publish it.
     #[must_use]
     pub fn target(&self) -> Option<Layout> {
-        self.active()
-            .into_iter()
-            .reduce(|target, other| if other.is_within(&target) { target } else { target.join(&other) })
+        self.active().into_iter().reduce(|target, other| {
+            if other.is_within(&target) { target } else { target.join(&other) }
+        })
     }
 
     /// Publishes the target if it is not an active layout yet. Returns whether it did.
@@ -88,7 +89,12 @@ impl MetadataState {
         let intent = target.intent().join(changes);
         let newest = |node: NodeId| self.store_generation(node).map(|store| store.mark());
         let is_named = |node: &NodeId| !target.stores().contains_key(node) || named(*node);
-        let stores = intent.nodes.keys().copied().filter(is_named).filter_map(|node| Some((node, newest(node)?)));
+        let stores = intent
+            .nodes
+            .keys()
+            .copied()
+            .filter(is_named)
+            .filter_map(|node| Some((node, newest(node)?)));
         let layout = Layout::new(intent.clone(), stores.collect());
         self.insert(target.join(&layout))
     }
@@ -138,8 +144,12 @@ impl MetadataState {
     /// Identifies the newest stores of a layout's members.
     #[must_use]
     pub fn stores_of(&self, layout: &Layout) -> StoresId {
-        let newest = layout.members().iter().filter_map(|node| Some((*node, self.store_generation(*node)?.mark())));
-        let parts = newest.flat_map(|(node, store)| [node.0, store.generation, store.incarnation.0]);
+        let newest = layout
+            .members()
+            .iter()
+            .filter_map(|node| Some((*node, self.store_generation(*node)?.mark())));
+        let parts =
+            newest.flat_map(|(node, store)| [node.0, store.generation, store.incarnation.0]);
         StoresId(fingerprint(&parts.flat_map(u64::to_be_bytes).collect::<Vec<u8>>()))
     }
 
@@ -178,8 +188,11 @@ impl MetadataState {
         if !self.staged.nodes.is_empty()
             && let Some(target) = self.target()
         {
-            let revision = |node: &NodeId| target.intent().nodes.get(node).map(|role| role.revision);
-            self.staged.nodes.retain(|node, role| revision(node).is_none_or(|published| published < role.revision));
+            let revision =
+                |node: &NodeId| target.intent().nodes.get(node).map(|role| role.revision);
+            self.staged.nodes.retain(|node, role| {
+                revision(node).is_none_or(|published| published < role.revision)
+            });
         }
     }
 
@@ -191,7 +204,9 @@ impl MetadataState {
         let mut replaced = BTreeMap::new();
         for layout in self.active() {
             for &node in layout.members() {
-                if let Some(store) = self.store_generation(node).filter(|newest| !layout.names(node, newest.mark())) {
+                if let Some(store) =
+                    self.store_generation(node).filter(|newest| !layout.names(node, newest.mark()))
+                {
                     replaced.insert(node, store);
                 }
             }
@@ -214,13 +229,19 @@ impl MetadataState {
     /// Returns whether this store counts towards a majority for its node. It must be the node's newest. If
     /// the layout names another store, it must also have rejoined.
     fn counts(&self, layout: &Layout, node: NodeId, store: Actor) -> bool {
-        let newest = self.store_generation(node).filter(|newest| newest.incarnation == store && layout.lists(node));
-        newest.is_some_and(|newest| layout.names(node, newest.mark()) || self.rejoined.contains(&store))
+        let newest = self
+            .store_generation(node)
+            .filter(|newest| newest.incarnation == store && layout.lists(node));
+        newest.is_some_and(|newest| {
+            layout.names(node, newest.mark()) || self.rejoined.contains(&store)
+        })
     }
 
     /// Returns whether a store was ever the newest of `node`, as far as active layouts can depend on it.
     pub(super) fn has_counted(&self, node: NodeId, store: Actor) -> bool {
-        let names = |layout: &&Layout| layout.stores().get(&node).is_some_and(|mark| mark.incarnation == store);
+        let names = |layout: &&Layout| {
+            layout.stores().get(&node).is_some_and(|mark| mark.incarnation == store)
+        };
         self.incarnation(node) == Some(store)
             || self.rejoined.contains(&store)
             || self.active().iter().any(|l| names(&l))
@@ -233,11 +254,13 @@ impl MetadataState {
     pub(super) fn may_teach(&self, node: NodeId) -> bool {
         let replaced = self.replaced();
         let knows = |member: &NodeId| {
-            !replaced.contains_key(member) || self.incarnation(*member).is_some_and(|store| self.has_rejoined(store))
+            !replaced.contains_key(member)
+                || self.incarnation(*member).is_some_and(|store| self.has_rejoined(store))
         };
         let is_short = |layout: &Layout| {
             let members = layout.members();
-            let teachers = members.iter().filter(|member| knows(member) && !self.is_given_up(**member));
+            let teachers =
+                members.iter().filter(|member| knows(member) && !self.is_given_up(**member));
             teachers.count() < members.len() - layout.majority() + 1
         };
         knows(&node) || self.active().iter().any(is_short)
@@ -246,14 +269,22 @@ impl MetadataState {
     /// Lets the newest store of `node` rejoin once it has met enough members. Each majority that stored a
     /// change together with its predecessor shares a member with them, and that member has told the store of
     /// the change. Returns whether it rejoined.
-    pub(super) fn rejoin(&mut self, node: NodeId, store: Actor, met: impl Iterator<Item = NodeId> + Clone) -> bool {
+    pub(super) fn rejoin(
+        &mut self,
+        node: NodeId,
+        store: Actor,
+        met: impl Iterator<Item = NodeId> + Clone,
+    ) -> bool {
         let newest = self.store_generation(node).filter(|newest| newest.incarnation == store);
         let Some(newest) = newest.filter(|_| !self.rejoined.contains(&store)) else { return false };
         let mut others = self.active();
         others.retain(|layout| layout.lists(node) && !layout.names(node, newest.mark()));
         let has_met = |layout: &Layout| {
             let members = layout.members().len();
-            let others = layout.members().iter().filter(|member| **member != node && !self.is_given_up(**member));
+            let others = layout
+                .members()
+                .iter()
+                .filter(|member| **member != node && !self.is_given_up(**member));
             let needed = (members - layout.majority() + 1).min(others.count());
             met.clone().filter(|peer| layout.lists(*peer)).count() >= needed
         };

@@ -44,7 +44,9 @@ impl EncodedState {
 
     /// Reads the bytes of `whole`.
     pub(super) fn from_whole(bytes: &[u8]) -> Result<Self, StateError> {
-        StateDiff::decode(bytes)?.apply(std::iter::empty())?.ok_or_else(|| malformed("not a whole state"))
+        StateDiff::decode(bytes)?
+            .apply(std::iter::empty())?
+            .ok_or_else(|| malformed("not a whole state"))
     }
 }
 
@@ -89,12 +91,14 @@ impl StateDiff {
     }
 
     pub(super) const fn has_base(&self, base: &EncodedState) -> bool {
-        self.schema.from == base.schema.fingerprint && self.progress.from == base.progress.fingerprint
+        self.schema.from == base.schema.fingerprint
+            && self.progress.from == base.progress.fingerprint
     }
 
     /// Returns about how many of its bytes concern the schema.
     pub(super) fn schema_bytes(&self) -> usize {
-        size_of_val(&self.schema.removed[..]) + self.schema.added.iter().map(Bytes::len).sum::<usize>()
+        size_of_val(&self.schema.removed[..])
+            + self.schema.added.iter().map(Bytes::len).sum::<usize>()
     }
 }
 
@@ -130,7 +134,11 @@ impl PartSet {
         for (new, old) in self.buckets.iter().zip(base.buckets.iter()) {
             if !Arc::ptr_eq(new, old) {
                 removed.extend(old.keys().copied().filter(|hash| !new.contains_key(hash)));
-                added.extend(new.iter().filter(|(hash, _)| !old.contains_key(*hash)).map(|(_, part)| part.clone()));
+                added.extend(
+                    new.iter()
+                        .filter(|(hash, _)| !old.contains_key(*hash))
+                        .map(|(_, part)| part.clone()),
+                );
             }
         }
         SectionDiff { from: base.fingerprint, to: self.fingerprint, removed, added }
@@ -150,7 +158,9 @@ impl PartSet {
     }
 
     fn insert(&mut self, part: Bytes) {
-        let bits = u128::from_be_bytes(*blake3::hash(&part).as_bytes().first_chunk().expect("a hash has 32 bytes"));
+        let bits = u128::from_be_bytes(
+            *blake3::hash(&part).as_bytes().first_chunk().expect("a hash has 32 bytes"),
+        );
         let hash = ((bits >> 64) as u64, bits as u64);
         if self.bucket(hash).insert(hash, part).is_none() {
             self.fingerprint = self.fingerprint.wrapping_add(hash.1);
@@ -181,14 +191,20 @@ struct SectionDiff {
 }
 
 impl SectionDiff {
-    fn apply<'a>(&self, known: impl Iterator<Item = &'a PartSet> + Clone) -> Result<Option<PartSet>, StateError> {
-        let find = |fingerprint: u64| known.clone().find(|set| set.fingerprint == fingerprint).cloned();
+    fn apply<'a>(
+        &self,
+        known: impl Iterator<Item = &'a PartSet> + Clone,
+    ) -> Result<Option<PartSet>, StateError> {
+        let find =
+            |fingerprint: u64| known.clone().find(|set| set.fingerprint == fingerprint).cloned();
         if let Some(same) = find(self.to) {
             return Ok(Some(same));
         }
         let base = if self.from == 0 { Some(PartSet::default()) } else { find(self.from) };
         match base.map(|base| base.patched(self)) {
-            Some(set) if set.fingerprint != self.to => Err(malformed("the parts do not match their fingerprint")),
+            Some(set) if set.fingerprint != self.to => {
+                Err(malformed("the parts do not match their fingerprint"))
+            }
             set => Ok(set),
         }
     }
@@ -223,7 +239,11 @@ mod tests {
 
     #[test]
     fn metadata_with_another_number_of_partitions_is_refused() {
-        let diff = StateDiff { partitions_count: 1_024, ..state(0..1).since(&EncodedState::default()) };
-        assert_eq!(StateDiff::decode(&diff.encode()).err(), Some(StateError::Partitions { count: 1_024 }));
+        let diff =
+            StateDiff { partitions_count: 1_024, ..state(0..1).since(&EncodedState::default()) };
+        assert_eq!(
+            StateDiff::decode(&diff.encode()).err(),
+            Some(StateError::Partitions { count: 1_024 })
+        );
     }
 }

@@ -39,7 +39,14 @@ pub(super) struct MetadataPeers {
 
 impl MetadataPeers {
     pub(super) fn up(&mut self, node: NodeId, role: NodeRole, incarnation: Actor) {
-        let fresh = MetadataPeer { role, incarnation, is_up: true, has_responded: false, known: None, in_flight: None };
+        let fresh = MetadataPeer {
+            role,
+            incarnation,
+            is_up: true,
+            has_responded: false,
+            known: None,
+            in_flight: None,
+        };
         let peer = self.by_id.entry(node).or_insert_with(|| fresh.clone());
         if peer.incarnation == incarnation {
             peer.is_up = true;
@@ -81,7 +88,9 @@ impl MetadataPeers {
     /// hold it.
     pub(super) fn begin_push(&mut self, mine: MetadataId, now: Instant) -> Vec<NodeId> {
         let request = OpenMetadataRequest { about: mine, until: now + RESPONSE_TIMEOUT };
-        let behind = |peer: &MetadataPeer| peer.is_up && peer.in_flight.is_none() && peer.known != Some(mine);
+        let behind = |peer: &MetadataPeer| {
+            peer.is_up && peer.in_flight.is_none() && peer.known != Some(mine)
+        };
         let mut chosen = Vec::new();
         for (&node, peer) in self.by_id.iter_mut().filter(|(_, peer)| behind(peer)) {
             peer.in_flight = Some(request);
@@ -98,9 +107,14 @@ impl MetadataPeers {
             .filter(|(_, peer)| peer.is_up && peer.in_flight.is_none())
             .map(|(&node, _)| node)
             .collect();
-        let next = free.iter().copied().find(|&node| Some(node) > self.last_compared).or(free.first().copied())?;
+        let next = free
+            .iter()
+            .copied()
+            .find(|&node| Some(node) > self.last_compared)
+            .or(free.first().copied())?;
         self.last_compared = Some(next);
-        self.by_id.get_mut(&next)?.in_flight = Some(OpenMetadataRequest { about: mine, until: now + RESPONSE_TIMEOUT });
+        self.by_id.get_mut(&next)?.in_flight =
+            Some(OpenMetadataRequest { about: mine, until: now + RESPONSE_TIMEOUT });
         Some(next)
     }
 
@@ -110,7 +124,10 @@ impl MetadataPeers {
 
     /// Returns the reachable peers that have sent their state.
     pub(super) fn responsive(&self) -> impl Iterator<Item = NodeId> {
-        self.by_id.iter().filter(|(_, peer)| peer.is_up && peer.has_responded).map(|(&node, _)| node)
+        self.by_id
+            .iter()
+            .filter(|(_, peer)| peer.is_up && peer.has_responded)
+            .map(|(&node, _)| node)
     }
 
     pub(super) fn is_any_up(&self) -> bool {

@@ -20,12 +20,17 @@ impl MetadataState {
 
     /// Replaces the policy and returns its revision, or refuses to.
     pub(super) fn set_policy(&mut self, json: &str) -> Result<u64, RequestError> {
-        let policy = Policy::from_json(json).map_err(|error| RequestError::BadRequest { reason: error.to_string() })?;
-        let access = KeyspaceName::new(ACCESS_KEYSPACE).ok().and_then(|name| self.keyspace_by_name(&name));
-        let can_hold_groups =
-            access.is_some_and(|info| info.spec.kind.has_versions() && info.spec.layout == KeyspaceLayout::Key);
+        let policy = Policy::from_json(json)
+            .map_err(|error| RequestError::BadRequest { reason: error.to_string() })?;
+        let access =
+            KeyspaceName::new(ACCESS_KEYSPACE).ok().and_then(|name| self.keyspace_by_name(&name));
+        let can_hold_groups = access.is_some_and(|info| {
+            info.spec.kind.has_versions() && info.spec.layout == KeyspaceLayout::Key
+        });
         if !policy.file().group.is_empty() && !can_hold_groups {
-            let reason = format!("groups need `{ACCESS_KEYSPACE}` to be a consistent keyspace with layout `key`");
+            let reason = format!(
+                "groups need `{ACCESS_KEYSPACE}` to be a consistent keyspace with layout `key`"
+            );
             return Err(RequestError::BadRequest { reason });
         }
         Ok(register::overwrite(&mut self.policy, policy.to_json().into()))

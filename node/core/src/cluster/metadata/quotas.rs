@@ -26,7 +26,8 @@ pub(super) struct QuotaStamp(u64, Actor);
 
 impl QuotaTable {
     pub(super) fn join(&mut self, other: &Self) {
-        let new: Vec<_> = other.limits.iter().filter(|one| !self.has_seen(one.0)).cloned().collect();
+        let new: Vec<_> =
+            other.limits.iter().filter(|one| !self.has_seen(one.0)).cloned().collect();
         self.limits.retain(|one| !other.has_seen(one.0) || other.limits.binary_search(one).is_ok());
         self.limits.extend(new);
         self.limits.sort_unstable();
@@ -44,7 +45,12 @@ impl MetadataState {
     /// Returns the storage quotas of a keyspace, in bytes.
     #[must_use]
     pub fn quotas(&self, keyspace: KeyspaceId) -> BTreeMap<QuotaTarget, u64> {
-        let limits = self.keyspaces.records.get(&keyspace).into_iter().flat_map(|record| &record.quotas.limits);
+        let limits = self
+            .keyspaces
+            .records
+            .get(&keyspace)
+            .into_iter()
+            .flat_map(|record| &record.quotas.limits);
         limits.map(|(_, target, bytes)| (target.clone(), *bytes)).collect()
     }
 
@@ -57,11 +63,15 @@ impl MetadataState {
     ) -> Result<(KeyspaceId, QuotaStamp), RequestError> {
         let unknown = || RequestError::UnknownKeyspace { name: scope.keyspace.clone() };
         let info = self.keyspace_by_name(&scope.keyspace).ok_or_else(unknown)?;
-        let count: u64 = self.keyspaces.records.values().map(|record| record.quotas.limits.len() as u64).sum();
+        let count: u64 =
+            self.keyspaces.records.values().map(|record| record.quotas.limits.len() as u64).sum();
         let table = &mut self.keyspaces.records_mut().get_mut(&info.id).ok_or_else(unknown)?.quotas;
 
-        if info.spec.layout == KeyspaceLayout::Key && scope.target != QuotaTarget::One(Default::default()) {
-            let reason = format!("the keyspace `{}` has the layout `key`, and no collections", info.name);
+        if info.spec.layout == KeyspaceLayout::Key
+            && scope.target != QuotaTarget::One(Default::default())
+        {
+            let reason =
+                format!("the keyspace `{}` has the layout `key`, and no collections", info.name);
             return Err(RequestError::BadRequest { reason });
         }
         let is_new = table.limits.extract_if(.., |one| one.1 == scope.target).count() == 0;
@@ -69,10 +79,15 @@ impl MetadataState {
             return Err(RequestError::BadRequest { reason: format!("`{scope}` has no quota") });
         }
         if is_new && count >= QUOTAS_COUNT_MAX {
-            return Err(RequestError::Limit { limit: "quotas".into(), actual: count + 1, max: QUOTAS_COUNT_MAX });
+            return Err(RequestError::Limit {
+                limit: "quotas".into(),
+                actual: count + 1,
+                max: QUOTAS_COUNT_MAX,
+            });
         }
 
-        let stamp = QuotaStamp(table.seen.values().max().map_or(0, |last| last.saturating_add(1)), store);
+        let stamp =
+            QuotaStamp(table.seen.values().max().map_or(0, |last| last.saturating_add(1)), store);
         table.seen.insert(store, stamp.0);
         table.limits.extend(bytes.map(|bytes| (stamp, scope.target, bytes)));
         Ok((info.id, stamp))
@@ -80,7 +95,11 @@ impl MetadataState {
 
     pub(super) fn has_quota_change(&self, keyspace: KeyspaceId, stamp: QuotaStamp) -> bool {
         self.is_dropped(keyspace)
-            || self.keyspaces.records.get(&keyspace).is_some_and(|record| record.quotas.has_seen(stamp))
+            || self
+                .keyspaces
+                .records
+                .get(&keyspace)
+                .is_some_and(|record| record.quotas.has_seen(stamp))
     }
 }
 

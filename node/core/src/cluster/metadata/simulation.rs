@@ -165,7 +165,8 @@ impl World {
                 }
             }
             SimEvent::Wake { node } => {
-                let due = self.machines[node].metadata.as_ref().and_then(ClusterMetadata::next_deadline);
+                let due =
+                    self.machines[node].metadata.as_ref().and_then(ClusterMetadata::next_deadline);
                 if due.is_some_and(|due| due <= self.now) {
                     self.handle(node, MetadataInput::Tick);
                 }
@@ -205,10 +206,16 @@ impl World {
             role: NodeRole::active("z"),
             incarnation,
             join: JoinMode::Auto,
-            formation: FormationConfig { expect: self.setup.expect, seeds: vec![SEED.into()], found_alone: false },
+            formation: FormationConfig {
+                expect: self.setup.expect,
+                seeds: vec![SEED.into()],
+                found_alone: false,
+            },
             seed,
         };
-        machine.metadata = Some(ClusterMetadata::open(config, &machine.disk, machine.spreading.as_deref()).unwrap());
+        machine.metadata = Some(
+            ClusterMetadata::open(config, &machine.disk, machine.spreading.as_deref()).unwrap(),
+        );
 
         self.handle(node, MetadataInput::Tick);
         self.prove(node);
@@ -240,7 +247,10 @@ impl World {
         if self.machines[other].metadata.is_some() {
             let node = node_id(other);
             let incarnation = self.incarnation(other);
-            self.handle(me, MetadataInput::PeerUp { node, role: NodeRole::active("z"), incarnation });
+            self.handle(
+                me,
+                MetadataInput::PeerUp { node, role: NodeRole::active("z"), incarnation },
+            );
             if other == self.setup.seed_node {
                 self.handle(me, MetadataInput::SeedFound { seed: SEED.into(), node });
             }
@@ -248,7 +258,10 @@ impl World {
     }
 
     fn handle(&mut self, node: usize, input: MetadataInput) {
-        let now = Now { instant: self.now, wall: WallTime(1_000 + self.now.0 / 1_000 + node as u64 * 50) };
+        let now = Now {
+            instant: self.now,
+            wall: WallTime(1_000 + self.now.0 / 1_000 + node as u64 * 50),
+        };
         let Some(metadata) = self.machines[node].metadata.as_mut() else { return };
         let mut effects = Vec::new();
         metadata.handle(now, input, &mut effects);
@@ -295,14 +308,24 @@ impl World {
                 let round = request.0 >> 8;
                 let requester = request.0 as usize & 0xff;
                 assert_eq!(node_id(requester), to);
-                self.send(node, to, MetadataInput::Response { from: node_id(node), round, response });
+                self.send(
+                    node,
+                    to,
+                    MetadataInput::Response { from: node_id(node), round, response },
+                );
             }
             MetadataEffect::Changed => {}
             MetadataEffect::Intended { request, result } => {
-                assert!(self.intended.insert(request, result).is_none(), "two verdicts on {request:?}");
+                assert!(
+                    self.intended.insert(request, result).is_none(),
+                    "two verdicts on {request:?}"
+                );
             }
             MetadataEffect::Verdict { request, verdict } => {
-                assert!(self.verdicts.insert(request, verdict).is_none(), "two verdicts on {request:?}");
+                assert!(
+                    self.verdicts.insert(request, verdict).is_none(),
+                    "two verdicts on {request:?}"
+                );
             }
             MetadataEffect::Distrust { node, error } => panic!("{node}: {error}"),
         }
@@ -318,7 +341,10 @@ impl World {
         for _ in 0..copies {
             let delay = if is_chaos { self.below(400_000) } else { self.below(20_000) };
             let boot = self.machines[to].boot;
-            self.at(Instant(self.now.0 + delay), SimEvent::Input { to, boot, input: input.clone() });
+            self.at(
+                Instant(self.now.0 + delay),
+                SimEvent::Input { to, boot, input: input.clone() },
+            );
         }
     }
 

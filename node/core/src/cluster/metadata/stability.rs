@@ -65,7 +65,10 @@ impl Stability {
 
     /// Returns the latest day that any member has settled.
     pub(super) fn latest_settled(&self) -> Day {
-        self.members.values().filter_map(|member| Some(member.settled?.0)).fold(self.horizon.day, Day::max)
+        self.members
+            .values()
+            .filter_map(|member| Some(member.settled?.0))
+            .fold(self.horizon.day, Day::max)
     }
 
     /// Joins another state into this one. Returns whether anything changed.

@@ -16,7 +16,9 @@ use shoal_protocol::access::{Credential, TenantLimits};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::healing::RateOverride;
-use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, MetadataId, NodeId, RefillCount, ViewId};
+use shoal_protocol::id::{
+    Actor, CredentialId, KeyspaceId, LayoutId, MetadataId, NodeId, RefillCount, ViewId,
+};
 use shoal_protocol::layout::{Intent, Layout, StoreMark};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::WallTime;
@@ -130,7 +132,10 @@ impl MetadataState {
             retired: self.retired.clone(),
             incarnations: self.incarnations.clone(),
             given_up: self.given_up.clone(),
-            stability: Stability { horizon: self.stability.horizon.clone(), ..Stability::default() },
+            stability: Stability {
+                horizon: self.stability.horizon.clone(),
+                ..Stability::default()
+            },
             ..Self::default()
         };
         ViewId(view.fingerprint().0 ^ fingerprint(&self.keyspaces.index_fence()))
@@ -165,11 +170,17 @@ impl MetadataState {
     #[must_use]
     pub fn store_generation(&self, node: NodeId) -> Option<StoreGeneration> {
         let refill = RefillCount::default();
-        if let Some(&Incarnation { val: incarnation, marker: (generation, _) }) = self.incarnations.get(&node) {
+        if let Some(&Incarnation { val: incarnation, marker: (generation, _) }) =
+            self.incarnations.get(&node)
+        {
             return Some(StoreGeneration { generation, incarnation, refill });
         }
         let named = self.formed().and_then(|layout| layout.stores().get(&node).copied());
-        named.map(|StoreMark { generation, incarnation }| StoreGeneration { generation, incarnation, refill })
+        named.map(|StoreMark { generation, incarnation }| StoreGeneration {
+            generation,
+            incarnation,
+            refill,
+        })
     }
 
     /// Returns the newest known store of every node.
@@ -266,7 +277,8 @@ impl MetadataState {
         if self.incarnation(node) == Some(store) {
             return false;
         }
-        let generation = self.incarnations.get(&node).map_or(0, register::revision).saturating_add(1);
+        let generation =
+            self.incarnations.get(&node).map_or(0, register::revision).saturating_add(1);
         self.incarnations.insert(node, register::from_marker((generation, store)));
         true
     }
@@ -282,7 +294,9 @@ mod tests {
     use rand_chacha::ChaCha8Rng;
     use rand_core::{Rng, SeedableRng};
     use shoal_protocol::access::{Grant, Proof, Right};
-    use shoal_protocol::client::{KeyspaceChange, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+    use shoal_protocol::client::{
+        KeyspaceChange, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode,
+    };
     use shoal_protocol::layout::NodeRole;
     use shoal_protocol::object::Conflict;
     use shoal_protocol::region::Level;
@@ -323,7 +337,8 @@ mod tests {
                     Intent::of(roles),
                     (1..=me).map(|id| (NodeId(id), StoreMark::first(Actor(id)))).collect(),
                 );
-                let proposal = Proposal { round: rng.next_u32() % 2, layout, keys: ClusterKeys::draw(rng) };
+                let proposal =
+                    Proposal { round: rng.next_u32() % 2, layout, keys: ClusterKeys::draw(rng) };
                 state.founding.proposals.insert(proposal.id(), proposal);
             }
             (1, _) => {
@@ -352,7 +367,8 @@ mod tests {
                 state.keyspaces.records_mut().get_mut(&id).unwrap().set(change, marker);
             }
             (7, _) => {
-                let rate = RateOverride { bytes_per_s: step.checked_sub(10), objects_per_s: Some(me) };
+                let rate =
+                    RateOverride { bytes_per_s: step.checked_sub(10), objects_per_s: Some(me) };
                 register::overwrite(&mut state.repair_rate, rate);
                 register::overwrite(&mut state.last_backup, WallTime(step));
                 state.set_policy(&format!(r#"{{"anonymous": ["read:k{step}"]}}"#)).unwrap();
@@ -442,8 +458,12 @@ mod tests {
     fn the_view_ignores_keyspaces_and_the_fingerprint_does_not() {
         let mut state = MetadataState::default();
         let empty = state.clone();
-        let record =
-            KeyspaceRecord::proposed(KeyspaceName::new("k").unwrap(), spec(), NodeId(1), Marker(Hlc(1), Actor(1)));
+        let record = KeyspaceRecord::proposed(
+            KeyspaceName::new("k").unwrap(),
+            spec(),
+            NodeId(1),
+            Marker(Hlc(1), Actor(1)),
+        );
         state.keyspaces.records_mut().insert(KeyspaceId(1), record);
         assert_eq!(state.view(), empty.view());
         assert_ne!(state.fingerprint(), empty.fingerprint());
@@ -469,8 +489,10 @@ mod tests {
         let mut formed = MetadataState::default();
         let nodes = [1, 2].map(NodeId);
         let roles = nodes.iter().map(|&node| (node, NodeRole::active("z"))).collect();
-        let layout =
-            Layout::new(Intent::of(roles), nodes.iter().map(|&node| (node, StoreMark::first(Actor(node.0)))).collect());
+        let layout = Layout::new(
+            Intent::of(roles),
+            nodes.iter().map(|&node| (node, StoreMark::first(Actor(node.0)))).collect(),
+        );
         let proposal = Proposal { round: 0, layout, keys: ClusterKeys::draw(&mut rng) };
         for node in nodes {
             formed.founding.votes.entry(Actor(node.0)).or_default().insert(0, proposal.id());
@@ -480,8 +502,11 @@ mod tests {
         assert!(formed.replaced().is_empty());
         assert!(!formed.announce(NodeId(1), Actor(1)));
 
-        let store_generation =
-            |generation, store| StoreGeneration { generation, incarnation: Actor(store), refill: RefillCount(0) };
+        let store_generation = |generation, store| StoreGeneration {
+            generation,
+            incarnation: Actor(store),
+            refill: RefillCount(0),
+        };
         assert_eq!(formed.store_generation(NodeId(1)), Some(store_generation(0, 1)));
         let mut second = formed.clone();
         let mut third = formed.clone();
@@ -496,9 +521,13 @@ mod tests {
         assert_eq!(again.replaced(), BTreeMap::from([(NodeId(1), store_generation(2, 5))]));
         // The first store returns from a copy of its directory. It counts as a replacement like any other.
         again.announce(NodeId(1), Actor(1));
-        let stores: BTreeSet<_> = [&formed, &second, &third, &both, &again].map(|s| s.stores_of(&named)).into();
+        let stores: BTreeSet<_> =
+            [&formed, &second, &third, &both, &again].map(|s| s.stores_of(&named)).into();
         assert_eq!(stores.len(), 4, "each replacement makes earlier pulls invalid");
-        assert_eq!(joined(&again, &both).replaced(), BTreeMap::from([(NodeId(1), store_generation(3, 1))]));
+        assert_eq!(
+            joined(&again, &both).replaced(),
+            BTreeMap::from([(NodeId(1), store_generation(3, 1))])
+        );
     }
 
     #[test]
@@ -517,14 +546,18 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let keys = ClusterKeys::draw(&mut rng);
         let shown = format!("{keys:?}");
-        assert!(!shown.contains(&format!("{:?}", keys.session.0)) && !shown.contains(&format!("{:?}", keys.digest.0)));
+        assert!(
+            !shown.contains(&format!("{:?}", keys.session.0))
+                && !shown.contains(&format!("{:?}", keys.digest.0))
+        );
     }
 
     #[test]
     fn a_proposal_without_a_context_key_is_refused() {
         let mut keys = ClusterKeys::draw(&mut ChaCha8Rng::seed_from_u64(1));
         keys.contexts.0.clear();
-        let proposal = Proposal { round: 0, layout: Layout::new(Intent::default(), BTreeMap::new()), keys };
+        let proposal =
+            Proposal { round: 0, layout: Layout::new(Intent::default(), BTreeMap::new()), keys };
         let mut state = MetadataState::default();
         state.founding.proposals.insert(proposal.id(), proposal);
 

@@ -54,7 +54,8 @@ impl UsageLedger {
 
         let Some(entry) = self.entry(limit, now) else { return 0 };
         entry.active_until = now + ACTIVE_FOR;
-        entry.written = (entry.written + bytes).max(if is_sampled { limit.bytes / URGENT_PART } else { 0 });
+        entry.written =
+            (entry.written + bytes).max(if is_sampled { limit.bytes / URGENT_PART } else { 0 });
         entry.measured.unwrap_or(0).max(if now < entry.estimate.1 { entry.estimate.0 } else { 0 })
     }
 
@@ -98,7 +99,10 @@ impl UsageLedger {
 
     /// Returns the deleted keys of a subtree, if they are so many that it is throttled.
     pub(super) fn throttled(&mut self, subtree: &Subtree) -> Option<&mut DeletedKeys> {
-        self.entries.get_mut(subtree).filter(|entry| entry.is_throttled()).map(|entry| &mut entry.deleted)
+        self.entries
+            .get_mut(subtree)
+            .filter(|entry| entry.is_throttled())
+            .map(|entry| &mut entry.deleted)
     }
 
     /// Gives each entry its new limit, and drops those that have none.
@@ -118,8 +122,11 @@ impl UsageLedger {
         self.evict(now);
         self.count();
         let due = self.entries.iter().filter(|(_, entry)| entry.is_due(now));
-        let outdated_count = due.clone().filter(|(_, entry)| entry.measured_at < entry.active_until).count();
-        let mut due: Vec<_> = due.map(|(subtree, entry)| (!entry.is_urgent(now), entry.measured_at, subtree)).collect();
+        let outdated_count =
+            due.clone().filter(|(_, entry)| entry.measured_at < entry.active_until).count();
+        let mut due: Vec<_> = due
+            .map(|(subtree, entry)| (!entry.is_urgent(now), entry.measured_at, subtree))
+            .collect();
         let urgent_count = due.iter().filter(|(can_wait, ..)| !can_wait).count();
         let count = (urgent_count + count_max.div_ceil(4)).min(count_max).min(due.len());
         self.backlog_count = outdated_count.saturating_sub(count);
@@ -131,15 +138,25 @@ impl UsageLedger {
 
     /// Returns the bytes and the name of a quota's fullest subtree, the number of those at the limit, and the most deleted
     /// bytes in one.
-    pub(super) fn summary(&self, keyspace: KeyspaceId, target: &QuotaTarget) -> (Option<(u64, Bytes)>, u64, u64) {
+    pub(super) fn summary(
+        &self,
+        keyspace: KeyspaceId,
+        target: &QuotaTarget,
+    ) -> (Option<(u64, Bytes)>, u64, u64) {
         let (name, count_max) = match target {
             QuotaTarget::One(name) => (name, 1),
             QuotaTarget::Each(prefix) => (prefix, usize::MAX),
         };
-        let own = self.entries.range(Subtree { keyspace, collection: name.clone() }..).take(count_max);
-        let own = own.take_while(|(subtree, _)| subtree.keyspace == keyspace && subtree.collection.starts_with(name));
+        let own =
+            self.entries.range(Subtree { keyspace, collection: name.clone() }..).take(count_max);
+        let own = own.take_while(|(subtree, _)| {
+            subtree.keyspace == keyspace && subtree.collection.starts_with(name)
+        });
         let own = own.filter(|(_, entry)| entry.target == *target);
-        let fullest = own.clone().filter_map(|(subtree, entry)| Some((entry.measured?, &subtree.collection))).max();
+        let fullest = own
+            .clone()
+            .filter_map(|(subtree, entry)| Some((entry.measured?, &subtree.collection)))
+            .max();
         (
             fullest.map(|(bytes, name)| (bytes, name.clone())),
             own.clone().filter(|(_, entry)| entry.percent() >= 100).count() as u64,
@@ -182,7 +199,10 @@ impl UsageLedger {
                 estimate,
             };
             // A slice would keep a whole frame in memory.
-            self.entries.insert(Subtree { collection: subtree.collection.to_vec().into(), ..*subtree }, entry);
+            self.entries.insert(
+                Subtree { collection: subtree.collection.to_vec().into(), ..*subtree },
+                entry,
+            );
         }
         self.entries.get_mut(subtree)
     }
@@ -191,7 +211,12 @@ impl UsageLedger {
     fn evict(&mut self, now: Instant) {
         let Some(mut excess) = self.entries.len().checked_sub(ENTRIES_MAX / 2) else { return };
         let worth = |entry: &SubtreeUse| {
-            (entry.is_single(), entry.is_urgent(now) || entry.is_throttled(), entry.percent(), entry.active_until)
+            (
+                entry.is_single(),
+                entry.is_urgent(now) || entry.is_throttled(),
+                entry.percent(),
+                entry.active_until,
+            )
         };
         let mut all: Vec<_> = self.entries.values().map(worth).collect();
         let least = *all.select_nth_unstable(excess).1;
@@ -213,7 +238,8 @@ impl SubtreeUse {
     }
 
     fn percent(&self) -> u64 {
-        self.measured.map_or(0, |bytes| bytes.saturating_mul(100).checked_div(self.limit).unwrap_or(100))
+        self.measured
+            .map_or(0, |bytes| bytes.saturating_mul(100).checked_div(self.limit).unwrap_or(100))
     }
 
     fn is_urgent(&self, now: Instant) -> bool {

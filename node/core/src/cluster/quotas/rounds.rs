@@ -59,7 +59,9 @@ impl UsageRounds {
         self.began = now;
         self.is_partial = false;
         for partition in classes.into_iter().flat_map(partitions) {
-            if let Some(node) = replicas(partition).into_iter().min_by_key(|node| self.failed.get(node)) {
+            if let Some(node) =
+                replicas(partition).into_iter().min_by_key(|node| self.failed.get(node))
+            {
                 self.waiting.insert(node);
                 requests.entry(node).or_insert_with(|| request.clone()).partitions.push(partition);
             } else {
@@ -67,13 +69,23 @@ impl UsageRounds {
             }
         }
         if !self.waiting.is_empty() {
-            self.sums = request.subtrees.into_iter().map(|subtree| (subtree, SubtreeBytes::default())).collect();
+            self.sums = request
+                .subtrees
+                .into_iter()
+                .map(|subtree| (subtree, SubtreeBytes::default()))
+                .collect();
         }
         requests
     }
 
     /// Takes a node's bytes in the last round; `None` if it has failed.
-    pub(crate) fn on_response(&mut self, now: Instant, quotas: &Quotas, from: NodeId, bytes: Option<&[SubtreeBytes]>) {
+    pub(crate) fn on_response(
+        &mut self,
+        now: Instant,
+        quotas: &Quotas,
+        from: NodeId,
+        bytes: Option<&[SubtreeBytes]>,
+    ) {
         if !self.waiting.remove(&from) {
             return;
         }
@@ -94,7 +106,10 @@ impl UsageRounds {
             let mut sums = std::mem::take(&mut self.sums);
             for (subtree, sum) in &mut sums {
                 let last = quotas.ledger().last_measured(subtree).unwrap_or_default();
-                *sum = SubtreeBytes { live: sum.live.max(last.live), deleted: sum.deleted.max(last.deleted) };
+                *sum = SubtreeBytes {
+                    live: sum.live.max(last.live),
+                    deleted: sum.deleted.max(last.deleted),
+                };
             }
             quotas.note_totals(now, &sums);
         } else {

@@ -33,7 +33,12 @@ impl DeletedKeys {
 
 impl Quotas {
     /// Throttles a write that may create a row, whose residue is its key, a context and `more_bytes`.
-    pub(crate) fn throttle_new_row(&self, now: Instant, place: &Place, more_bytes: usize) -> Result<(), RequestError> {
+    pub(crate) fn throttle_new_row(
+        &self,
+        now: Instant,
+        place: &Place,
+        more_bytes: usize,
+    ) -> Result<(), RequestError> {
         let bytes = place.collection.len() + place.key.len() + ROW_BYTES + more_bytes;
         self.throttle(now, &self.limits_of(place), bytes, false)
     }
@@ -58,9 +63,17 @@ impl Quotas {
             let Some(deleted) = ledger.throttled(subtree) else { continue };
             if !frees && deleted.drained_at > now + BURST {
                 let wait = deleted.drained_at.since(now + BURST);
-                let quota = Quota::Rate { retry_after_ms: u32::try_from(wait.as_millis() + 1).unwrap_or(u32::MAX) };
-                let scope = self.scope(subtree.keyspace, QuotaTarget::One(subtree.collection.clone())).to_string();
-                return Err(RequestError::QuotaExceeded { quota, scope, limit: bytes_per_s(*limit_bytes) });
+                let quota = Quota::Rate {
+                    retry_after_ms: u32::try_from(wait.as_millis() + 1).unwrap_or(u32::MAX),
+                };
+                let scope = self
+                    .scope(subtree.keyspace, QuotaTarget::One(subtree.collection.clone()))
+                    .to_string();
+                return Err(RequestError::QuotaExceeded {
+                    quota,
+                    scope,
+                    limit: bytes_per_s(*limit_bytes),
+                });
             }
         }
 

@@ -17,8 +17,11 @@ use crate::rules::Rule;
 impl Rebalancing {
     /// Returns whether this node has all its data, or all that was left after most holders had lost theirs.
     pub(crate) fn is_synced(&self, view: &RebalancingView<'_>) -> bool {
-        let is_partial = |store: StoreGeneration| view.metadata.state().losses().partial.contains(&store.incarnation);
-        self.has_pulled_all(view) || !view.is_renewing && view.metadata.store_generation().is_some_and(is_partial)
+        let is_partial = |store: StoreGeneration| {
+            view.metadata.state().losses().partial.contains(&store.incarnation)
+        };
+        self.has_pulled_all(view)
+            || !view.is_renewing && view.metadata.store_generation().is_some_and(is_partial)
     }
 
     /// Returns whether each active layout that lists this node names its home store, or the node has caught up with it;
@@ -45,9 +48,16 @@ impl Rebalancing {
         request: &ReplicaRequest,
         is_repair: bool,
     ) -> Result<(), Refusal> {
-        let is_consistent =
-            || view.metadata.keyspace_by_id(request.keyspace()).is_some_and(|info| info.spec.kind.has_votes());
-        if !is_repair && view.replaced.contains_key(&view.me) && is_consistent() && !Rule::VotesNeedMemory.is_broken() {
+        let is_consistent = || {
+            view.metadata
+                .keyspace_by_id(request.keyspace())
+                .is_some_and(|info| info.spec.kind.has_votes())
+        };
+        if !is_repair
+            && view.replaced.contains_key(&view.me)
+            && is_consistent()
+            && !Rule::VotesNeedMemory.is_broken()
+        {
             return Err(Refusal::NotSynced);
         }
 
@@ -55,7 +65,9 @@ impl Rebalancing {
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::Validate { .. }
             | ReplicaRequest::StoreHint { .. }
-            | ReplicaRequest::Relay { .. } => is_repair || self.is_synced(view) || view.has_met_owners(partition),
+            | ReplicaRequest::Relay { .. } => {
+                is_repair || self.is_synced(view) || view.has_met_owners(partition)
+            }
             ReplicaRequest::Lookup(_) if Rule::CaughtUpNamesKeys.is_broken() => true,
             ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
@@ -63,19 +75,31 @@ impl Rebalancing {
             | ReplicaRequest::Lookup(_)
             | ReplicaRequest::Batch { .. }
             | ReplicaRequest::Held { .. } => {
-                Rule::NeverAbsent.is_broken() || (is_repair && view.may_show_remains(partition)) || self.is_synced(view)
+                Rule::NeverAbsent.is_broken()
+                    || (is_repair && view.may_show_remains(partition))
+                    || self.is_synced(view)
             }
-            ReplicaRequest::Vote { .. } => Rule::VotesNeedMemory.is_broken() || self.is_synced(view),
+            ReplicaRequest::Vote { .. } => {
+                Rule::VotesNeedMemory.is_broken() || self.is_synced(view)
+            }
             ReplicaRequest::Mint { .. }
             | ReplicaRequest::Bind { .. }
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Propose(_) => self.is_synced(view),
         };
-        if may_be_served && !self.dropped.is_dropping(partition) { Ok(()) } else { Err(Refusal::NotSynced) }
+        if may_be_served && !self.dropped.is_dropping(partition) {
+            Ok(())
+        } else {
+            Err(Refusal::NotSynced)
+        }
     }
 
     /// Returns whether other nodes may compare their replicas of a partition with the one of this node.
-    pub(crate) fn may_serve_anti_entropy(&self, view: &RebalancingView<'_>, partition: Partition) -> bool {
+    pub(crate) fn may_serve_anti_entropy(
+        &self,
+        view: &RebalancingView<'_>,
+        partition: Partition,
+    ) -> bool {
         let is_held = view.rings.is_some_and(|rings| rings.is_owner(view.me, partition));
         let is_open = view.is_proven && !self.dropped.is_dropping(partition);
         let is_synced = (view.may_show_remains(partition) || self.is_synced(view)) && is_open;

@@ -42,7 +42,8 @@ impl DroppedPartitions {
     /// Forgets the handovers that the new layouts make void, and searches for leftovers.
     pub(super) fn layouts_changed(&mut self, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
         self.handed_to.retain(|(partition, node, _)| {
-            view.is_given_away(*partition) && view.rings.is_some_and(|rings| rings.is_owner(*node, *partition))
+            view.is_given_away(*partition)
+                && view.rings.is_some_and(|rings| rings.is_owner(*node, *partition))
         });
         search(view, out);
     }
@@ -54,20 +55,26 @@ impl DroppedPartitions {
         partitions: BTreeSet<Partition>,
         out: &mut Vec<Effect>,
     ) {
-        let given_away =
-            partitions.into_iter().filter(|partition| view.is_given_away(*partition) && !self.is_dropping(*partition));
+        let given_away = partitions
+            .into_iter()
+            .filter(|partition| view.is_given_away(*partition) && !self.is_dropping(*partition));
         // Without a keyspace in the partition's replication class, all its data was dropped, and there is nothing to
         // compare.
-        let has_keyspaces =
-            |partition: &Partition| view.metadata.keyspaces().values().any(|info| info.spec.class == partition.class);
-        let (leftovers, void): (BTreeSet<Partition>, BTreeSet<Partition>) =
-            given_away.partition(|partition| has_keyspaces(partition) && !Rule::PastOwner.is_broken());
+        let has_keyspaces = |partition: &Partition| {
+            view.metadata.keyspaces().values().any(|info| info.spec.class == partition.class)
+        };
+        let (leftovers, void): (BTreeSet<Partition>, BTreeSet<Partition>) = given_away
+            .partition(|partition| has_keyspaces(partition) && !Rule::PastOwner.is_broken());
         self.give_up(void, out);
         self.unsynced_leftovers.retain(|partition| view.is_given_away(*partition));
         self.unsynced_leftovers.extend(leftovers);
         // The owner that was missing may have been removed.
-        let done: BTreeSet<Partition> =
-            self.unsynced_leftovers.iter().copied().filter(|partition| self.is_handed_over(view, *partition)).collect();
+        let done: BTreeSet<Partition> = self
+            .unsynced_leftovers
+            .iter()
+            .copied()
+            .filter(|partition| self.is_handed_over(view, *partition))
+            .collect();
         self.give_up(done, out);
         out.push(Effect::ExchangeLeftovers);
     }
@@ -100,8 +107,9 @@ impl DroppedPartitions {
 
     /// Returns whether the newest store of each owner has all of this node's content of a partition.
     fn is_handed_over(&self, view: &RebalancingView<'_>, partition: Partition) -> bool {
-        let has_all =
-            |node: NodeId| self.handed_to.contains(&(partition, node, view.metadata.state().incarnation(node)));
+        let has_all = |node: NodeId| {
+            self.handed_to.contains(&(partition, node, view.metadata.state().incarnation(node)))
+        };
         view.rings.is_some_and(|rings| rings.each_owner(partition).all(has_all))
     }
 

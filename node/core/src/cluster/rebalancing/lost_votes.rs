@@ -35,12 +35,15 @@ impl RebalancingView<'_> {
 
         let state = self.metadata.state();
         let is_unaccepted = |node: &&NodeId| {
-            let is_accepted =
-                self.replaced.get(node).is_none_or(|store| state.losses().accepted.contains(&store.incarnation));
+            let is_accepted = self
+                .replaced
+                .get(node)
+                .is_none_or(|store| state.losses().accepted.contains(&store.incarnation));
             !is_accepted && !self.is_intact(**node) && !state.is_given_up(**node)
         };
         let specs = self.metadata.keyspaces().values().map(|info| info.spec);
-        let classes: BTreeSet<_> = specs.filter(|spec| spec.kind.has_votes()).map(|spec| spec.class).collect();
+        let classes: BTreeSet<_> =
+            specs.filter(|spec| spec.kind.has_votes()).map(|spec| spec.class).collect();
         for partition in classes.into_iter().flat_map(partitions) {
             let sets = rings.iter().flat_map(|ring| ring.sets(partition));
             for set in sets.filter(|set| are_too_few(*set, |node| self.is_intact(node))) {
@@ -54,16 +57,23 @@ impl RebalancingView<'_> {
     }
 
     /// Limits a pull to intact sources if there are enough, because after a loss the others serve pulls, too.
-    pub(super) fn preferring_intact(&self, set: ReplicaSet<'_>, mut pull: PartitionPull) -> PartitionPull {
+    pub(super) fn preferring_intact(
+        &self,
+        set: ReplicaSet<'_>,
+        mut pull: PartitionPull,
+    ) -> PartitionPull {
         let others = || set.primaries.iter().filter(|node| **node != self.me);
         let partial = &self.metadata.state().losses().partial;
         let serves_partly = |node: &NodeId| {
             let store = self.replaced.get(node);
             store.is_some_and(|store| {
-                partial.contains(&store.incarnation) || self.is_short_of_holders(pull.partition, *node)
+                partial.contains(&store.incarnation)
+                    || self.is_short_of_holders(pull.partition, *node)
             })
         };
-        if others().any(serves_partly) && others().filter(|node| self.is_intact(**node)).count() >= pull.needed {
+        if others().any(serves_partly)
+            && others().filter(|node| self.is_intact(**node)).count() >= pull.needed
+        {
             pull.sources.retain(|node| self.is_intact(*node));
         }
         pull
@@ -72,19 +82,24 @@ impl RebalancingView<'_> {
     /// Returns whether this store can lack acknowledged writes, although it has caught up. A store that has returned does
     /// not count here: the one in its place has not voted, but has acknowledged other writes.
     pub(super) fn stays_partial(&self, rings: &Rings) -> bool {
-        rings.iter().any(|ring| self.held(ring).any(|(_, set)| are_too_few(set, |node| self.is_named(node))))
+        rings.iter().any(|ring| {
+            self.held(ring).any(|(_, set)| are_too_few(set, |node| self.is_named(node)))
+        })
     }
 
     fn is_intact(&self, node: NodeId) -> bool {
         let state = self.metadata.state();
         let has_returned = |(named, newest): (&StoreMark, &StoreGeneration)| {
-            state.losses().returned.contains(&(named.incarnation, newest.incarnation)) && !state.is_given_up(node)
+            state.losses().returned.contains(&(named.incarnation, newest.incarnation))
+                && !state.is_given_up(node)
         };
-        self.is_named(node) || self.named(node).zip(self.replaced.get(&node)).is_some_and(has_returned)
+        self.is_named(node)
+            || self.named(node).zip(self.replaced.get(&node)).is_some_and(has_returned)
     }
 
     fn is_named(&self, node: NodeId) -> bool {
-        let has_named = self.replaced.get(&node).is_none_or(|newest| self.named(node) == Some(&newest.mark()));
+        let has_named =
+            self.replaced.get(&node).is_none_or(|newest| self.named(node) == Some(&newest.mark()));
         has_named && !self.metadata.state().is_given_up(node)
     }
 

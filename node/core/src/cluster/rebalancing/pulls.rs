@@ -69,7 +69,8 @@ type Pulled = SortedMap<Partition, BTreeSet<NodeId>>;
 impl PartitionPull {
     /// Returns from how many further sources the partition must be pulled.
     fn missing(&self, pulled: &Pulled) -> usize {
-        let done = self.sources.iter().filter(|node| is_from(pulled, (self.partition, **node))).count();
+        let done =
+            self.sources.iter().filter(|node| is_from(pulled, (self.partition, **node))).count();
         self.needed.saturating_sub(done)
     }
 }
@@ -84,12 +85,22 @@ impl Pulls {
     /// because more may have been written in between.
     pub(super) fn toward_another(mut self) -> Self {
         self.refilled.retain(|(purpose, _)| *purpose == PullPurpose::Recovery);
-        Self { recovered: self.recovered, refilled: self.refilled, stores: self.stores, ..Self::default() }
+        Self {
+            recovered: self.recovered,
+            refilled: self.refilled,
+            stores: self.stores,
+            ..Self::default()
+        }
     }
 
     /// Returns whether a partition must be pulled from the other replica sets, too. That stays so when the neighbours
     /// have caught up, because earlier pulls from them brought only their remains.
-    pub(super) fn needs_refill(&mut self, purpose: PullPurpose, partition: Partition, is_short: bool) -> bool {
+    pub(super) fn needs_refill(
+        &mut self,
+        purpose: PullPurpose,
+        partition: Partition,
+        is_short: bool,
+    ) -> bool {
         if is_short {
             self.refilled.insert((purpose, partition));
         }
@@ -106,8 +117,11 @@ impl Pulls {
     /// such a store no longer count.
     pub(super) fn know(&mut self, stores: BTreeMap<NodeId, Actor>) -> bool {
         let before = std::mem::replace(&mut self.stores, stores);
-        let is_replaced = |(node, store): &(NodeId, Actor)| self.stores.get(node).is_some_and(|newest| newest != store);
-        let replaced: BTreeSet<NodeId> = before.into_iter().filter(is_replaced).map(|(node, _)| node).collect();
+        let is_replaced = |(node, store): &(NodeId, Actor)| {
+            self.stores.get(node).is_some_and(|newest| newest != store)
+        };
+        let replaced: BTreeSet<NodeId> =
+            before.into_iter().filter(is_replaced).map(|(node, _)| node).collect();
         if replaced.is_empty() {
             return false;
         }
@@ -140,11 +154,18 @@ impl Pulls {
 
         for pull in missing.values().flatten() {
             let pulled = self.pulled_for(purpose);
-            let mut left: Vec<PullSource> = pull.sources.iter().map(|node| (pull.partition, *node)).collect();
+            let mut left: Vec<PullSource> =
+                pull.sources.iter().map(|node| (pull.partition, *node)).collect();
             left.retain(|source| !is_from(pulled, *source));
             left.sort_by_key(|source| {
                 let Drawbacks { is_away, is_catching_up, is_suspect } = drawbacks(source.1);
-                (is_away, self.avoided.contains_key(source), is_catching_up, is_suspect, !self.wanted.contains(source))
+                (
+                    is_away,
+                    self.avoided.contains_key(source),
+                    is_catching_up,
+                    is_suspect,
+                    !self.wanted.contains(source),
+                )
             });
             wanted.extend(left.into_iter().take(pull.missing(pulled)));
         }
@@ -173,8 +194,12 @@ impl Pulls {
         self.recovered.or_default(&partition).insert(node);
         let mut has_all = false;
         for (purpose, pulls) in &mut self.missing {
-            let pulled = if *purpose == PullPurpose::Incoming { &self.incoming } else { &self.recovered };
-            if pulls.get(&partition).is_some_and(|sets| sets.iter().all(|pull| pull.missing(pulled) == 0)) {
+            let pulled =
+                if *purpose == PullPurpose::Incoming { &self.incoming } else { &self.recovered };
+            if pulls
+                .get(&partition)
+                .is_some_and(|sets| sets.iter().all(|pull| pull.missing(pulled) == 0))
+            {
                 pulls.remove(&partition);
                 has_all |= pulls.is_empty();
             }
@@ -189,11 +214,16 @@ impl Pulls {
         }
         self.avoided.insert(source, now + AVOIDED_FOR);
         let (partition, _) = source;
-        let is_requested = |other| self.wanted.contains(&other) || self.avoided.contains_key(&other);
+        let is_requested =
+            |other| self.wanted.contains(&other) || self.avoided.contains_key(&other);
         self.missing.iter().any(|(purpose, pulls)| {
             let pulled = self.pulled_for(*purpose);
-            let is_left = |node: &NodeId| !is_requested((partition, *node)) && !is_from(pulled, (partition, *node));
-            pulls.get(&partition).is_some_and(|sets| sets.iter().flat_map(|pull| &pull.sources).any(is_left))
+            let is_left = |node: &NodeId| {
+                !is_requested((partition, *node)) && !is_from(pulled, (partition, *node))
+            };
+            pulls
+                .get(&partition)
+                .is_some_and(|sets| sets.iter().flat_map(|pull| &pull.sources).any(is_left))
         })
     }
 
@@ -224,11 +254,16 @@ mod tests {
     /// Needs each of these partitions from one of these nodes.
     fn need(pulls: &mut Pulls, partitions: &[u16], sources: &[u64]) -> BTreeSet<PullSource> {
         let sources: Vec<NodeId> = sources.iter().copied().map(NodeId).collect();
-        let pull = |index: &u16| PartitionPull { partition: partition(*index), sources: sources.clone(), needed: 1 };
+        let pull = |index: &u16| PartitionPull {
+            partition: partition(*index),
+            sources: sources.clone(),
+            needed: 1,
+        };
         let needed = partitions.iter().map(pull).collect();
         let mut wanted = BTreeSet::new();
         pulls.begin(NOW);
-        let has_all = pulls.need(PullPurpose::Incoming, needed, |_| Drawbacks::default(), &mut wanted);
+        let has_all =
+            pulls.need(PullPurpose::Incoming, needed, |_| Drawbacks::default(), &mut wanted);
         assert_eq!(has_all, wanted.is_empty());
         pulls.want(&wanted);
         wanted
@@ -246,7 +281,8 @@ mod tests {
     #[test]
     fn only_pulls_from_a_replaced_store_are_repeated() {
         let mut pulls = Pulls::default();
-        let stores = |seventh| BTreeMap::from([(NodeId(7), Actor(seventh)), (NodeId(8), Actor(80))]);
+        let stores =
+            |seventh| BTreeMap::from([(NodeId(7), Actor(seventh)), (NodeId(8), Actor(80))]);
         assert!(!pulls.know(stores(70)));
         assert!(need(&mut pulls, &[1], &[7]).into_iter().all(|source| pulls.done(source)));
         assert!(need(&mut pulls, &[2], &[8]).into_iter().all(|source| pulls.done(source)));
@@ -263,7 +299,11 @@ mod tests {
         assert!(pulls.failed(NOW, (partition(1), NodeId(7))));
         assert_eq!(need(&mut pulls, &[1], &[7, 8]), from(8));
         assert!(!pulls.failed(NOW, (partition(1), NodeId(8))), "there is no other source");
-        assert_eq!(need(&mut pulls, &[2], &[7, 8]), BTreeSet::from([(partition(2), NodeId(7))]), "others it may have");
+        assert_eq!(
+            need(&mut pulls, &[2], &[7, 8]),
+            BTreeSet::from([(partition(2), NodeId(7))]),
+            "others it may have"
+        );
         pulls.begin(NOW + AVOIDED_FOR);
         assert_eq!(need(&mut pulls, &[1], &[7, 8]), from(7));
     }
@@ -272,8 +312,11 @@ mod tests {
     fn a_partition_needs_its_sources_in_each_replica_set() {
         let mut pulls = Pulls::default();
         let mut wanted = BTreeSet::new();
-        let pull =
-            |nodes: [u64; 3]| PartitionPull { partition: partition(1), sources: nodes.map(NodeId).into(), needed: 2 };
+        let pull = |nodes: [u64; 3]| PartitionPull {
+            partition: partition(1),
+            sources: nodes.map(NodeId).into(),
+            needed: 2,
+        };
         pulls.need(
             PullPurpose::Incoming,
             vec![pull([1, 2, 3]), pull([4, 5, 6])],
@@ -281,7 +324,10 @@ mod tests {
             &mut wanted,
         );
         pulls.want(&wanted);
-        assert_eq!([4, 5, 1, 2].map(|node| pulls.done((partition(1), NodeId(node)))), [false, false, false, true]);
+        assert_eq!(
+            [4, 5, 1, 2].map(|node| pulls.done((partition(1), NodeId(node)))),
+            [false, false, false, true]
+        );
     }
 
     #[test]
@@ -290,11 +336,18 @@ mod tests {
         let purposes = [PullPurpose::Incoming, PullPurpose::Recovery];
         for purpose in purposes {
             assert_eq!(
-                [false, true, false].map(|is_short| pulls.needs_refill(purpose, partition(1), is_short)),
+                [false, true, false].map(|is_short| pulls.needs_refill(
+                    purpose,
+                    partition(1),
+                    is_short
+                )),
                 [false, true, true]
             );
         }
         let mut pulls = pulls.toward_another();
-        assert_eq!(purposes.map(|purpose| pulls.needs_refill(purpose, partition(1), false)), [false, true]);
+        assert_eq!(
+            purposes.map(|purpose| pulls.needs_refill(purpose, partition(1), false)),
+            [false, true]
+        );
     }
 }

@@ -16,10 +16,17 @@ use crate::cluster::ring::{Evidence, RebalancingStep, Ring, Rings};
 use crate::rules::Rule;
 
 impl Rebalancing {
-    pub(super) fn check(&mut self, now: Instant, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
+    pub(super) fn check(
+        &mut self,
+        now: Instant,
+        view: &RebalancingView<'_>,
+        out: &mut Vec<Effect>,
+    ) {
         let Some(rings) = view.rings else { return };
         self.follow_lost_votes(view, rings);
-        let Some(store) = view.metadata.store_generation().map(|store| store.mark()) else { return };
+        let Some(store) = view.metadata.store_generation().map(|store| store.mark()) else {
+            return;
+        };
         if view.is_renewing {
             return;
         }
@@ -33,10 +40,14 @@ impl Rebalancing {
         let mut wanted = BTreeSet::new();
         self.pulls.begin(now);
         self.recover(view, rings, store, &mut wanted);
-        let is_behind = rings.target().layout().lists(view.me) && !rings.target().layout().names(view.me, store);
+        let is_behind = rings.target().layout().lists(view.me)
+            && !rings.target().layout().names(view.me, store);
         if wanted.is_empty() && is_behind && self.has_pulled_all(view) {
             let may_vote = !self.lost_votes.nodes.contains(&view.me);
-            out.push(Effect::Attest(MetadataInput::CaughtUp { is_partial: view.stays_partial(rings), may_vote }));
+            out.push(Effect::Attest(MetadataInput::CaughtUp {
+                is_partial: view.stays_partial(rings),
+                may_vote,
+            }));
         }
         for from in rings.older() {
             self.take_in(view, RebalancingStep { from, to: rings.target() }, &mut wanted, out);
@@ -70,7 +81,12 @@ impl Rebalancing {
             return false;
         }
         let before = std::mem::take(self);
-        *self = Self { goal, lost_votes: before.lost_votes, dropped: before.dropped, ..Self::default() };
+        *self = Self {
+            goal,
+            lost_votes: before.lost_votes,
+            dropped: before.dropped,
+            ..Self::default()
+        };
         if before.goal.is_some_and(|(earlier, _)| earlier == store) {
             self.pulls = before.pulls.toward_another();
             self.caught_up = before.caught_up;
@@ -82,7 +98,9 @@ impl Rebalancing {
     /// Returns whether there are such stores.
     fn know_stores(&mut self, view: &RebalancingView<'_>, rings: &Rings) -> bool {
         let members = rings.iter().flat_map(|ring| ring.layout().members());
-        let stores = members.filter_map(|node| Some((*node, view.metadata.state().incarnation(*node)?))).collect();
+        let stores = members
+            .filter_map(|node| Some((*node, view.metadata.state().incarnation(*node)?)))
+            .collect();
         self.pulls.know(stores)
     }
 
@@ -111,7 +129,9 @@ impl Rebalancing {
                 let is_short = ring.is_short(partition, own, |node| view.is_complete(node));
                 let refills = self.pulls.needs_refill(PullPurpose::Recovery, partition, is_short);
                 for (set, needed) in ring.recovery_sources(partition, me, refills) {
-                    pulls.push(view.pull(partition, set, needed, |node| view.metadata.has_met(node)));
+                    pulls.push(
+                        view.pull(partition, set, needed, |node| view.metadata.has_met(node)),
+                    );
                 }
             }
             if self.pulls.need(PullPurpose::Recovery, pulls, |node| view.drawbacks(node), wanted) {
@@ -156,15 +176,20 @@ impl Rebalancing {
         class: ReplicationClass,
     ) -> Vec<PartitionPull> {
         let target = step.to.layout().id();
-        let is_fenced = |node| Rule::PullsFromFenced.is_broken() || is_fenced(view.metadata.state(), node, target);
+        let is_fenced = |node| {
+            Rule::PullsFromFenced.is_broken() || is_fenced(view.metadata.state(), node, target)
+        };
         let is_source = |node: NodeId| is_fenced(node) && view.knows_this_store(node);
         let has_all = self.has_all_of(view, step.from.layout());
         // A refill here would hide most histories in which that of catching up is too small.
-        let may_refill = !Rule::RefillsFromAfar.is_broken() && !Rule::RefillsFromAllRegions.is_broken();
+        let may_refill =
+            !Rule::RefillsFromAfar.is_broken() && !Rule::RefillsFromAllRegions.is_broken();
 
         let mut pulls = Vec::new();
         for (partition, mut sets) in step.incoming(class, view.me) {
-            let is_short = sets.iter().any(|set| step.from.is_short(partition, *set, |node| view.is_complete(node)));
+            let is_short = sets
+                .iter()
+                .any(|set| step.from.is_short(partition, *set, |node| view.is_complete(node)));
             if may_refill && self.pulls.needs_refill(PullPurpose::Incoming, partition, is_short) {
                 sets = step.from.sets(partition).collect();
             }
@@ -184,7 +209,10 @@ impl Rebalancing {
 
     /// Returns whether this node has all data that a layout assigns to it.
     fn has_all_of(&self, view: &RebalancingView<'_>, layout: &Layout) -> bool {
-        let named = view.metadata.store_generation().is_some_and(|store| layout.names(view.me, store.mark()));
+        let named = view
+            .metadata
+            .store_generation()
+            .is_some_and(|store| layout.names(view.me, store.mark()));
         named || self.has_caught_up(layout.id())
     }
 
@@ -199,11 +227,17 @@ impl Rebalancing {
 
 /// Attests that this store knows all active layouts, if there are several. A store that replaced another
 /// one must first meet enough other holders, to learn what the earlier store may have promised.
-fn attest_fences(view: &RebalancingView<'_>, rings: &Rings, mark: StoreMark, out: &mut Vec<Effect>) {
+fn attest_fences(
+    view: &RebalancingView<'_>,
+    rings: &Rings,
+    mark: StoreMark,
+    out: &mut Vec<Effect>,
+) {
     let me = view.me;
     let store = mark.incarnation;
     let fenced = view.metadata.state().fenced();
-    let layouts: Vec<LayoutId> = rings.ids().filter(|&layout| !fenced.contains(&Fenced { store, layout })).collect();
+    let layouts: Vec<LayoutId> =
+        rings.ids().filter(|&layout| !fenced.contains(&Fenced { store, layout })).collect();
     if rings.older().is_empty() || layouts.is_empty() || !rings.lists(me) {
         return;
     }
@@ -235,10 +269,14 @@ fn retire_layouts(view: &RebalancingView<'_>, rings: &Rings, out: &mut Vec<Effec
 fn forget_former_members(view: &RebalancingView<'_>, rings: &Rings, out: &mut Vec<Effect>) {
     let intent = rings.target().layout().intent();
     let is_former = |node: &NodeId| {
-        let is_leaving = intent.nodes.get(node).is_some_and(|role| role.state == NodeState::Leaving);
+        let is_leaving =
+            intent.nodes.get(node).is_some_and(|role| role.state == NodeState::Leaving);
         is_leaving && !rings.lists(*node)
     };
-    let gone = view.gossip.members().filter(|(_, liveness)| matches!(liveness, Liveness::Down | Liveness::Left));
+    let gone = view
+        .gossip
+        .members()
+        .filter(|(_, liveness)| matches!(liveness, Liveness::Down | Liveness::Left));
     out.extend(gone.map(|(member, _)| member.node).filter(is_former).map(Effect::Forget));
 }
 
@@ -250,7 +288,8 @@ pub(crate) fn evidence(state: &MetadataState, step: RebalancingStep<'_>) -> Evid
     let stores = state.stores_of(step.from.layout());
     let synced = |class: ReplicationClass| {
         let has_all = move |node: &NodeId| {
-            let synced = |store| state.synced().contains(&Synced { store, from, to, class, stores });
+            let synced =
+                |store| state.synced().contains(&Synced { store, from, to, class, stores });
             state.incarnation(*node).is_some_and(synced)
         };
         members().filter(has_all).map(move |node| (node, class))

@@ -39,7 +39,10 @@ impl RebalancingView<'_> {
     }
 
     /// Returns all partitions that this node holds under a layout, each with its replica set.
-    pub(super) fn held<'a>(&'a self, ring: &'a Ring) -> impl Iterator<Item = (Partition, ReplicaSet<'a>)> + 'a {
+    pub(super) fn held<'a>(
+        &'a self,
+        ring: &'a Ring,
+    ) -> impl Iterator<Item = (Partition, ReplicaSet<'a>)> + 'a {
         let all = self.classes().into_iter().flat_map(partitions);
         all.filter_map(move |partition| Some((partition, ring.set_of(partition, self.me)?)))
     }
@@ -52,8 +55,16 @@ impl RebalancingView<'_> {
         needed: usize,
         is_source: impl Fn(NodeId) -> bool,
     ) -> PartitionPull {
-        let sources = set.primaries.iter().copied().filter(|node| *node != self.me && is_source(*node)).collect();
-        self.preferring_intact(set, PartitionPull { partition, sources, needed: needed.min(self.others_left(set)) })
+        let sources = set
+            .primaries
+            .iter()
+            .copied()
+            .filter(|node| *node != self.me && is_source(*node))
+            .collect();
+        self.preferring_intact(
+            set,
+            PartitionPull { partition, sources, needed: needed.min(self.others_left(set)) },
+        )
     }
 
     /// Returns the number of other holders that were not given up as lost.
@@ -74,14 +85,20 @@ impl RebalancingView<'_> {
     pub(super) fn has_met_owners(&self, partition: Partition) -> bool {
         let Some(rings) = self.rings else { return false };
         let mut own_sets = rings.iter().filter_map(|ring| ring.set_of(partition, self.me));
-        !self.is_renewing && self.metadata.store_generation().is_some() && own_sets.all(|set| self.has_met_enough(set))
+        !self.is_renewing
+            && self.metadata.store_generation().is_some()
+            && own_sets.all(|set| self.has_met_enough(set))
     }
 
     /// Returns whether this store has exchanged views with N - W + 1 other holders. One of them then knows of
     /// each holder that was replaced, and of each that an earlier ack names. With W = 1 there are only N - 1
     /// others, and all are needed.
     pub(super) fn has_met_enough(&self, set: ReplicaSet<'_>) -> bool {
-        let met = set.primaries.iter().filter(|node| **node != self.me && self.metadata.has_met(**node)).count();
+        let met = set
+            .primaries
+            .iter()
+            .filter(|node| **node != self.me && self.metadata.has_met(**node))
+            .count();
         met >= set.numbers.pulls_of_others().min(self.others_left(set))
     }
 
@@ -95,8 +112,9 @@ impl RebalancingView<'_> {
     pub(super) fn is_short_of_holders(&self, partition: Partition, holder: NodeId) -> bool {
         let Some(rings) = self.rings else { return false };
         rings.iter().any(|ring| {
-            let set =
-                ring.set_of(partition, holder).unwrap_or_else(|| ring.own_set(partition, rings.region_of(holder)));
+            let set = ring
+                .set_of(partition, holder)
+                .unwrap_or_else(|| ring.own_set(partition, rings.region_of(holder)));
             ring.is_short(partition, set, |node| self.is_complete(node))
         })
     }

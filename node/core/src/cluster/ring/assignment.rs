@@ -116,7 +116,8 @@ impl<'a> Assignment<'a> {
             self.steps(stop, |next, more| search.reach(self.index(next), next, stop, cost + more));
         }
         let with_capacity = (0..self.loads.len()).filter(|&node| self.loads[node] < limits[node]);
-        let reached = with_capacity.filter_map(|node| Some((search.costs[self.index(Stop::Node(node))]?, node)));
+        let reached = with_capacity
+            .filter_map(|node| Some((search.costs[self.index(Stop::Node(node))]?, node)));
         let (_, end) = reached.min()?;
         Some(search.path(Stop::Node(end), |stop| self.index(stop)))
     }
@@ -125,8 +126,13 @@ impl<'a> Assignment<'a> {
     fn steps(&self, from: Stop, mut go: impl FnMut(Stop, i64)) {
         match from {
             Stop::Node(node) => {
-                for partition in (0..self.partitions_count).filter(|&partition| self.owned[partition][node]) {
-                    go(Stop::Zone(partition, self.holders[node].zone), -self.scores[node][partition].0);
+                for partition in
+                    (0..self.partitions_count).filter(|&partition| self.owned[partition][node])
+                {
+                    go(
+                        Stop::Zone(partition, self.holders[node].zone),
+                        -self.scores[node][partition].0,
+                    );
                 }
             }
             Stop::Zone(partition, zone) => {
@@ -161,11 +167,17 @@ impl<'a> Assignment<'a> {
                     self.owned[partition][node] = true;
                     self.loads[node] += 1;
                 }
-                (Stop::Zone(partition, zone), Stop::Partition(_)) => self.zone_counts[partition][zone] -= 1,
-                (Stop::Partition(_), Stop::Zone(partition, zone)) => self.zone_counts[partition][zone] += 1,
+                (Stop::Zone(partition, zone), Stop::Partition(_)) => {
+                    self.zone_counts[partition][zone] -= 1
+                }
+                (Stop::Partition(_), Stop::Zone(partition, zone)) => {
+                    self.zone_counts[partition][zone] += 1
+                }
                 (Stop::Node(_) | Stop::Partition(_), Stop::Node(_) | Stop::Partition(_))
                 | (Stop::Zone(..), Stop::Zone(..)) => {
-                    unreachable!("`steps` leads from nodes and partitions to zones, and from zones back")
+                    unreachable!(
+                        "`steps` leads from nodes and partitions to zones, and from zones back"
+                    )
                 }
             }
         }
@@ -177,7 +189,9 @@ impl<'a> Assignment<'a> {
         match stop {
             Stop::Node(node) => node,
             Stop::Partition(partition) => nodes + partition,
-            Stop::Zone(partition, zone) => nodes + self.partitions_count + partition * self.zones_count + zone,
+            Stop::Zone(partition, zone) => {
+                nodes + self.partitions_count + partition * self.zones_count + zone
+            }
         }
     }
 }
@@ -250,10 +264,17 @@ mod tests {
     /// Returns all pairs of owners that the zone cap allows, among four nodes.
     fn choices(holders: &[ShareHolder], zone_cap: usize) -> Vec<Vec<usize>> {
         let pairs = (0..4).flat_map(|a| (a + 1..4).map(move |b| vec![a, b]));
-        pairs.filter(|pair| zone_cap > 1 || holders[pair[0]].zone != holders[pair[1]].zone).collect()
+        pairs
+            .filter(|pair| zone_cap > 1 || holders[pair[0]].zone != holders[pair[1]].zone)
+            .collect()
     }
 
-    fn least_cost(choices: &[Vec<usize>], scores: &[Vec<Score>], caps: &[usize], partition: usize) -> Option<i64> {
+    fn least_cost(
+        choices: &[Vec<usize>],
+        scores: &[Vec<Score>],
+        caps: &[usize],
+        partition: usize,
+    ) -> Option<i64> {
         if partition == PARTITIONS {
             return Some(0);
         }
@@ -280,12 +301,15 @@ mod tests {
             let zone_cap = 1 + (rng.next_u64() % 2) as usize;
             let shares = RingShares { zone_cap, floors: vec![0; 4], caps, unusable: Vec::new() };
             let mut score = || Score((rng.next_u64() >> 20).cast_signed());
-            let scores: Vec<Vec<Score>> = (0..4).map(|_| (0..PARTITIONS).map(|_| score()).collect()).collect();
+            let scores: Vec<Vec<Score>> =
+                (0..4).map(|_| (0..PARTITIONS).map(|_| score()).collect()).collect();
             let assignment = Assignment::of(&holders, &shares, &scores, REPLICAS, PARTITIONS);
-            let owned =
-                (0..PARTITIONS).flat_map(|index| assignment.owners(index).into_iter().map(move |node| (node, index)));
+            let owned = (0..PARTITIONS).flat_map(|index| {
+                assignment.owners(index).into_iter().map(move |node| (node, index))
+            });
             let cost: i64 = owned.map(|(node, partition)| scores[node][partition].0).sum();
-            let is_within = assignment.loads.iter().zip(&shares.caps).all(|(load, cap)| load <= cap);
+            let is_within =
+                assignment.loads.iter().zip(&shares.caps).all(|(load, cap)| load <= cap);
             let least = least_cost(&choices(&holders, zone_cap), &scores, &shares.caps, 0);
             assert_eq!(is_within.then_some(cost), least, "{scores:?} {shares:?}");
             feasible += usize::from(is_within);
@@ -297,7 +321,8 @@ mod tests {
     #[test]
     fn a_node_below_its_floor_takes_the_cheapest_partition() {
         let holders = [ShareHolder { zone: 0, weight: 1 }; 2];
-        let shares = RingShares { zone_cap: 1, floors: vec![1, 1], caps: vec![3, 3], unusable: Vec::new() };
+        let shares =
+            RingShares { zone_cap: 1, floors: vec![1, 1], caps: vec![3, 3], unusable: Vec::new() };
         let scores = [[1, 5, 1], [4, 6, 3]].map(|row| row.map(Score).to_vec());
         let assignment = Assignment::of(&holders, &shares, &scores, 1, 3);
         assert_eq!([0, 1, 2].map(|partition| assignment.owners(partition)[0]), [0, 1, 0]);
@@ -306,7 +331,12 @@ mod tests {
     #[test]
     fn replicas_that_fit_under_no_cap_go_above_one() {
         let holders = [0, 0, 1].map(|zone| ShareHolder { zone, weight: 1 });
-        let shares = RingShares { zone_cap: 1, floors: vec![0; 3], caps: vec![1, 1, 1], unusable: Vec::new() };
+        let shares = RingShares {
+            zone_cap: 1,
+            floors: vec![0; 3],
+            caps: vec![1, 1, 1],
+            unusable: Vec::new(),
+        };
         let scores = [1, 2, 3].map(|score| vec![Score(score); 2]);
         let assignment = Assignment::of(&holders, &shares, &scores, 2, 2);
         assert_eq!(assignment.loads, [1, 1, 2]);

@@ -90,13 +90,17 @@ mod tests {
 
     #[test]
     fn the_numbers_during_rebalancing_make_quorums_meet() {
-        for (n, r, w) in (1..=7u8).flat_map(|n| (0..=n).flat_map(move |r| (0..=n).map(move |w| (n, r, w)))) {
+        for (n, r, w) in
+            (1..=7u8).flat_map(|n| (0..=n).flat_map(move |r| (0..=n).map(move |w| (n, r, w))))
+        {
             let x = Numbers::of(ReplicationClass::new(n, r, w), 9);
             let n = usize::from(x.n);
             let r = usize::from(x.r);
             let w = usize::from(x.w);
             assert!(x.pulls() + w > n, "a pull meets every write");
-            assert!(x.fences() + r > n && x.fences() + w > n && 2 * x.fences() > n && x.fences() >= w);
+            assert!(
+                x.fences() + r > n && x.fences() + w > n && 2 * x.fences() > n && x.fences() >= w
+            );
             assert!(x.syncs() + r > n && x.syncs() >= w);
             assert!(x.pulls() <= n && x.fences() <= n && x.syncs() <= n);
         }

@@ -48,18 +48,25 @@ impl Placement {
         let nodes = intent.holders();
         let zones: BTreeSet<&str> = nodes.iter().map(|(_, role)| role.zone.as_str()).collect();
         let zone_index = |zone: &str| zones.iter().take_while(|&&z| z < zone).count();
-        let holders: Vec<ShareHolder> =
-            nodes.iter().map(|(_, role)| ShareHolder { zone: zone_index(&role.zone), weight: role.weight }).collect();
+        let holders: Vec<ShareHolder> = nodes
+            .iter()
+            .map(|(_, role)| ShareHolder { zone: zone_index(&role.zone), weight: role.weight })
+            .collect();
         let replicas = usize::from(class.n).min(nodes.len());
         let shares = RingShares::of(&holders, zones.len(), replicas, usize::from(partitions_count));
         let ids: Vec<NodeId> = nodes.iter().map(|&(node, _)| node).collect();
-        let scores: Vec<Vec<Score>> =
-            nodes.iter().map(|(node, role)| Score::of_node(*node, role.weight, partitions_count)).collect();
+        let scores: Vec<Vec<Score>> = nodes
+            .iter()
+            .map(|(node, role)| Score::of_node(*node, role.weight, partitions_count))
+            .collect();
         let partitions = usize::from(partitions_count);
         let assignment = Assignment::of(&holders, &shares, &scores, replicas, partitions);
         let lists = (0..partitions).map(|index| list(&ids, &holders, &assignment, index));
         let reported = ids.iter().zip(&shares.unusable).filter(|(_, slots)| **slots > 0);
-        Self { lists: lists.collect(), unusable: reported.map(|(&node, &slots)| (node, slots)).collect() }
+        Self {
+            lists: lists.collect(),
+            unusable: reported.map(|(&node, &slots)| (node, slots)).collect(),
+        }
     }
 
     /// Appends the placement on other nodes to each list.
@@ -93,9 +100,15 @@ impl Placement {
 }
 
 /// Returns the owners of a partition, and all other nodes as its fallbacks.
-fn list(ids: &[NodeId], holders: &[ShareHolder], assignment: &Assignment<'_>, partition: usize) -> PreferenceList {
+fn list(
+    ids: &[NodeId],
+    holders: &[ShareHolder],
+    assignment: &Assignment<'_>,
+    partition: usize,
+) -> PreferenceList {
     let owners = assignment.owners(partition);
-    let has_primary = |node: usize| owners.iter().any(|&owner| holders[owner].zone == holders[node].zone);
+    let has_primary =
+        |node: usize| owners.iter().any(|&owner| holders[owner].zone == holders[node].zone);
     let mut others = assignment.ranked(partition);
     others.retain(|node| !owners.contains(node));
     others.sort_by_key(|&node| has_primary(node));
@@ -121,8 +134,12 @@ mod tests {
 
     /// Like `intent`, with different ids for each series.
     fn named(series: u64, nodes: &[(usize, u32)]) -> Intent {
-        let role = |&(zone, weight): &(usize, u32)| NodeRole { weight, ..NodeRole::active(format!("z{zone}")) };
-        let id = |i: usize| NodeId((series * 1_000 + i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let role = |&(zone, weight): &(usize, u32)| NodeRole {
+            weight,
+            ..NodeRole::active(format!("z{zone}"))
+        };
+        let id =
+            |i: usize| NodeId((series * 1_000 + i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         Intent::of(nodes.iter().enumerate().map(|(i, node)| (id(i), role(node))).collect())
     }
 
@@ -145,7 +162,11 @@ mod tests {
     fn random_nodes(rng: &mut ChaCha8Rng, is_uneven: bool) -> Vec<(usize, u32)> {
         let count = 1 + random(rng, 30);
         let zones = 1 + random(rng, 5);
-        (0..count).map(|_| (random(rng, zones), if is_uneven { 50 + random(rng, 151) as u32 } else { 100 })).collect()
+        (0..count)
+            .map(|_| {
+                (random(rng, zones), if is_uneven { 50 + random(rng, 151) as u32 } else { 100 })
+            })
+            .collect()
     }
 
     /// Returns the ids and the shares of all nodes, in id order.
@@ -157,7 +178,10 @@ mod tests {
         };
         let holders: Vec<ShareHolder> = intent.nodes.values().map(holder).collect();
         let replicas = usize::from(n).min(holders.len());
-        (intent.nodes.keys().copied().collect(), RingShares::of(&holders, zones.len(), replicas, usize::from(Q)))
+        (
+            intent.nodes.keys().copied().collect(),
+            RingShares::of(&holders, zones.len(), replicas, usize::from(Q)),
+        )
     }
 
     #[test]
@@ -171,8 +195,12 @@ mod tests {
 
             for list in placement.preferences() {
                 assert_eq!(list.primaries.len(), usize::from(n).min(ids.len()));
-                let all: BTreeSet<NodeId> = list.primaries.iter().chain(&list.fallbacks).copied().collect();
-                assert_eq!((all.len(), list.primaries.len() + list.fallbacks.len()), (ids.len(), ids.len()));
+                let all: BTreeSet<NodeId> =
+                    list.primaries.iter().chain(&list.fallbacks).copied().collect();
+                assert_eq!(
+                    (all.len(), list.primaries.len() + list.fallbacks.len()),
+                    (ids.len(), ids.len())
+                );
                 let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
                 for node in &list.primaries {
                     *zones.entry(&intent.nodes[node].zone).or_default() += 1;
@@ -182,10 +210,16 @@ mod tests {
 
             let loads = loads(&placement);
             for (node, cap) in ids.iter().zip(&shares.caps) {
-                assert!(loads.get(node).is_none_or(|load| load <= cap), "{intent:?} {n}: {node} over {cap}");
+                assert!(
+                    loads.get(node).is_none_or(|load| load <= cap),
+                    "{intent:?} {n}: {node} over {cap}"
+                );
             }
             for (node, floor) in ids.iter().zip(&shares.floors) {
-                assert!(loads.get(node).unwrap_or(&0) >= floor, "{intent:?} {n}: {node} under {floor}");
+                assert!(
+                    loads.get(node).unwrap_or(&0) >= floor,
+                    "{intent:?} {n}: {node} under {floor}"
+                );
             }
         }
     }
@@ -193,7 +227,9 @@ mod tests {
     /// Counts the replicas that are on other nodes in `after` than in `before`.
     fn moved(before: &Placement, after: &Placement) -> usize {
         let pairs = before.preferences().iter().zip(after.preferences());
-        pairs.map(|(old, new)| new.primaries.iter().filter(|node| !old.is_primary(**node)).count()).sum()
+        pairs
+            .map(|(old, new)| new.primaries.iter().filter(|node| !old.is_primary(**node)).count())
+            .sum()
     }
 
     /// Returns the replicas moved when the last node joins or leaves, in tenths of the necessary minimum: the
@@ -205,7 +241,8 @@ mod tests {
         let after = compute(&large, 3);
         let (ids, shares) = shares(&large, 3);
         let newcomer = ids.iter().position(|node| !small.nodes.contains_key(node)).unwrap();
-        let minimum = loads(&after)[&ids[newcomer]].max((shares.floors[newcomer] + shares.caps[newcomer]).div_ceil(2));
+        let minimum = loads(&after)[&ids[newcomer]]
+            .max((shares.floors[newcomer] + shares.caps[newcomer]).div_ceil(2));
         (moved(&before, &after).max(moved(&after, &before)) * 10).div_ceil(minimum)
     }
 
@@ -219,8 +256,13 @@ mod tests {
                 let equal: Vec<_> = (0..count).map(|i| (i % zones, 100)).collect();
                 let tenths = tenths_moved(series, &equal);
                 all.push(tenths);
-                assert!(tenths <= 22, "{tenths} tenths: {count} equal nodes, {zones} zones, series {series}");
-                let unequal: Vec<_> = (0..count).map(|i| (i % zones, 100 + 100 * random(&mut rng, 2) as u32)).collect();
+                assert!(
+                    tenths <= 22,
+                    "{tenths} tenths: {count} equal nodes, {zones} zones, series {series}"
+                );
+                let unequal: Vec<_> = (0..count)
+                    .map(|i| (i % zones, 100 + 100 * random(&mut rng, 2) as u32))
+                    .collect();
                 let tenths = tenths_moved(series, &unequal);
                 all.push(tenths);
                 assert!(tenths <= 22, "{tenths} tenths: {unequal:?}, series {series}");
@@ -234,7 +276,10 @@ mod tests {
         for zones in 1..=3 {
             let nodes: Vec<_> = (0..30).map(|i| (i % zones, 100)).collect();
             let loads = loads(&compute(&intent(&nodes), 3));
-            assert!(loads.len() == 30 && loads.values().all(|load| (25..=27).contains(load)), "{loads:?}");
+            assert!(
+                loads.len() == 30 && loads.values().all(|load| (25..=27).contains(load)),
+                "{loads:?}"
+            );
         }
     }
 
@@ -265,14 +310,27 @@ mod tests {
         let big = *intent.nodes.iter().find(|(_, role)| role.weight == 400).unwrap().0;
         // By weight the node would hold 768 x 4/7 = 438 replicas, but there are only 256 partitions.
         assert_eq!(compute(&intent, 3).unusable(), &BTreeMap::from([(big, 182)]));
-        assert_eq!(compute(&self::intent(&[(0, 1), (1, 1), (2, 1)]), 3).unusable(), &BTreeMap::new());
+        assert_eq!(
+            compute(&self::intent(&[(0, 1), (1, 1), (2, 1)]), 3).unusable(),
+            &BTreeMap::new()
+        );
     }
 
     #[test]
     fn fewer_nodes_than_replicas_hold_everything() {
         let placement = compute(&intent(&[(0, 100), (1, 100)]), 3);
-        assert!(placement.preferences().iter().all(|list| list.primaries.len() == 2 && list.fallbacks.is_empty()));
-        assert!(compute(&Intent::default(), 3).preferences().iter().all(|list| list.primaries.is_empty()));
+        assert!(
+            placement
+                .preferences()
+                .iter()
+                .all(|list| list.primaries.len() == 2 && list.fallbacks.is_empty())
+        );
+        assert!(
+            compute(&Intent::default(), 3)
+                .preferences()
+                .iter()
+                .all(|list| list.primaries.is_empty())
+        );
     }
 
     #[test]

@@ -43,7 +43,8 @@ impl Evidence {
     /// Returns whether `needed` of these nodes satisfy `has`, or all of them that are not gone.
     fn suffices(&self, nodes: &[NodeId], needed: usize, has: impl Fn(&NodeId) -> bool) -> bool {
         let there = nodes.iter().filter(|node| !self.gone.contains(node));
-        let (there, having) = there.fold((0, 0), |(there, having), node| (there + 1, having + usize::from(has(node))));
+        let (there, having) = there
+            .fold((0, 0), |(there, having), node| (there + 1, having + usize::from(has(node))));
         having >= needed.min(there)
     }
 }
@@ -57,14 +58,23 @@ impl<'a> RebalancingStep<'a> {
         let old = self.from.own_set(partition, new.region);
         if self.changes_area(partition) {
             // A coordinator can have another own set now, and `global` another majority.
-            let rule = if old.region == new.region { Rule::StayingRegionsPull } else { Rule::PullsFromAllRegions };
+            let rule = if old.region == new.region {
+                Rule::StayingRegionsPull
+            } else {
+                Rule::PullsFromAllRegions
+            };
             return if rule.is_broken() { vec![old] } else { self.from.sets(partition).collect() };
         }
 
         let stays = |node: &NodeId| {
-            old.primaries.contains(node) && self.from.layout().stores().get(node) == self.to.layout().stores().get(node)
+            old.primaries.contains(node)
+                && self.from.layout().stores().get(node) == self.to.layout().stores().get(node)
         };
-        if old.numbers == new.numbers && new.primaries.iter().all(stays) { Vec::new() } else { vec![old] }
+        if old.numbers == new.numbers && new.primaries.iter().all(stays) {
+            Vec::new()
+        } else {
+            vec![old]
+        }
     }
 
     /// Returns whether the sets have other regions, or another order. The name of a single set does not matter.
@@ -86,16 +96,21 @@ impl<'a> RebalancingStep<'a> {
     }
 
     /// Returns whether the older layout can be retired, given the replication classes of all keyspaces.
-    pub fn is_over(&self, classes: impl IntoIterator<Item = ReplicationClass>, evidence: &Evidence) -> bool {
+    pub fn is_over(
+        &self,
+        classes: impl IntoIterator<Item = ReplicationClass>,
+        evidence: &Evidence,
+    ) -> bool {
         let layout = self.from.layout();
         // If two nodes are given weight 0 at the same time, the target can be empty. Then the older layout
         // stays.
         !self.to.layout().members().is_empty()
-            && evidence.suffices(layout.members(), layout.majority(), |node| evidence.fenced.contains(node))
-            && classes
-                .into_iter()
-                .flat_map(partitions)
-                .all(|partition| self.to.sets(partition).all(|new| self.is_done(partition, new, evidence)))
+            && evidence.suffices(layout.members(), layout.majority(), |node| {
+                evidence.fenced.contains(node)
+            })
+            && classes.into_iter().flat_map(partitions).all(|partition| {
+                self.to.sets(partition).all(|new| self.is_done(partition, new, evidence))
+            })
     }
 
     fn is_done(&self, partition: Partition, new: ReplicaSet<'_>, evidence: &Evidence) -> bool {
@@ -106,7 +121,9 @@ impl<'a> RebalancingStep<'a> {
         }
 
         let is_fenced = |old: &ReplicaSet<'_>| {
-            evidence.suffices(old.primaries, old.numbers.fences(), |node| evidence.fenced.contains(node))
+            evidence.suffices(old.primaries, old.numbers.fences(), |node| {
+                evidence.fenced.contains(node)
+            })
         };
         let old = self.from.own_set(partition, new.region);
         let sources = self.sources(partition, new);
@@ -120,9 +137,12 @@ impl<'a> RebalancingStep<'a> {
         let has_received = |node: &NodeId| holders.contains(node) || is_synced(node);
         // This rule would hide most histories in which S is too small.
         let skips_receivers = Rule::EveryReceiver.is_broken() || Rule::Syncs.is_broken();
-        let skips_syncs = Rule::AllRegionsSync.is_broken() && self.changes_area(partition) && old.region == new.region;
+        let skips_syncs = Rule::AllRegionsSync.is_broken()
+            && self.changes_area(partition)
+            && old.region == new.region;
         sources.iter().all(is_fenced)
-            && (skips_receivers || evidence.suffices(new.primaries, new.primaries.len(), has_received))
+            && (skips_receivers
+                || evidence.suffices(new.primaries, new.primaries.len(), has_received))
             && (skips_syncs || evidence.suffices(new.primaries, new.numbers.syncs(), is_synced))
     }
 }
@@ -136,7 +156,11 @@ impl Ring {
         set: ReplicaSet<'_>,
         is_complete: impl Fn(NodeId) -> bool,
     ) -> bool {
-        let needed = if self.sets(partition).len() > 1 { set.numbers.pulls() } else { set.numbers.pulls_of_others() };
+        let needed = if self.sets(partition).len() > 1 {
+            set.numbers.pulls()
+        } else {
+            set.numbers.pulls_of_others()
+        };
         set.primaries.iter().filter(|node| is_complete(**node)).count() < needed
     }
 
@@ -148,7 +172,8 @@ impl Ring {
         node: NodeId,
         is_short: bool,
     ) -> Vec<(ReplicaSet<'_>, usize)> {
-        let (mut own, mut far): (Vec<_>, Vec<_>) = self.sets(partition).partition(|set| set.primaries.contains(&node));
+        let (mut own, mut far): (Vec<_>, Vec<_>) =
+            self.sets(partition).partition(|set| set.primaries.contains(&node));
         let needs_own = if is_short { Rule::RefillsWithRemains } else { Rule::CatchesUpInRegion };
         if needs_own.is_broken() && !far.is_empty() {
             own.clear();
@@ -179,7 +204,10 @@ mod tests {
             true => StoreMark { generation: 1, incarnation: Actor(n + 100) },
             false => StoreMark::first(Actor(n)),
         };
-        Ring::new(Layout::new(Intent::of(nodes), (1..=count).map(|n| (NodeId(n), store(n))).collect()))
+        Ring::new(Layout::new(
+            Intent::of(nodes),
+            (1..=count).map(|n| (NodeId(n), store(n))).collect(),
+        ))
     }
 
     fn is_over(step: RebalancingStep<'_>, fenced: &[u64], synced: &[u64]) -> bool {
@@ -216,7 +244,10 @@ mod tests {
         let step = RebalancingStep { from: &three, to: &four };
         assert!(!is_over(step, &[1], &[1, 2, 3, 4]));
         assert!(is_over(step, &[1, 2], &[1, 2, 3, 4]));
-        assert!(is_over(step, &[1, 3], &[1, 2, 4]), "a holder that receives nothing may be missing");
+        assert!(
+            is_over(step, &[1, 3], &[1, 2, 4]),
+            "a holder that receives nothing may be missing"
+        );
         assert!(!is_over(step, &[1, 2, 3], &[1, 2, 3]), "a receiver may not");
         assert!(!is_over(step, &[1, 2, 3], &[1, 4]));
         assert!(!is_over(step, &[4, 1], &[1, 2, 3, 4]), "the fence of a new holder does not count");
@@ -227,8 +258,9 @@ mod tests {
         let before = ring(3, None);
         let after = ring(3, Some(2));
         let step = RebalancingStep { from: &before, to: &after };
-        let holders: BTreeSet<u64> =
-            (1..=3).filter(|n| step.incoming(CLASS, NodeId(*n)).count() == usize::from(PARTITIONS_COUNT)).collect();
+        let holders: BTreeSet<u64> = (1..=3)
+            .filter(|n| step.incoming(CLASS, NodeId(*n)).count() == usize::from(PARTITIONS_COUNT))
+            .collect();
         assert_eq!(holders, BTreeSet::from([1, 2, 3]));
         assert!(!step.is_over([], &evidence(&[], &[1, 2, 3], &[])));
         assert!(step.is_over([], &evidence(&[1, 2], &[], &[])));
@@ -250,11 +282,17 @@ mod tests {
         let role = |n| (NodeId(n), NodeRole { region: region(n).into(), ..NodeRole::active("z") });
         let mut intent = Intent::of((1..=count).map(role).collect());
         intent.areas.insert(0, AreaRecord::first(area.iter().copied().map(String::from).collect()));
-        Ring::new(Layout::new(intent, (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor(n)))).collect()))
+        Ring::new(Layout::new(
+            intent,
+            (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor(n)))).collect(),
+        ))
     }
 
     fn source_regions(step: RebalancingStep<'_>, node: u64) -> BTreeSet<&str> {
-        step.incoming(CLASS, NodeId(node)).flat_map(|(_, sets)| sets).map(|set| set.region).collect()
+        step.incoming(CLASS, NodeId(node))
+            .flat_map(|(_, sets)| sets)
+            .map(|set| set.region)
+            .collect()
     }
 
     #[test]
@@ -286,7 +324,11 @@ mod tests {
 
     #[test]
     fn naming_the_region_moves_nothing() {
-        assert!(is_over(RebalancingStep { from: &ring(3, None), to: &regional(3, &["eu"]) }, &[1, 2], &[]));
+        assert!(is_over(
+            RebalancingStep { from: &ring(3, None), to: &regional(3, &["eu"]) },
+            &[1, 2],
+            &[]
+        ));
     }
 
     #[test]
@@ -299,10 +341,14 @@ mod tests {
             (vec![7], vec![("ap", 0), ("eu", 2), ("us", 2)]),
         ] {
             let node = NodeId(lost[0]);
-            let is_short =
-                ring.is_short(partition, ring.set_of(partition, node).unwrap(), |one| !lost.contains(&one.0));
+            let is_short = ring.is_short(partition, ring.set_of(partition, node).unwrap(), |one| {
+                !lost.contains(&one.0)
+            });
             let sources = ring.recovery_sources(partition, node, is_short);
-            assert_eq!(sources.iter().map(|(set, needed)| (set.region, *needed)).collect::<Vec<_>>(), expected);
+            assert_eq!(
+                sources.iter().map(|(set, needed)| (set.region, *needed)).collect::<Vec<_>>(),
+                expected
+            );
         }
     }
 }

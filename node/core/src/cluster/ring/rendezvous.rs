@@ -102,7 +102,8 @@ mod tests {
     fn a_node_has_one_score_in_each_equal_part() {
         // u = 2^-x with x = 2^score, without the 2^40 of the fixed point.
         let part = |score: &Score| {
-            let draw = (score.0 as f64 / (1u64 << FRACTION_BITS) as f64 - f64::from(FRACTION_BITS)).exp2();
+            let draw =
+                (score.0 as f64 / (1u64 << FRACTION_BITS) as f64 - f64::from(FRACTION_BITS)).exp2();
             ((-draw).exp2() * 256.0) as usize
         };
         let scores = Score::of_node(NodeId(5), 1, 256);

@@ -61,10 +61,15 @@ impl AreaRing {
             let members = self.regions.iter().map(|(_, members)| members);
             if spans {
                 let nodes = members.flat_map(|members| &members.nodes);
-                let zoned = nodes.map(|(&node, role)| (node, NodeRole { zone: role.region.clone(), ..role.clone() }));
+                let zoned = nodes.map(|(&node, role)| {
+                    (node, NodeRole { zone: role.region.clone(), ..role.clone() })
+                });
                 place(&Intent::of(zoned.collect()))
             } else {
-                members.map(place).reduce(Placement::followed_by).expect("there is at least one region")
+                members
+                    .map(place)
+                    .reduce(Placement::followed_by)
+                    .expect("there is at least one region")
             }
         })
     }
@@ -79,17 +84,22 @@ impl AreaRing {
         let list = self.placement(class).preference(index);
         let (mut primaries, mut fallbacks) =
             list.map(|list| (&list.primaries[..], &list.fallbacks[..])).unwrap_or_default();
-        self.regions.chunks(if class.is_spread { self.regions.len() } else { 1 }).map(move |regions| {
-            let members_count: usize = regions.iter().map(|(_, members)| members.nodes.len()).sum();
-            let numbers = Numbers::of(class, members_count);
-            let owners_count = usize::from(numbers.n);
-            ReplicaSet {
-                region: &regions[0].0,
-                primaries: primaries.split_off(..owners_count).unwrap_or_default(),
-                fallbacks: fallbacks.split_off(..members_count - owners_count).unwrap_or_default(),
-                numbers,
-            }
-        })
+        self.regions.chunks(if class.is_spread { self.regions.len() } else { 1 }).map(
+            move |regions| {
+                let members_count: usize =
+                    regions.iter().map(|(_, members)| members.nodes.len()).sum();
+                let numbers = Numbers::of(class, members_count);
+                let owners_count = usize::from(numbers.n);
+                ReplicaSet {
+                    region: &regions[0].0,
+                    primaries: primaries.split_off(..owners_count).unwrap_or_default(),
+                    fallbacks: fallbacks
+                        .split_off(..members_count - owners_count)
+                        .unwrap_or_default(),
+                    numbers,
+                }
+            },
+        )
     }
 }
 
@@ -108,9 +118,14 @@ mod tests {
     /// Creates a layout with two nodes in ap, four in us, and the others in eu.
     fn layout(nodes_count: u64, generation: u64, regions: &[&str]) -> Layout {
         let region = |node: u64| ["ap", "us", "us"].get(node as usize / 2).copied().unwrap_or("eu");
-        let role = |node| (NodeId(node), NodeRole { region: region(node).into(), ..NodeRole::active("z") });
+        let role = |node| {
+            (NodeId(node), NodeRole { region: region(node).into(), ..NodeRole::active("z") })
+        };
         let mut intent = Intent::first((0..nodes_count).map(role).collect());
-        intent.areas.insert(1, AreaRecord { generation, revision: 0, area: Area::new("a", regions.iter().copied()) });
+        intent.areas.insert(
+            1,
+            AreaRecord { generation, revision: 0, area: Area::new("a", regions.iter().copied()) },
+        );
         Layout::new(intent, BTreeMap::new())
     }
 
@@ -119,8 +134,10 @@ mod tests {
         let ring = Ring::new(layout(10, 1, &["us", "empty", "ap", "eu"]));
         let grown = Ring::new(layout(11, 1, &["us", "empty", "ap", "eu"]));
         for partition in partitions(CLASS) {
-            let sizes: Vec<_> =
-                ring.sets(partition).map(|set| (set.region, set.primaries.len(), set.fallbacks.len())).collect();
+            let sizes: Vec<_> = ring
+                .sets(partition)
+                .map(|set| (set.region, set.primaries.len(), set.fallbacks.len()))
+                .collect();
             assert_eq!(sizes, [("us", 3, 1), ("ap", 2, 0), ("eu", 3, 1)]);
             for set in ring.sets(partition) {
                 assert!(
@@ -139,7 +156,8 @@ mod tests {
         let ring = Ring::new(layout(10, 1, &["eu", "us", "ap"]));
         for partition in partitions(ReplicationClass { is_spread: true, ..CLASS }) {
             let set = ring.own_set(partition, "ap");
-            let regions: BTreeSet<_> = set.primaries.iter().map(|node| ring.layout().region_of(*node)).collect();
+            let regions: BTreeSet<_> =
+                set.primaries.iter().map(|node| ring.layout().region_of(*node)).collect();
             assert_eq!((ring.sets(partition).len(), set.primaries.len(), regions.len()), (1, 3, 3));
         }
     }
@@ -148,7 +166,9 @@ mod tests {
     fn a_new_area_has_no_owners_in_the_regions_that_its_number_had_before() {
         let rings = Rings::new(&[layout(10, 2, &["eu"]), layout(10, 1, &["us"])], None).unwrap();
         assert!(
-            partitions(CLASS).flat_map(|partition| rings.owners(partition)).all(|node| rings.region_of(node) == "eu")
+            partitions(CLASS)
+                .flat_map(|partition| rings.owners(partition))
+                .all(|node| rings.region_of(node) == "eu")
         );
     }
 }

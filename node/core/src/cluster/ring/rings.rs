@@ -19,7 +19,8 @@ impl Rings {
     /// `known` has already computed are reused.
     #[must_use]
     pub fn new(layouts: &[Layout], known: Option<&Self>) -> Option<Self> {
-        let known = |layout: &Layout| known?.iter().find(|ring| ring.layout().id() == layout.id()).cloned();
+        let known =
+            |layout: &Layout| known?.iter().find(|ring| ring.layout().id() == layout.id()).cloned();
         let ring = |layout: &Layout| known(layout).unwrap_or_else(|| Ring::new(layout.clone()));
         let mut rings: Vec<Ring> = layouts.iter().map(ring).collect();
         let (target, older) = rings.split_first_mut()?;
@@ -71,7 +72,9 @@ impl Rings {
     pub fn each_owner(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
         self.rings.iter().enumerate().flat_map(move |(at, ring)| {
             let is_new = move |node: &&NodeId| {
-                !self.rings[..at].iter().any(|earlier| earlier.preference(partition).is_primary(**node))
+                !self.rings[..at]
+                    .iter()
+                    .any(|earlier| earlier.preference(partition).is_primary(**node))
             };
             ring.preference(partition).primaries.iter().filter(is_new).copied()
         })

@@ -31,10 +31,20 @@ pub(super) struct RingShares {
 
 impl RingShares {
     /// Computes the shares of `replicas` x `partitions` slots; `replicas` is at most the number of holders.
-    pub(super) fn of(holders: &[ShareHolder], zones_count: usize, replicas: usize, partitions: usize) -> Self {
+    pub(super) fn of(
+        holders: &[ShareHolder],
+        zones_count: usize,
+        replicas: usize,
+        partitions: usize,
+    ) -> Self {
         let zone_cap = zone_cap(holders, zones_count, replicas);
         let total = fixed(replicas * partitions);
-        let fair = fill(holders, &vec![fixed(zone_cap * partitions); zones_count], fixed(partitions), total);
+        let fair = fill(
+            holders,
+            &vec![fixed(zone_cap * partitions); zones_count],
+            fixed(partitions),
+            total,
+        );
         let weights: u128 = holders.iter().map(|h| u128::from(h.weight)).sum();
         let proportional = |h: &ShareHolder| total / weights * u128::from(h.weight);
         Self {
@@ -89,7 +99,9 @@ fn fill(holders: &[ShareHolder], zone_max: &[u128], node_max: u128, total: u128)
         let nodes = nodes.map(|(i, h)| (node_max / u128::from(h.weight), Some(Full::Node(i))));
 
         // All shares grow until the next node or zone is full, or until all slots are given out.
-        let (rise, full) = zones.chain(nodes).fold(overall, |least, next| if next.0 < least.0 { next } else { least });
+        let (rise, full) = zones
+            .chain(nodes)
+            .fold(overall, |least, next| if next.0 < least.0 { next } else { least });
         for (i, holder) in holders.iter().enumerate() {
             let stops = match full {
                 None => true,
@@ -171,6 +183,9 @@ mod tests {
 
     #[test]
     fn zones_with_too_few_nodes_raise_the_zone_cap() {
-        assert_eq!(RingShares::of(&holders(&[(0, 1), (1, 1), (2, 1), (2, 1), (2, 1)]), 3, 5, 8).zone_cap, 3);
+        assert_eq!(
+            RingShares::of(&holders(&[(0, 1), (1, 1), (2, 1), (2, 1), (2, 1)]), 3, 5, 8).zone_cap,
+            3
+        );
     }
 }

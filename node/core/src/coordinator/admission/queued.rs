@@ -32,8 +32,16 @@ pub(crate) struct PendingCall<T> {
 
 #[derive(Debug)]
 enum PendingStep {
-    Response { arrived: Instant, request_id: RequestId, response: Box<PeerResponse>, reservation: Reservation },
-    Wake { op: OpId, bytes: usize },
+    Response {
+        arrived: Instant,
+        request_id: RequestId,
+        response: Box<PeerResponse>,
+        reservation: Reservation,
+    },
+    Wake {
+        op: OpId,
+        bytes: usize,
+    },
     Start,
 }
 
@@ -68,7 +76,12 @@ impl<T> QueuedWork<T> {
 
 impl<T: Copy> Coordinator<T> {
     /// Does the waiting work of a tenant until the quantum ends.
-    pub(crate) fn resume(&mut self, cluster: ClusterView<'_>, tenant: Tenant, out: &mut Vec<Effect<T>>) {
+    pub(crate) fn resume(
+        &mut self,
+        cluster: ClusterView<'_>,
+        tenant: Tenant,
+        out: &mut Vec<Effect<T>>,
+    ) {
         while let Some(step) = self.queued.steps.pop(tenant, &mut self.quantum) {
             let known_count = out.len();
             match step {
@@ -89,7 +102,10 @@ impl<T: Copy> Coordinator<T> {
                     }
                 }
             }
-            if out[known_count..].iter().any(|effect| matches!(effect, Effect::Respond { result: Ok(_), .. })) {
+            if out[known_count..]
+                .iter()
+                .any(|effect| matches!(effect, Effect::Respond { result: Ok(_), .. }))
+            {
                 self.queued.steps.interpose(tenant, PendingStep::Start);
             }
         }
@@ -115,7 +131,11 @@ impl<T: Copy> Coordinator<T> {
     }
 
     pub(crate) fn queued_tenants(&self) -> impl Iterator<Item = Tenant> {
-        self.queued.calls.tenants().chain(self.queued.steps.tenants()).chain(self.queued.turns.tenants())
+        self.queued
+            .calls
+            .tenants()
+            .chain(self.queued.steps.tenants())
+            .chain(self.queued.turns.tenants())
     }
 
     pub(super) fn queue_call(&mut self, now: Instant, reply: ReplySlot<T>, call: Call) {
@@ -129,7 +149,8 @@ impl<T: Copy> Coordinator<T> {
     pub(crate) fn sweep_queued(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         let now = cluster.now.instant;
         if self.queued.sweep_at.is_some_and(|at| at <= now) {
-            for (_, expired) in self.queued.calls.extract_if(|pending| pending.call.deadline <= now) {
+            for (_, expired) in self.queued.calls.extract_if(|pending| pending.call.deadline <= now)
+            {
                 self.start_late(cluster, expired, out);
             }
             self.queued.sweep_at = (self.queued.calls.len() > 0).then(|| now + SWEEP_EVERY);
@@ -137,7 +158,13 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Wakes an operation that will work on `bytes`: now, or in a later quantum of its tenant.
-    pub(crate) fn wake_fairly(&mut self, cluster: ClusterView<'_>, op: OpId, bytes: usize, out: &mut Vec<Effect<T>>) {
+    pub(crate) fn wake_fairly(
+        &mut self,
+        cluster: ClusterView<'_>,
+        op: OpId,
+        bytes: usize,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let Some(entry) = self.ops.get(&op) else { return };
         let tenant = entry.reservation.account().tenant();
         if self.quantum.has_time() {
@@ -158,13 +185,18 @@ impl<T: Copy> Coordinator<T> {
         request_id: RequestId,
         response: PeerResponse,
     ) -> Option<PeerResponse> {
-        let Some(entry) = self.in_flight.get(&request_id).and_then(|sent| self.ops.get_mut(&sent.op)) else {
+        let Some(entry) =
+            self.in_flight.get(&request_id).and_then(|sent| self.ops.get_mut(&sent.op))
+        else {
             return Some(response);
         };
         let tenant = entry.reservation.account().tenant();
         let work_bytes = entry.op.work_bytes(&response);
         // The responses to a write must keep their order, and none of them is merged.
-        if self.quantum.has_time() || work_bytes <= CHEAP_BYTES || matches!(entry.op, Op::Write(_) | Op::Proposing(_)) {
+        if self.quantum.has_time()
+            || work_bytes <= CHEAP_BYTES
+            || matches!(entry.op, Op::Write(_) | Op::Proposing(_))
+        {
             self.quantum.spend(tenant, work_bytes);
             return Some(response);
         }
@@ -176,7 +208,12 @@ impl<T: Copy> Coordinator<T> {
         // This may exceed the share, because reads and scans have filled it with reserves for these very responses.
         let mut reservation = entry.reservation.account().reservation();
         reservation.set(bytes);
-        let step = PendingStep::Response { arrived: now, request_id, response: Box::new(response), reservation };
+        let step = PendingStep::Response {
+            arrived: now,
+            request_id,
+            response: Box::new(response),
+            reservation,
+        };
         self.queued.steps.push(tenant, step, &mut self.quantum);
         None
     }

@@ -99,15 +99,23 @@ impl Shedding {
         abandoned_count: impl FnOnce(Tenant) -> usize,
     ) -> Option<Permit> {
         let tenant = call.account.tenant();
-        let permit = Permit { tenant, class, arrived: now, deadline: call.deadline, is_counted: false };
+        let permit =
+            Permit { tenant, class, arrived: now, deadline: call.deadline, is_counted: false };
         let limiter = self.0.get_mut(&(tenant.credential, class));
-        let limiter = limiter.filter(|limiter| now < limiter.until && limiter.subjects.covers(tenant));
-        let Some(Limiter { state: LimiterState::Limiting { eighths, is_full, .. }, until, open, subjects }) = limiter
+        let limiter =
+            limiter.filter(|limiter| now < limiter.until && limiter.subjects.covers(tenant));
+        let Some(Limiter {
+            state: LimiterState::Limiting { eighths, is_full, .. },
+            until,
+            open,
+            subjects,
+        }) = limiter
         else {
             return Some(permit);
         };
 
-        let abandoned_count = if matches!(class, RequestClass::Page(_)) { abandoned_count(tenant) } else { 0 };
+        let abandoned_count =
+            if matches!(class, RequestClass::Page(_)) { abandoned_count(tenant) } else { 0 };
         let limit = *eighths / 8;
         let count = open.total() + abandoned_count;
         // Places are given out in runs. The items of an HTTP batch arrive singly, and every batch would lose some otherwise.
@@ -128,8 +136,8 @@ impl Shedding {
         let key = (permit.tenant.credential, permit.class);
         let waited = now.since(permit.arrived);
         // A replica can give a request up shortly before its coordinator would.
-        let is_timeout =
-            waited >= TIMEOUT_MIN && (matches!(end, PermitEnd::ClientGone) || permit.deadline <= now + waited / 8);
+        let is_timeout = waited >= TIMEOUT_MIN
+            && (matches!(end, PermitEnd::ClientGone) || permit.deadline <= now + waited / 8);
         if is_timeout && !self.0.contains_key(&key) {
             self.0.retain(|_, limiter| limiter.is_needed(now));
             let state = LimiterState::Observing { since: now, timeouts_count: 0 };
@@ -183,7 +191,11 @@ impl Limiter {
                 self.until = now + STATE_LASTS;
                 *timeouts_count = (*timeouts_count + 1).min(TIMEOUTS_COUNT_MAX);
                 if *timeouts_count == TIMEOUTS_COUNT_MAX && now.since(*since) >= OBSERVATION_MIN {
-                    self.state = LimiterState::Limiting { eighths: eighths_min, timeout: waited, is_full: false };
+                    self.state = LimiterState::Limiting {
+                        eighths: eighths_min,
+                        timeout: waited,
+                        is_full: false,
+                    };
                 }
             }
             LimiterState::Limiting { eighths, timeout, .. } if permit.is_counted => {
@@ -249,17 +261,25 @@ impl RequestClass {
     /// limits its own requests.
     pub(crate) fn of(request: &DataRequest, keyspaces: &KeyspacesById) -> Option<Self> {
         let read = |id: KeyspaceId, r| ConsistencyLevel::of_read(keyspaces.get(&id), r);
-        let write = |id: KeyspaceId, w, quorum| Self::Write(ConsistencyLevel::of_write(keyspaces.get(&id), w, quorum));
+        let write = |id: KeyspaceId, w, quorum| {
+            Self::Write(ConsistencyLevel::of_write(keyspaces.get(&id), w, quorum))
+        };
         match request {
             DataRequest::Get(get) => Some(Self::Read(read(get.place.keyspace, get.r))),
             DataRequest::GetPart(part, _) => Some(Self::Read(read(part.place.keyspace, part.r))),
             DataRequest::Write(bound) => Some(write(bound.place.keyspace, bound.w, bound.quorum)),
-            DataRequest::Operate(operate) => Some(write(operate.place.keyspace, operate.w, operate.quorum)),
-            DataRequest::OperateOnCopy(operate) => Some(write(operate.place.keyspace, None, None)),
-            DataRequest::Numbered { operate, .. } => {
-                Some(write(operate.place.keyspace, operate.w, operate.quorum.or(Some(QuorumMode::Strict))))
+            DataRequest::Operate(operate) => {
+                Some(write(operate.place.keyspace, operate.w, operate.quorum))
             }
-            DataRequest::Propose(_) | DataRequest::ProposeOnce(_) | DataRequest::Step(_) => Some(Self::Proposal),
+            DataRequest::OperateOnCopy(operate) => Some(write(operate.place.keyspace, None, None)),
+            DataRequest::Numbered { operate, .. } => Some(write(
+                operate.place.keyspace,
+                operate.w,
+                operate.quorum.or(Some(QuorumMode::Strict)),
+            )),
+            DataRequest::Propose(_) | DataRequest::ProposeOnce(_) | DataRequest::Step(_) => {
+                Some(Self::Proposal)
+            }
             DataRequest::Scan(_) | DataRequest::Find(_) => {
                 request.scan().map(|scan| Self::Page(read(scan.keyspace, scan.r)))
             }
@@ -270,9 +290,12 @@ impl RequestClass {
 
     /// Returns the class of a batch. It has the level of its first item.
     pub(crate) fn of_batch(items: &[BatchItem], keyspaces: &KeyspacesById) -> Self {
-        let write = |id: KeyspaceId, w, quorum| ConsistencyLevel::of_write(keyspaces.get(&id), w, quorum);
+        let write =
+            |id: KeyspaceId, w, quorum| ConsistencyLevel::of_write(keyspaces.get(&id), w, quorum);
         Self::Batch(items.first().map_or_else(ConsistencyLevel::default, |item| match item {
-            BatchItem::Get(get) => ConsistencyLevel::of_read(keyspaces.get(&get.place.keyspace), get.r),
+            BatchItem::Get(get) => {
+                ConsistencyLevel::of_read(keyspaces.get(&get.place.keyspace), get.r)
+            }
             BatchItem::Write(bound) => write(bound.place.keyspace, bound.w, bound.quorum),
             BatchItem::Operate(operate) => write(operate.place.keyspace, operate.w, operate.quorum),
         }))

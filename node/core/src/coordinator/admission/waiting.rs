@@ -25,7 +25,10 @@ impl Waiting {
     }
 
     pub(crate) fn push(&mut self, now: Instant, account: &Account, op: OpId) {
-        let queue = self.queues.entry(account.tenant()).or_insert_with(|| (account.clone(), BTreeSet::new()));
+        let queue = self
+            .queues
+            .entry(account.tenant())
+            .or_insert_with(|| (account.clone(), BTreeSet::new()));
         queue.1.insert(op);
         self.look_at.get_or_insert(now + SWEEP_EVERY);
     }

@@ -61,7 +61,14 @@ fn a_whole_write_ends_when_the_read_before_it_fails() {
 fn a_removal_takes_content_that_only_other_replicas_hold() {
     for operation in [Operation::Delete, Operation::SetClear] {
         let mut scene = Scene::new();
-        let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None, level: None };
+        let operate = client::Operate {
+            place: place(),
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         scene.start(DataRequest::Operate(operate));
         scene.respond(1, scene.state(&Object::default()));
         let (_, other) = *scene.requests.last().unwrap();

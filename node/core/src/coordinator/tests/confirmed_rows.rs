@@ -36,8 +36,16 @@ fn many_responses_of_one_client_are_confirmed_with_few_reads_at_a_time() {
         scene.confirm_page();
     }
     scene.resume();
-    assert!(scene.coordinator.in_flight() <= CONFIRMED_ROWS_MAX + 100, "{}", scene.coordinator.in_flight());
-    assert!(scene.requests.len() < 100, "the reads wait for the processor: {}", scene.requests.len());
+    assert!(
+        scene.coordinator.in_flight() <= CONFIRMED_ROWS_MAX + 100,
+        "{}",
+        scene.coordinator.in_flight()
+    );
+    assert!(
+        scene.requests.len() < 100,
+        "the reads wait for the processor: {}",
+        scene.requests.len()
+    );
 
     let mut responses_count = 0;
     let mut reads_count = 0;
@@ -45,7 +53,9 @@ fn many_responses_of_one_client_are_confirmed_with_few_reads_at_a_time() {
         for (request_id, _) in std::mem::take(&mut scene.requests) {
             reads_count += 1;
             let current = PeerResponse::Current { object: put(1).encode() };
-            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, current, out));
+            scene.run(|coordinator, cluster, out| {
+                coordinator.on_response(cluster, request_id, current, out)
+            });
             responses_count += usize::from(scene.response.take().map(Result::unwrap).is_some());
         }
         scene.resume();

@@ -14,9 +14,18 @@ fn broken(item: BatchItem, corrupt: fn(&mut Coordinator<u8>)) -> &'static str {
 #[test]
 fn wrong_counts_and_indexes_are_reported() {
     assert_eq!(broken(get(None), |c| c.lingering_count += 1), "lingering writes");
-    assert_eq!(broken(get(None), |c| c.watches.add(shoal_protocol::id::Tenant::of(1))), "open watches");
-    assert_eq!(broken(get(None), |c| c.timers.clear()), "an operation has a timer for its deadline");
-    assert_eq!(broken(get(None), |c| _ = c.ops.remove(&OpId(1))), "a request in flight has an operation");
+    assert_eq!(
+        broken(get(None), |c| c.watches.add(shoal_protocol::id::Tenant::of(1))),
+        "open watches"
+    );
+    assert_eq!(
+        broken(get(None), |c| c.timers.clear()),
+        "an operation has a timer for its deadline"
+    );
+    assert_eq!(
+        broken(get(None), |c| _ = c.ops.remove(&OpId(1))),
+        "a request in flight has an operation"
+    );
 }
 
 #[test]

@@ -9,7 +9,8 @@ fn flood() -> Scene {
     for _ in 0..40 {
         scene.now.instant = scene.now.instant + Duration::from_micros(1);
         scene.start(get(None));
-        let too_large = PeerResponse::TooLarge { key: "k".into(), bytes: 4_000_000, collection: Bytes::new() };
+        let too_large =
+            PeerResponse::TooLarge { key: "k".into(), bytes: 4_000_000, collection: Bytes::new() };
         for node in [2, 3] {
             scene.respond(node, too_large.clone());
         }
@@ -20,7 +21,11 @@ fn flood() -> Scene {
 #[test]
 fn reads_of_a_large_object_count_with_its_size_and_hold_up_no_small_read() {
     let mut scene = flood();
-    assert_eq!(scene.trace.matches("request 2 an object of up to 4500000 bytes").count(), 3, "the window has 16 MiB");
+    assert_eq!(
+        scene.trace.matches("request 2 an object of up to 4500000 bytes").count(),
+        3,
+        "the window has 16 MiB"
+    );
     assert_eq!(scene.coordinator.budget.held(), 40 * 4_500_000);
 
     scene.tenant = "other";
@@ -37,7 +42,9 @@ fn waiting_reads_of_a_client_that_has_left_are_not_sent() {
     scene.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |_| true));
     let state = scene.state(&put(1));
     for (request_id, _) in std::mem::take(&mut scene.requests) {
-        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, state.clone(), out));
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, state.clone(), out)
+        });
     }
     assert_eq!(scene.requests, []);
 }
@@ -51,7 +58,9 @@ fn large_responses_wait_for_a_quantum() {
     let large = Operation::Put { value: Value::json("1".repeat(100_000)) };
     let state = scene.state(&bind(&large, &mint, &Object::default()).unwrap());
     for (request_id, _) in std::mem::take(&mut scene.requests) {
-        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, state.clone(), out));
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, state.clone(), out)
+        });
     }
     scene.wait(9);
     assert!(scene.response.is_none());
@@ -76,10 +85,17 @@ fn small_responses_that_complete_the_reads_of_a_large_object_wait_for_a_quantum(
 
     scene.occupy_processor();
     for (request_id, _) in std::mem::take(&mut scene.requests) {
-        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, PeerResponse::Same, out));
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, PeerResponse::Same, out)
+        });
     }
     for responses_count in 0..5 {
-        assert_eq!(scene.trace.matches("response 9 got").count(), responses_count, "{}", scene.trace);
+        assert_eq!(
+            scene.trace.matches("response 9 got").count(),
+            responses_count,
+            "{}",
+            scene.trace
+        );
         scene.resume();
     }
 }

@@ -6,7 +6,11 @@ use super::*;
 
 /// Returns whether a write of such a value is refused: with and without a session, at the top level and in a field.
 fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
-    let value = Value { content_type: ContentType::new(content_type).unwrap(), bytes: "1".into(), expires_at };
+    let value = Value {
+        content_type: ContentType::new(content_type).unwrap(),
+        bytes: "1".into(),
+        expires_at,
+    };
     let put = Operation::Put { value };
     let nested = Operation::MapUpdate { field: "field".into(), operation: Box::new(put.clone()) };
     let requests = [put, nested].into_iter().flat_map(|operation| {
@@ -24,7 +28,14 @@ fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
             has_read: false,
             level: None,
         };
-        let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None, level: None };
+        let operate = client::Operate {
+            place: place(),
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         [DataRequest::Write(write), DataRequest::Operate(operate)]
     });
     let is_refused = |request| {

@@ -14,7 +14,9 @@ fn read(scene: &mut Scene) -> Vec<u64> {
 fn a_read_goes_to_the_nearest_replica_and_hedges_to_the_far_one() {
     for (near, far) in [(2, 3), (3, 2)] {
         let mut scene = Scene::new();
-        scene.far = [(near, 20), (far, 80)].map(|(n, ms)| (NodeId(n), Distance::of(Duration::from_millis(ms)))).into();
+        scene.far = [(near, 20), (far, 80)]
+            .map(|(n, ms)| (NodeId(n), Distance::of(Duration::from_millis(ms))))
+            .into();
         scene.in_other_zones.insert(NodeId(near));
         assert_eq!(read(&mut scene), [near]);
         scene.wait(50);
@@ -48,9 +50,10 @@ fn reads_of_all_keys_go_to_the_same_one_of_equal_replicas() {
 
 #[test]
 fn only_a_proposer_that_cannot_reach_a_majority_is_followed_by_the_next_one() {
-    for (error, requests_count) in
-        [(RequestError::Unavailable { replied: 1, needed: 2, region: None }, 2), (RequestError::DiskFull, 1)]
-    {
+    for (error, requests_count) in [
+        (RequestError::Unavailable { replied: 1, needed: 2, region: None }, 2),
+        (RequestError::DiskFull, 1),
+    ] {
         let mut scene = Scene::new();
         for info in scene.keyspaces.values_mut() {
             info.spec.kind = KeyspaceKind::Consistent;

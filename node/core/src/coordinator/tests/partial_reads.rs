@@ -12,8 +12,15 @@ fn removal() -> Operation {
 fn set(elements: &[u8]) -> Object {
     let mut set = Object::default();
     for &n in elements {
-        let mint = Mint { dot: Dot { actor: SESSION, n: n.into() }, prev: u64::from(n) - 1, hlc: Hlc(1), total: None };
-        set.merge_into(&bind(&Operation::SetAdd { element: Element::Int(n.into()) }, &mint, &set).unwrap());
+        let mint = Mint {
+            dot: Dot { actor: SESSION, n: n.into() },
+            prev: u64::from(n) - 1,
+            hlc: Hlc(1),
+            total: None,
+        };
+        set.merge_into(
+            &bind(&Operation::SetAdd { element: Element::Int(n.into()) }, &mint, &set).unwrap(),
+        );
     }
     set
 }
@@ -21,8 +28,14 @@ fn set(elements: &[u8]) -> Object {
 impl Scene {
     fn removing() -> Self {
         let mut scene = Self::new();
-        let operate =
-            client::Operate { place: place(), operation: removal(), context: None, w: None, quorum: None, level: None };
+        let operate = client::Operate {
+            place: place(),
+            operation: removal(),
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
         scene.start(DataRequest::Operate(operate));
         scene
     }
@@ -56,7 +69,10 @@ fn unless_one_excerpt_subsumes_the_others_the_objects_are_read_and_repaired() {
         scene.respond(1, scene.state(&set(own)));
         scene.respond(2, scene.state(&set(other)));
         let requests = scene.take_requests();
-        assert_eq!([&requests[0], requests.last().unwrap()], ["1 apply (ReadRepair)", "1 mint over 1 actors"]);
+        assert_eq!(
+            [&requests[0], requests.last().unwrap()],
+            ["1 apply (ReadRepair)", "1 mint over 1 actors"]
+        );
     }
 }
 

@@ -6,7 +6,8 @@ use super::*;
 /// node 1.
 fn scene_of(count: u64, quorum: QuorumMode) -> Scene {
     let nodes = (1..=count).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
-    let stores = (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
+    let stores =
+        (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
     let mut scene = Scene::new();
     scene.rings = Rings::new(&[Layout::new(Intent::of(nodes), stores)], None).unwrap();
     scene.alive = (1..=count).map(NodeId).collect();
@@ -87,7 +88,11 @@ fn a_write_with_a_short_deadline_still_waits_for_its_acks() {
         scene.respond(node, applied());
     }
     scene.wait(1_000);
-    assert!(!scene.trace.contains("hands off") && !scene.trace.contains("anti-entropy"), "{}", scene.trace);
+    assert!(
+        !scene.trace.contains("hands off") && !scene.trace.contains("anti-entropy"),
+        "{}",
+        scene.trace
+    );
     assert!(scene.coordinator.ops.is_empty() && scene.coordinator.in_flight.is_empty());
 }
 
@@ -113,12 +118,21 @@ fn a_sloppy_write_uses_one_fallback_for_each_primary_it_cannot_do_without() {
     scene.down(primaries[2]);
     scene.start(write(None));
     scene.respond(primaries[0], PeerResponse::Validated);
-    assert!(scene.trace.contains(&format!("request {} store hint for", fallbacks[0])), "{}", scene.trace);
+    assert!(
+        scene.trace.contains(&format!("request {} store hint for", fallbacks[0])),
+        "{}",
+        scene.trace
+    );
     scene.respond(primaries[0], applied());
     scene.respond(fallbacks[0], applied());
     assert!(scene.trace.contains("written with 2, 1 by fallbacks"), "{}", scene.trace);
     // Two of three acks are enough, so only one missing primary gets a hint. The other one gets it from a change feed.
-    assert_eq!((scene.trace.matches("store hint for").count(), scene.handoffs_count()), (1, 1), "{}", scene.trace);
+    assert_eq!(
+        (scene.trace.matches("store hint for").count(), scene.handoffs_count()),
+        (1, 1),
+        "{}",
+        scene.trace
+    );
 }
 
 /// Its ack as a primary would count for the hint, too.
@@ -141,7 +155,12 @@ fn a_fallback_that_becomes_a_primary_during_a_write_gets_one_request() {
         for node in &primaries[1..] {
             scene.down(*node);
         }
-        assert_eq!(scene.trace.matches(&format!("request {} ", fallbacks[0])).count(), 1, "{}", scene.trace);
+        assert_eq!(
+            scene.trace.matches(&format!("request {} ", fallbacks[0])).count(),
+            1,
+            "{}",
+            scene.trace
+        );
     }
 }
 
@@ -182,8 +201,14 @@ fn if_no_primary_can_be_reached_fallbacks_take_writes_but_no_unbound_removal() {
     }
     assert!(scene.trace.contains("hints_full"), "{}", scene.trace);
 
-    let operate =
-        client::Operate { place: place(), operation: Operation::Delete, context: None, w: None, quorum, level: None };
+    let operate = client::Operate {
+        place: place(),
+        operation: Operation::Delete,
+        context: None,
+        w: None,
+        quorum,
+        level: None,
+    };
     scene.trace.clear();
     scene.start(DataRequest::Operate(operate));
     assert!(scene.trace.contains("unavailable"), "{}", scene.trace);
@@ -199,13 +224,19 @@ fn a_write_that_full_primaries_refuse_does_not_become_a_hint() {
     for node in &primaries[..2] {
         scene.respond(*node, PeerResponse::Refused(Refusal::Full));
     }
-    assert!(scene.trace.contains("disk_full") && !scene.trace.contains("store hint for"), "{}", scene.trace);
+    assert!(
+        scene.trace.contains("disk_full") && !scene.trace.contains("store hint for"),
+        "{}",
+        scene.trace
+    );
 }
 
 #[test]
 fn if_most_primaries_are_full_another_one_validates_no_write_for_them() {
     let mut scene = Scene::new();
-    let refuse = |scene: &mut Scene| [2, 3].map(|node| scene.respond(node, PeerResponse::Refused(Refusal::Full)));
+    let refuse = |scene: &mut Scene| {
+        [2, 3].map(|node| scene.respond(node, PeerResponse::Refused(Refusal::Full)))
+    };
     scene.start(write(Some(1)));
     scene.respond(1, applied());
     refuse(&mut scene);
@@ -213,7 +244,11 @@ fn if_most_primaries_are_full_another_one_validates_no_write_for_them() {
     scene.trace.clear();
     scene.start(write(Some(1)));
     refuse(&mut scene);
-    assert!(scene.trace.contains("disk_full") && !scene.trace.contains("request 1"), "{}", scene.trace);
+    assert!(
+        scene.trace.contains("disk_full") && !scene.trace.contains("request 1"),
+        "{}",
+        scene.trace
+    );
 
     scene.wait(600_000);
     scene.start(write(Some(1)));
@@ -246,7 +281,11 @@ fn a_delta_that_a_primary_has_checked_and_refused_is_not_given_to_fallbacks() {
         for node in primaries {
             scene.respond(node, PeerResponse::Refused(refusal.clone()));
         }
-        assert!(!scene.trace.contains("store hint for") && scene.trace.contains("unavailable"), "{}", scene.trace);
+        assert!(
+            !scene.trace.contains("store hint for") && scene.trace.contains("unavailable"),
+            "{}",
+            scene.trace
+        );
     }
 }
 
@@ -273,7 +312,10 @@ fn a_write_with_a_short_deadline_does_not_expire_at_its_replica() {
     let call = scene.call(write(None).into());
     scene.run(|coordinator, cluster, out| {
         coordinator.start(cluster, 9, call, out);
-        assert_eq!(coordinator.poll_request().unwrap().deadline, cluster.now.instant + Duration::from_secs(1));
+        assert_eq!(
+            coordinator.poll_request().unwrap().deadline,
+            cluster.now.instant + Duration::from_secs(1)
+        );
     });
 }
 
@@ -289,5 +331,9 @@ fn a_short_deadline_causes_no_anti_entropy_while_too_many_writes_linger() {
 
     scene.respond(1, applied());
     scene.wait(1_000);
-    assert!(scene.trace.contains("1 hands off to 2") && !scene.trace.contains("anti-entropy"), "{}", scene.trace);
+    assert!(
+        scene.trace.contains("1 hands off to 2") && !scene.trace.contains("anti-entropy"),
+        "{}",
+        scene.trace
+    );
 }

@@ -6,7 +6,9 @@ mod votes;
 
 use shoal_protocol::client::{Find, Page, Scan, ScanScope};
 use shoal_protocol::conditional::Ballot;
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup};
+use shoal_protocol::index::{
+    IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup,
+};
 use shoal_protocol::object::{Digest, Versioned};
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::query::{FieldPath, IndexTerms, QueryForm};
@@ -74,15 +76,25 @@ impl Cluster {
     fn with_orders(count: usize) -> Self {
         let mut cluster = Self::small();
         for n in 0..count {
-            cluster.put("c", n, format!(r#"{{"customer":{},"open":{},"date":{}}}"#, n / 10, n % 2 == 0, count - n));
+            cluster.put(
+                "c",
+                n,
+                format!(r#"{{"customer":{},"open":{},"date":{}}}"#, n / 10, n % 2 == 0, count - n),
+            );
         }
         cluster
     }
 
     fn put(&mut self, collection: &str, key: usize, json: String) {
-        let place = Place { collection: collection.to_owned().into(), key: format!("{key:05}").into(), ..place() };
+        let place = Place {
+            collection: collection.to_owned().into(),
+            key: format!("{key:05}").into(),
+            ..place()
+        };
         let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-        let object = bind(&Operation::AddSibling { value: Value::json(json) }, &mint, &Object::default()).unwrap();
+        let object =
+            bind(&Operation::AddSibling { value: Value::json(json) }, &mint, &Object::default())
+                .unwrap();
         self.rows
             .entry(place.partition(CLASS).index)
             .or_default()
@@ -91,13 +103,21 @@ impl Cluster {
 
     /// Indexes the present rows of the whole keyspace.
     fn index(&mut self, path: &str, across: bool) {
-        let spec = IndexSpec { collection: Bytes::new(), paths: FieldPath::parse_list(path).unwrap(), across };
+        let spec = IndexSpec {
+            collection: Bytes::new(),
+            paths: FieldPath::parse_list(path).unwrap(),
+            across,
+        };
         for (partition, rows) in &self.rows {
             for ((collection, key), object) in rows {
-                let terms =
-                    IndexTerms::of_fields(&Object::decode(object).unwrap(), &spec.paths).into_keys().into_iter();
-                let entries =
-                    terms.map(|term| IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() });
+                let terms = IndexTerms::of_fields(&Object::decode(object).unwrap(), &spec.paths)
+                    .into_keys()
+                    .into_iter();
+                let entries = terms.map(|term| IndexEntry {
+                    term: term.0,
+                    collection: collection.clone(),
+                    key: key.clone(),
+                });
                 self.entries.entry((path.into(), *partition)).or_default().extend(entries);
             }
         }
@@ -110,7 +130,10 @@ impl Cluster {
     }
 
     fn page(&mut self, find: &Find) -> Result<Page, RequestError> {
-        let call = Call { rights: self.rights.clone(), ..self.scene.call(DataRequest::Find(Box::new(find.clone()))) };
+        let call = Call {
+            rights: self.rights.clone(),
+            ..self.scene.call(DataRequest::Find(Box::new(find.clone())))
+        };
         let mut call = Some(call);
         let mut responses = Vec::new();
         self.moved_bytes = 0;
@@ -143,7 +166,8 @@ impl Cluster {
                 let ClientResponse::Page(page) = response? else { panic!("no page") };
                 return Ok(page);
             } else {
-                self.scene.now.instant = self.scene.now.instant.max(self.scene.coordinator.next_deadline().unwrap());
+                self.scene.now.instant =
+                    self.scene.now.instant.max(self.scene.coordinator.next_deadline().unwrap());
             }
         }
     }
@@ -152,7 +176,10 @@ impl Cluster {
         let mut pages = Vec::new();
         loop {
             let page = self.page(&find).unwrap();
-            assert!(page.complete && (page.cursor.is_none() || page.cursor != find.scan.cursor), "{page:?}");
+            assert!(
+                page.complete && (page.cursor.is_none() || page.cursor != find.scan.cursor),
+                "{page:?}"
+            );
             find.scan.cursor = page.cursor.clone();
             pages.push(page);
             if find.scan.cursor.is_none() {
@@ -163,13 +190,16 @@ impl Cluster {
 
     fn serve(&self, node: u64, request: &ReplicaRequest) -> PeerResponse {
         if let ReplicaRequest::Batch { lists, .. } = request {
-            return PeerResponse::Batch(lists.iter().map(|list| self.serve(node, &list.clone().into())).collect());
+            return PeerResponse::Batch(
+                lists.iter().map(|list| self.serve(node, &list.clone().into())).collect(),
+            );
         }
         if let ReplicaRequest::Scan(scan) = request {
             return self.scan(node, scan);
         }
         if let ReplicaRequest::Lookup(lookup) = request {
-            let is_damaged = lookup.partitions.iter().any(|index| self.quarantined.contains(&(node, *index)));
+            let is_damaged =
+                lookup.partitions.iter().any(|index| self.quarantined.contains(&(node, *index)));
             return if self.building.contains(&node) || is_damaged {
                 PeerResponse::Refused(Refusal::NotIndexed)
             } else {
@@ -186,16 +216,23 @@ impl Cluster {
                 max: 1,
             }));
         };
-        PeerResponse::State { digest: Digest::of_encoded(&self.scene.digest_key, place, &object), object }
+        PeerResponse::State {
+            digest: Digest::of_encoded(&self.scene.digest_key, place, &object),
+            object,
+        }
     }
 
     fn scan(&self, node: u64, scan: &PeerScan) -> PeerResponse {
         let mut all: Vec<_> = self.rows.get(&scan.partition.index).into_iter().flatten().collect();
         all.retain(|(at, _)| scan.collection.as_ref().is_none_or(|collection| *collection == at.0));
         all.retain(|(at, _)| {
-            scan.after.as_ref().is_none_or(|after| if scan.reverse { *at < after } else { *at > after })
+            scan.after
+                .as_ref()
+                .is_none_or(|after| if scan.reverse { *at < after } else { *at > after })
         });
-        all.retain(|(at, _)| scan.from.iter().all(|from| *from <= at.1) && scan.to.iter().all(|to| at.1 < *to));
+        all.retain(|(at, _)| {
+            scan.from.iter().all(|from| *from <= at.1) && scan.to.iter().all(|to| at.1 < *to)
+        });
         all.retain(|(at, _)| !self.missed.contains(&(node, at.1.clone())));
         if scan.reverse {
             all.reverse();
@@ -213,15 +250,26 @@ impl Cluster {
     }
 
     fn lookup(&self, lookup: &PeerLookup) -> PeerResponse {
-        let index = self.scene.indexes[&lookup.keyspace].iter().find(|index| index.id == lookup.index).unwrap();
+        let index = self.scene.indexes[&lookup.keyspace]
+            .iter()
+            .find(|index| index.id == lookup.index)
+            .unwrap();
         let mut found = BTreeSet::new();
-        for all in lookup.partitions.iter().filter_map(|partition| self.entries.get(&(index.name.clone(), *partition)))
+        for all in lookup
+            .partitions
+            .iter()
+            .filter_map(|partition| self.entries.get(&(index.name.clone(), *partition)))
         {
             for LookupRange { prefix, from, to } in &lookup.ranges {
-                let whole =
-                    |at: &IndexEntry| IndexEntry { term: [&prefix[..], &at.term[..]].concat().into(), ..at.clone() };
+                let whole = |at: &IndexEntry| IndexEntry {
+                    term: [&prefix[..], &at.term[..]].concat().into(),
+                    ..at.clone()
+                };
                 let within = all.range(whole(from)..whole(to.as_ref().unwrap()));
-                found.extend(within.map(|at| IndexEntry { term: at.term.slice(prefix.len()..), ..at.clone() }));
+                found.extend(
+                    within
+                        .map(|at| IndexEntry { term: at.term.slice(prefix.len()..), ..at.clone() }),
+                );
             }
         }
         let mut entries: Vec<IndexEntry> = found.into_iter().collect();
@@ -231,7 +279,10 @@ impl Cluster {
         }
         let finished = entries.len() <= lookup.entries_max as usize;
         entries.truncate(lookup.entries_max as usize);
-        let wild = self.wild.as_ref().map(|keys| keys.iter().map(|key| ("c".into(), (*key).into())).collect());
+        let wild = self
+            .wild
+            .as_ref()
+            .map(|keys| keys.iter().map(|key| ("c".into(), (*key).into())).collect());
         PeerResponse::Entries(IndexPage { entries, finished, wild })
     }
 }
@@ -249,7 +300,11 @@ fn across(json: &str) -> Find {
 }
 
 fn keys(pages: &[Page]) -> Vec<usize> {
-    pages.iter().flat_map(|page| &page.rows).map(|row| String::from_utf8_lossy(&row.key).parse().unwrap()).collect()
+    pages
+        .iter()
+        .flat_map(|page| &page.rows)
+        .map(|row| String::from_utf8_lossy(&row.key).parse().unwrap())
+        .collect()
 }
 
 #[test]
@@ -257,21 +312,35 @@ fn a_selective_index_is_preferred_to_the_index_of_the_order() {
     let mut cluster = Cluster::with_orders(3_000);
     for path in ["customer", "open", "date"] {
         cluster.index(path, false);
-        let pages = cluster.pages(find(r#"{"where":{"open":true,"customer":7},"order":"date","limit":3}"#));
+        let pages =
+            cluster.pages(find(r#"{"where":{"open":true,"customer":7},"order":"date","limit":3}"#));
         assert_eq!(keys(&pages), [78, 76, 74, 72, 70]);
-        assert!(pages.iter().all(|page| page.examined == 10 && page.index.as_deref() == Some("customer")), "{path}");
+        assert!(
+            pages
+                .iter()
+                .all(|page| page.examined == 10 && page.index.as_deref() == Some("customer")),
+            "{path}"
+        );
     }
     let page = cluster.page(&find(r#"{"where":{"open":true},"order":"date"}"#)).unwrap();
-    assert!(page.index.as_deref() == Some("date") && page.count == 20 && page.examined < 100, "{page:?}");
+    assert!(
+        page.index.as_deref() == Some("date") && page.count == 20 && page.examined < 100,
+        "{page:?}"
+    );
 }
 
 #[test]
 fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
     let mut cluster = Cluster::with_orders(3_000);
-    let needs = |command: &str, is_building| Err(RequestError::NeedsIndex { command: command.into(), is_building });
+    let needs = |command: &str, is_building| {
+        Err(RequestError::NeedsIndex { command: command.into(), is_building })
+    };
     let by_date = find(r#"{"order":"date"}"#);
     assert_eq!(cluster.page(&by_date), needs("shoal index create app/c date", false));
-    assert_eq!(cluster.page(&across(r#"{"order":"a;b"}"#)), needs("shoal index create app 'a;b' --across", false));
+    assert_eq!(
+        cluster.page(&across(r#"{"order":"a;b"}"#)),
+        needs("shoal index create app 'a;b' --across", false)
+    );
     let pages = cluster.pages(find(r#"{"where":{"date":{"gt":500}},"count":true,"limit":10000}"#));
     assert!(pages.len() > 1 && keys(&pages).is_empty());
     assert_eq!(pages.iter().map(|page| page.count).sum::<u32>(), 2_500);
@@ -310,8 +379,11 @@ fn all_plans_give_the_same_rows() {
         r#""b":{"ne":0},"or":[{"a":{"gt":4}},{"a":{"in":[1,5]}}]"#,
     ] {
         for order in ["null", r#""a""#, r#""b""#] {
-            for more in [r#""limit":1"#, r#""limit":3,"reverse":true"#, r#""from":"00008","to":"00031""#] {
-                queries.push(find(&format!(r#"{{"where":{{{conditions}}},"order":{order},{more}}}"#)));
+            for more in
+                [r#""limit":1"#, r#""limit":3,"reverse":true"#, r#""from":"00008","to":"00031""#]
+            {
+                queries
+                    .push(find(&format!(r#"{{"where":{{{conditions}}},"order":{order},{more}}}"#)));
             }
         }
     }
@@ -320,7 +392,11 @@ fn all_plans_give_the_same_rows() {
         for cluster in &mut *clusters {
             assert_eq!(keys(&cluster.pages(query.clone())), expected, "{query:?}");
             let counts = cluster.pages(Find { count: true, ..query.clone() });
-            assert_eq!(counts.iter().map(|page| page.count as usize).sum::<usize>(), expected.len(), "{query:?}");
+            assert_eq!(
+                counts.iter().map(|page| page.count as usize).sum::<usize>(),
+                expected.len(),
+                "{query:?}"
+            );
         }
     }
 }
@@ -341,8 +417,10 @@ fn a_query_scans_if_the_wild_rows_are_too_many_or_too_large() {
 
 #[test]
 fn a_page_tells_nothing_of_a_collection_outside_the_grant() {
-    let partition = |name: &str| Place { collection: name.to_owned().into(), ..place() }.partition(CLASS);
-    let neighbor = (0..).map(|n| format!("other{n}")).find(|name| partition(name) == partition("c")).unwrap();
+    let partition =
+        |name: &str| Place { collection: name.to_owned().into(), ..place() }.partition(CLASS);
+    let neighbor =
+        (0..).map(|n| format!("other{n}")).find(|name| partition(name) == partition("c")).unwrap();
     let pages = |grant: &str, secrets_count| {
         let mut cluster = Cluster::with_orders(30);
         for n in 0..secrets_count {
@@ -373,7 +451,10 @@ fn the_proposer_decides_whether_a_row_matches_that_a_minority_has_changed() {
         for (node, held) in [(1, state(1, 1)), (2, state(2, 2))] {
             scene.respond(
                 node,
-                PeerResponse::Rows { rows: vec![("c".into(), "k".into(), held.object().encode())], finished: true },
+                PeerResponse::Rows {
+                    rows: vec![("c".into(), "k".into(), held.object().encode())],
+                    finished: true,
+                },
             );
         }
         let (read, _) = scene.requests.pop().unwrap();
@@ -415,7 +496,11 @@ fn a_page_by_index_names_and_passes_a_row_that_fits_into_no_frame() {
 fn the_cursor_of_another_order_is_refused() {
     let mut cluster = Cluster::with_orders(3);
     let cursor = cluster.page(&find(r#"{"order":"date","limit":1}"#)).unwrap().cursor;
-    for (json, fits) in [(r#"{"where":{"date":{"gt":0}}}"#, true), (r#"{"order":"customer"}"#, false), ("{}", false)] {
+    for (json, fits) in [
+        (r#"{"where":{"date":{"gt":0}}}"#, true),
+        (r#"{"order":"customer"}"#, false),
+        ("{}", false),
+    ] {
         let mut query = find(json);
         query.scan.cursor.clone_from(&cursor);
         assert_eq!(cluster.page(&query).is_ok(), fits, "{json}");
@@ -427,7 +512,8 @@ fn a_query_that_yields_alternates_with_the_start_of_requests() {
     let mut cluster = Cluster::with_budget(256 << 20);
     cluster.put("c", 0, format!(r#"{{"a":1,"b":"{}"}}"#, "x".repeat(3 << 20)));
     let Cluster { mut scene, rows, .. } = cluster;
-    let rows: Vec<_> = rows.into_values().flatten().map(|((name, key), object)| (name, key, object)).collect();
+    let rows: Vec<_> =
+        rows.into_values().flatten().map(|((name, key), object)| (name, key, object)).collect();
     scene.start(DataRequest::Find(Box::new(find(r#"{"where":{"a":{"ge":2}}}"#))));
     for node in 1..=2 {
         scene.respond(node, PeerResponse::Rows { rows: rows.clone(), finished: true });

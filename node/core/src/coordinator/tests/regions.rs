@@ -13,12 +13,16 @@ fn world() -> Scene {
 /// Creates a cluster whose nodes from 10 on are in eu, too.
 fn world_of(count: u64) -> Scene {
     let region = |n: u64| [("eu", 0), ("us", 80), ("ap", 220)][(n as usize - 1) / 3 % 3];
-    let nodes = (1..=count).map(|n| (NodeId(n), NodeRole { region: region(n).0.into(), ..NodeRole::active("z") }));
-    let stores = (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
+    let nodes = (1..=count)
+        .map(|n| (NodeId(n), NodeRole { region: region(n).0.into(), ..NodeRole::active("z") }));
+    let stores =
+        (1..=count).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
     Scene {
         rings: Rings::new(&[Layout::new(Intent::first(nodes.collect()), stores)], None).unwrap(),
         alive: (1..=count).map(NodeId).collect(),
-        far: (4..=9).map(|n| (NodeId(n), Distance::of(Duration::from_millis(region(n).1)))).collect(),
+        far: (4..=9)
+            .map(|n| (NodeId(n), Distance::of(Duration::from_millis(region(n).1))))
+            .collect(),
         ..Scene::new()
     }
 }
@@ -36,13 +40,22 @@ fn written_in_eu(level: Level) -> Scene {
 
 /// Returns the receivers of all requests to a region.
 fn asked(scene: &Scene, region: &str) -> Vec<u64> {
-    scene.requests.iter().filter(|(_, to)| scene.rings.region_of(*to) == region).map(|(_, to)| to.0).collect()
+    scene
+        .requests
+        .iter()
+        .filter(|(_, to)| scene.rings.region_of(*to) == region)
+        .map(|(_, to)| to.0)
+        .collect()
 }
 
 /// Lets the last relay in a region respond with the acks of these nodes.
 fn relay(scene: &mut Scene, region: &str, nodes: &[u64]) {
     let PeerResponse::Applied(applied) = applied() else { unreachable!() };
-    let acks = nodes.iter().map(|node| RelayedAck { node: NodeId(*node), kept_for: None, applied: applied.clone() });
+    let acks = nodes.iter().map(|node| RelayedAck {
+        node: NodeId(*node),
+        kept_for: None,
+        applied: applied.clone(),
+    });
     let last = asked(scene, region).pop().unwrap();
     scene.respond(last, PeerResponse::Relayed(acks.collect()));
 }
@@ -68,7 +81,11 @@ fn a_local_write_crosses_once_and_a_silent_region_gets_one_handoff() {
     scene.wait(1_000);
     assert_eq!(["us", "ap"].map(|region| asked(&scene, region).len()), [1, 1]);
     assert_eq!(scene.trace.matches("hands off").count(), 1);
-    assert!(scene.trace.ends_with(&format!("hands off to {}\n", asked(&scene, "ap")[0])), "{}", scene.trace);
+    assert!(
+        scene.trace.ends_with(&format!("hands off to {}\n", asked(&scene, "ap")[0])),
+        "{}",
+        scene.trace
+    );
 }
 
 #[test]
@@ -140,7 +157,9 @@ fn a_full_window_to_another_region_turns_relays_into_handoffs_at_once() {
 
 #[test]
 fn a_read_asks_only_the_nearest_regions_that_its_level_needs() {
-    for (level, counts) in [(Level::Local, [3, 0, 0]), (Level::Global, [2, 2, 0]), (Level::Each, [2, 2, 2])] {
+    for (level, counts) in
+        [(Level::Local, [3, 0, 0]), (Level::Global, [2, 2, 0]), (Level::Each, [2, 2, 2])]
+    {
         let mut scene = world();
         scene.start(read_at(level));
         scene.respond(1, scene.state(&put(1)));
@@ -174,7 +193,10 @@ fn the_read_before_a_write_takes_whole_objects_if_only_another_region_could_bind
             let context = if node == ahead { put(1).context().clone() } else { Context::default() };
             scene.respond(node, scene.state(&Object::of_context(context)));
         }
-        assert_eq!((scene.response.is_none(), scene.requests.len() > 4), (reads_again, reads_again));
+        assert_eq!(
+            (scene.response.is_none(), scene.requests.len() > 4),
+            (reads_again, reads_again)
+        );
     }
 }
 
@@ -197,7 +219,9 @@ fn a_relay_whose_view_has_changed_passes_no_acks_on() {
     let cause = ApplyCause::Write;
     let quorum = QuorumMode::Strict;
     let call = scene.call(ReplicaRequest::Relay { place: place(), delta, cause, w: None, quorum });
-    scene.run(|c, cluster, out| c.start_relay(ClusterView { view: ViewId(1), ..cluster }, 0, call, out));
+    scene.run(|c, cluster, out| {
+        c.start_relay(ClusterView { view: ViewId(1), ..cluster }, 0, call, out)
+    });
     scene.respond(1, applied());
     scene.respond(2, applied());
     let refusal = said(&PeerResponse::Refused(Refusal::UnknownView));

@@ -8,7 +8,14 @@ use super::*;
 /// Returns a put that asks for the least that it can.
 fn weak_put() -> Operate {
     let operation = Operation::AddSibling { value: Value::json("1") };
-    Operate { place: place(), operation, context: None, w: Some(1), quorum: Some(QuorumMode::Sloppy), level: None }
+    Operate {
+        place: place(),
+        operation,
+        context: None,
+        w: Some(1),
+        quorum: Some(QuorumMode::Sloppy),
+        level: None,
+    }
 }
 
 pub(super) fn start(scene: &mut Scene, request: DataRequest) {
@@ -27,7 +34,12 @@ fn refusal(scene: &Scene) -> Option<&'static str> {
 
 /// Returns the value of another session, at a key that tombstone GC has visited.
 fn existing() -> Object {
-    let mint = Mint { dot: Dot { actor: Actor::session(20_000, 2), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let mint = Mint {
+        dot: Dot { actor: Actor::session(20_000, 2), n: 1 },
+        prev: 0,
+        hlc: Hlc(1),
+        total: None,
+    };
     let mut object = bind(&weak_put().operation, &mint, &Object::default()).unwrap();
     object.merge_into(&Object::of_context(Context::of_floor(Day(100))));
     object
@@ -47,13 +59,23 @@ fn every_form_of_a_create_needs_a_quorum_that_lacks_the_key() {
         })
     };
     let offline = Box::new(OfflineTerms { date: Hlc(1), removal: Object::default().encode() });
-    for request in [write(Some(1)).into(), DataRequest::Operate(weak_put()), on_copy(None), on_copy(Some(offline))] {
+    for request in [
+        write(Some(1)).into(),
+        DataRequest::Operate(weak_put()),
+        on_copy(None),
+        on_copy(Some(offline)),
+    ] {
         for (held, expected) in [(Object::default(), None), (existing(), Some("forbidden"))] {
             let mut scene = Scene::new();
             start(&mut scene, DataRequest::clone(&request));
             read(&mut scene, &held);
             let has_begun = scene.trace.contains("1 mint") || scene.trace.contains("1 validate");
-            assert_eq!((refusal(&scene), has_begun), (expected, expected.is_none()), "{}", scene.trace);
+            assert_eq!(
+                (refusal(&scene), has_begun),
+                (expected, expected.is_none()),
+                "{}",
+                scene.trace
+            );
         }
 
         let mut alone = Scene { alive: [NodeId(1)].into(), ..Scene::new() };
@@ -78,8 +100,11 @@ fn a_create_cannot_remove_the_write_of_a_gap() {
 
 #[test]
 fn a_create_is_pinned_to_the_context_of_its_trial() {
-    let deleted = Object::of_context(Context::from_iter([Dot { actor: Actor::session(20_000, 2), n: 1 }]));
-    for (held, mint) in [(Object::default(), "1 mint over 0 actors"), (deleted, "1 mint over 1 actors")] {
+    let deleted =
+        Object::of_context(Context::from_iter([Dot { actor: Actor::session(20_000, 2), n: 1 }]));
+    for (held, mint) in
+        [(Object::default(), "1 mint over 0 actors"), (deleted, "1 mint over 1 actors")]
+    {
         let mut scene = Scene::new();
         let operation = Operation::Put { value: Value::json("1") };
         start(&mut scene, DataRequest::Operate(Operate { operation, ..weak_put() }));
@@ -96,7 +121,9 @@ fn replicas_get_no_value_under_a_removed_dot() {
     held.merge_into(&removed);
     start(&mut scene, write(None).into());
     read(&mut scene, &held);
-    let Some(ReplicaRequest::Validate { delta, .. }) = &scene.last_request else { panic!("{}", scene.trace) };
+    let Some(ReplicaRequest::Validate { delta, .. }) = &scene.last_request else {
+        panic!("{}", scene.trace)
+    };
     assert_eq!(*delta, removed.encode());
 }
 
@@ -127,14 +154,24 @@ fn the_fallback_of_a_numbered_create_is_tried_again() {
 #[test]
 fn a_create_is_neither_a_restore_nor_the_delete_of_an_expiring_keyspace() {
     let mut scene = Scene::new();
-    start(&mut scene, DataRequest::Write(client::Write { is_restore: true, ..bound(put(1).encode()) }));
+    start(
+        &mut scene,
+        DataRequest::Write(client::Write { is_restore: true, ..bound(put(1).encode()) }),
+    );
     assert_eq!(refusal(&scene), Some("forbidden"));
 
     for held in [Object::default(), existing()] {
         let mut scene = Scene::new();
-        let kind = KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: QuorumMode::Strict, ttl_max_s: Some(900) };
+        let kind = KeyspaceKind::Merging {
+            conflict: Conflict::Lww,
+            quorum: QuorumMode::Strict,
+            ttl_max_s: Some(900),
+        };
         scene.keyspaces.get_mut(&place().keyspace).unwrap().spec.kind = kind;
-        start(&mut scene, DataRequest::Operate(Operate { operation: Operation::Delete, ..weak_put() }));
+        start(
+            &mut scene,
+            DataRequest::Operate(Operate { operation: Operation::Delete, ..weak_put() }),
+        );
         read(&mut scene, &held);
         assert_eq!(refusal(&scene), Some("forbidden"), "{}", scene.trace);
     }

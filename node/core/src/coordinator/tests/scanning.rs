@@ -25,7 +25,8 @@ pub(super) fn keys(limit: u32) -> DataRequest {
 #[test]
 fn the_cursor_of_the_longest_names_is_accepted_and_a_far_longer_one_is_not_decoded() {
     for (key_bytes, is_refused) in [(KEY_BYTES_MAX, false), (1 << 20, true)] {
-        let position = (Bytes::from(vec![0; COLLECTION_BYTES_MAX]), Bytes::from(vec![0; key_bytes]));
+        let position =
+            (Bytes::from(vec![0; COLLECTION_BYTES_MAX]), Bytes::from(vec![0; key_bytes]));
         let DataRequest::Scan(scan) = keys(1) else { unreachable!() };
         let cursor = Some(shoal_protocol::codec::encode(&position).freeze());
         let mut scene = Scene::new();
@@ -46,7 +47,12 @@ fn a_page_of_keys_ends_when_it_has_examined_many_bytes() {
     for (request_id, _) in std::mem::take(&mut scene.requests) {
         let rows = (0..20).map(|key| ("c".into(), vec![key].into(), large.clone())).collect();
         scene.run(|coordinator, cluster, out| {
-            coordinator.on_response(cluster, request_id, PeerResponse::Rows { rows, finished: false }, out)
+            coordinator.on_response(
+                cluster,
+                request_id,
+                PeerResponse::Rows { rows, finished: false },
+                out,
+            )
         });
     }
     assert!(scene.trace.ends_with("response 9 8 rows, complete true\n"), "{}", scene.trace);
@@ -59,9 +65,16 @@ fn the_names_of_deleted_rows_count_as_examined_bytes() {
 
     let deleted = Object::of_context(put(1).context().clone()).encode();
     for (request_id, _) in std::mem::take(&mut scene.requests) {
-        let rows = (0..19_000).map(|key| ("c".into(), format!("{key:0500}").into(), deleted.clone())).collect();
+        let rows = (0..19_000)
+            .map(|key| ("c".into(), format!("{key:0500}").into(), deleted.clone()))
+            .collect();
         scene.run(|coordinator, cluster, out| {
-            coordinator.on_response(cluster, request_id, PeerResponse::Rows { rows, finished: false }, out)
+            coordinator.on_response(
+                cluster,
+                request_id,
+                PeerResponse::Rows { rows, finished: false },
+                out,
+            )
         });
     }
     assert!(scene.trace.ends_with("response 9 0 rows, complete true\n"), "{}", scene.trace);
@@ -77,11 +90,19 @@ fn a_page_ends_when_it_has_merged_heavy_rows() {
     for (other_rows, expected) in [(rows.clone(), 6), (Vec::new(), 4)] {
         let mut scene = Scene::new();
         scene.start(keys(1_000));
-        for ((request_id, _), rows) in std::mem::take(&mut scene.requests).into_iter().zip([rows.clone(), other_rows]) {
+        for ((request_id, _), rows) in
+            std::mem::take(&mut scene.requests).into_iter().zip([rows.clone(), other_rows])
+        {
             let response = PeerResponse::Rows { rows, finished: true };
-            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, response, out));
+            scene.run(|coordinator, cluster, out| {
+                coordinator.on_response(cluster, request_id, response, out)
+            });
         }
-        assert!(scene.trace.ends_with(&format!("response 9 {expected} rows, complete true\n")), "{}", scene.trace);
+        assert!(
+            scene.trace.ends_with(&format!("response 9 {expected} rows, complete true\n")),
+            "{}",
+            scene.trace
+        );
     }
 }
 
@@ -91,7 +112,8 @@ fn a_small_response_begins_no_merge_of_large_rows_without_a_quantum() {
     scene.start(keys(10));
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let large = Operation::AddSibling { value: Value::json("1".repeat(100_000)) };
-    let rows = vec![("c".into(), "k".into(), bind(&large, &mint, &Object::default()).unwrap().encode())];
+    let rows =
+        vec![("c".into(), "k".into(), bind(&large, &mint, &Object::default()).unwrap().encode())];
     scene.respond(1, PeerResponse::Rows { rows, finished: true });
 
     scene.occupy_processor();
@@ -116,9 +138,14 @@ fn a_small_page_passes_many_deleted_rows_in_few_requests() {
             let object = if number < 10_000 { deleted.clone() } else { live.clone() };
             (Bytes::from("c"), Bytes::from(number.to_be_bytes().to_vec()), object)
         };
-        let rows = || PeerResponse::Rows { rows: (shown..shown + rows_max).map(row).collect(), finished: false };
+        let rows = || PeerResponse::Rows {
+            rows: (shown..shown + rows_max).map(row).collect(),
+            finished: false,
+        };
         for (request_id, _) in std::mem::take(&mut scene.requests) {
-            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, rows(), out));
+            scene.run(|coordinator, cluster, out| {
+                coordinator.on_response(cluster, request_id, rows(), out)
+            });
         }
         shown = shown + rows_max;
         rounds = rounds + 1;
@@ -132,13 +159,23 @@ fn a_small_page_passes_many_deleted_rows_in_few_requests() {
 fn a_page_of_a_partition_ends_when_many_rows_lack_its_prefix() {
     let mut scene = Scene::new();
     let DataRequest::Scan(scan) = keys(10) else { unreachable!() };
-    scene.start(DataRequest::Scan(Scan { scope: ScanScope::Partition(0), prefix: "z".into(), ..scan }));
+    scene.start(DataRequest::Scan(Scan {
+        scope: ScanScope::Partition(0),
+        prefix: "z".into(),
+        ..scan
+    }));
 
     let live = put(1).encode();
     for (request_id, _) in std::mem::take(&mut scene.requests) {
-        let rows = (0..30_000).map(|key| ("c".into(), format!("{key:05}").into(), live.clone())).collect();
+        let rows =
+            (0..30_000).map(|key| ("c".into(), format!("{key:05}").into(), live.clone())).collect();
         scene.run(|coordinator, cluster, out| {
-            coordinator.on_response(cluster, request_id, PeerResponse::Rows { rows, finished: false }, out)
+            coordinator.on_response(
+                cluster,
+                request_id,
+                PeerResponse::Rows { rows, finished: false },
+                out,
+            )
         });
     }
     assert!(scene.trace.ends_with("response 9 0 rows, complete true\n"), "{}", scene.trace);
@@ -150,17 +187,25 @@ fn a_page_names_a_row_that_is_too_large_and_has_the_rows_before_it() {
     scene.start(keys(10));
 
     let rows = ["a", "k", "z"].map(|key| ("c".into(), key.into(), put(1).encode())).into();
-    let too_large = PeerResponse::TooLarge { key: "k".into(), bytes: u32::MAX, collection: "c".into() };
+    let too_large =
+        PeerResponse::TooLarge { key: "k".into(), bytes: u32::MAX, collection: "c".into() };
     let responses = [too_large, PeerResponse::Rows { rows, finished: true }];
-    for ((request_id, _), response) in std::mem::take(&mut scene.requests).into_iter().zip(responses) {
-        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, response, out));
+    for ((request_id, _), response) in
+        std::mem::take(&mut scene.requests).into_iter().zip(responses)
+    {
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, response, out)
+        });
     }
     assert!(scene.trace.ends_with("response 9 1 rows, without b\"k\"\n"), "{}", scene.trace);
 }
 
 #[test]
 fn a_page_goes_on_with_another_replica_if_one_is_silent() {
-    let rows = || PeerResponse::Rows { rows: vec![("c".into(), "k".into(), put(1).encode())], finished: true };
+    let rows = || PeerResponse::Rows {
+        rows: vec![("c".into(), "k".into(), put(1).encode())],
+        finished: true,
+    };
     for first in [2, 3] {
         let mut scene = Scene::new();
         scene.start(keys(10));
@@ -169,7 +214,11 @@ fn a_page_goes_on_with_another_replica_if_one_is_silent() {
         assert!(!scene.trace.contains("request 3"), "{}", scene.trace);
         scene.wait(1);
         scene.respond(first, rows());
-        assert_eq!(scene.coordinator.in_flight.len(), 0, "the request to the silent replica ends with the scan");
+        assert_eq!(
+            scene.coordinator.in_flight.len(),
+            0,
+            "the request to the silent replica ends with the scan"
+        );
         assert!(scene.trace.ends_with("response 9 1 rows, complete true\n"), "{}", scene.trace);
     }
 }

@@ -1,9 +1,11 @@
 //! Requests that meet the intents of transactions.
 
-use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version};
+use shoal_protocol::conditional::{
+    Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version,
+};
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, PreparedKey, RecordState, StepResult,
-    TransactionStep,
+    ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, PreparedKey, RecordState,
+    StepResult, TransactionStep,
 };
 
 use super::*;
@@ -43,7 +45,13 @@ fn answer(scene: &mut Scene, age: usize, result: StepResult) -> Vec<Option<Trans
 fn blocked(version: u64) -> StepResult {
     let idempotency_key = IdempotencyKey { slot: 2, ..KEY };
     let version = Version(version);
-    let by = IntentName { anchor: place(), idempotency_key, attempt: ATTEMPT, arrived: Stamp(5), version };
+    let by = IntentName {
+        anchor: place(),
+        idempotency_key,
+        attempt: ATTEMPT,
+        arrived: Stamp(5),
+        version,
+    };
     StepResult::Blocked { by, object: Some(put(1).encode()) }
 }
 
@@ -52,9 +60,16 @@ fn resolve(version: u64, commits: bool) -> Option<TransactionStep> {
 }
 
 fn add() -> DataRequest {
-    let write =
-        ConditionalWrite { change: Change::Add { by: 1, least: None, most: None }, fence: None, idempotency_key: KEY };
-    DataRequest::Propose(Proposal { place: place(), write: Some(Box::new(write)), is_failover: false })
+    let write = ConditionalWrite {
+        change: Change::Add { by: 1, least: None, most: None },
+        fence: None,
+        idempotency_key: KEY,
+    };
+    DataRequest::Propose(Proposal {
+        place: place(),
+        write: Some(Box::new(write)),
+        is_failover: false,
+    })
 }
 
 fn has_read(scene: &Scene) -> bool {
@@ -64,7 +79,9 @@ fn has_read(scene: &Scene) -> bool {
 #[test]
 fn a_read_passes_a_pending_intent_unless_it_is_for_a_backup() {
     let read = Proposal { place: place(), write: None, is_failover: false };
-    for (request, passes) in [(DataRequest::Propose(read.clone()), true), (DataRequest::Step(read), false)] {
+    for (request, passes) in
+        [(DataRequest::Propose(read.clone()), true), (DataRequest::Step(read), false)]
+    {
         let mut scene = started(request);
         assert_eq!(answer(&mut scene, 0, blocked(1)), [READ_RECORD]);
         assert!(answer(&mut scene, 0, PENDING).is_empty());
@@ -77,7 +94,11 @@ fn a_read_applies_only_the_listed_intent_and_ends_at_the_next_one() {
     for version in [1, 2] {
         let mut scene = started(get(None));
         answer(&mut scene, 0, blocked(version));
-        let keys = vec![PreparedKey { place: place(), intent: Version(1), result: ActionResult::default() }];
+        let keys = vec![PreparedKey {
+            place: place(),
+            intent: Version(1),
+            result: ActionResult::default(),
+        }];
         let committed = StepResult::Record(Some(RecordState::Committed { attempt: ATTEMPT, keys }));
         assert_eq!(answer(&mut scene, 0, committed), [resolve(version, version == 1)]);
         assert_eq!(answer(&mut scene, 0, StepResult::Resolved), [None]);
@@ -89,17 +110,28 @@ fn a_read_applies_only_the_listed_intent_and_ends_at_the_next_one() {
 #[test]
 fn only_an_older_transaction_aborts_before_the_patience_ends() {
     let prepare = |arrived| {
-        let step =
-            TransactionStep::Prepare { anchor: place(), attempt: ATTEMPT, arrived, kind: ActionKind::Get, fence: None };
+        let step = TransactionStep::Prepare {
+            anchor: place(),
+            attempt: ATTEMPT,
+            arrived,
+            kind: ActionKind::Get,
+            fence: None,
+        };
         DataRequest::Step(Proposal::of_step(place(), KEY, step))
     };
-    for (request, ms, aborts) in
-        [(prepare(Stamp(4)), 0, true), (prepare(Stamp(6)), 999, false), (add(), 999, false), (add(), 1_000, true)]
-    {
+    for (request, ms, aborts) in [
+        (prepare(Stamp(4)), 0, true),
+        (prepare(Stamp(6)), 999, false),
+        (add(), 999, false),
+        (add(), 1_000, true),
+    ] {
         let mut scene = started(request);
         assert_eq!(answer(&mut scene, 0, blocked(1))[1], READ_RECORD);
         scene.now.instant = Instant(0) + Duration::from_millis(ms);
-        assert_eq!(answer(&mut scene, 0, PENDING) == [Some(TransactionStep::Abort(ATTEMPT))], aborts);
+        assert_eq!(
+            answer(&mut scene, 0, PENDING) == [Some(TransactionStep::Abort(ATTEMPT))],
+            aborts
+        );
         if aborts {
             assert_eq!(answer(&mut scene, 0, StepResult::Record(None)), [resolve(1, false)]);
         }
@@ -136,7 +168,14 @@ fn a_write_waits_longer_for_an_attempt_that_asks_for_it() {
         let mut scene = started(add());
         answer(&mut scene, 0, blocked(1));
         scene.now.instant = Instant(0) + Duration::from_millis(ms);
-        let pending = StepResult::Record(Some(RecordState::Pending { attempt: ATTEMPT, coordinator: 0, timeouts }));
-        assert_eq!(answer(&mut scene, 0, pending) == [Some(TransactionStep::Abort(ATTEMPT))], aborts);
+        let pending = StepResult::Record(Some(RecordState::Pending {
+            attempt: ATTEMPT,
+            coordinator: 0,
+            timeouts,
+        }));
+        assert_eq!(
+            answer(&mut scene, 0, pending) == [Some(TransactionStep::Abort(ATTEMPT))],
+            aborts
+        );
     }
 }

@@ -32,7 +32,8 @@ impl WatchTraffic {
     /// Returns the response to a request, unless the replica waits.
     fn respond(&mut self, id: RequestId) -> Option<PeerResponse> {
         let (node, _, request) = self.open.get(&id)?;
-        let (object, lsn) = self.stored.get(node).cloned().unwrap_or((Object::default().encode(), 10));
+        let (object, lsn) =
+            self.stored.get(node).cloned().unwrap_or((Object::default().encode(), 10));
         let response = if let WatchRequest::Show { bytes_max, .. } = request {
             let row = row_of(place(), object, lsn);
             let fits = bytes_max.is_none_or(|max| row.bytes <= max);
@@ -48,7 +49,13 @@ impl WatchTraffic {
             let collections = Vec::new();
             let through = mark(lsn);
             let is_gap = after > lsn;
-            PeerResponse::Watch(WatchResponse::Changed { keys, through, is_gap, collections, has_more: false })
+            PeerResponse::Watch(WatchResponse::Changed {
+                keys,
+                through,
+                is_gap,
+                collections,
+                has_more: false,
+            })
         };
         self.open.remove(&id);
         Some(response)
@@ -73,13 +80,17 @@ impl Scene {
         for _ in 0..20 {
             for id in self.watches.open.keys().copied().collect::<Vec<_>>() {
                 if let Some(response) = self.watches.respond(id) {
-                    self.run(|coordinator, cluster, out| coordinator.on_response(cluster, id, response, out));
+                    self.run(|coordinator, cluster, out| {
+                        coordinator.on_response(cluster, id, response, out)
+                    });
                 }
             }
             self.wait(5);
             self.coordinator.check_invariants().unwrap();
         }
-        let changes = |result| if let Ok(ClientResponse::Changes(changes)) = result { changes } else { panic!() };
+        let changes = |result| {
+            if let Ok(ClientResponse::Changes(changes)) = result { changes } else { panic!() }
+        };
         self.watches.results.drain(..).map(changes).collect()
     }
 
@@ -98,7 +109,10 @@ impl Scene {
 }
 
 fn objects(all: &[Changes]) -> Vec<Object> {
-    all.iter().flat_map(|changes| &changes.rows).map(|row| Object::decode(&row.object).unwrap()).collect()
+    all.iter()
+        .flat_map(|changes| &changes.rows)
+        .map(|row| Object::decode(&row.object).unwrap())
+        .collect()
 }
 
 #[test]
@@ -147,7 +161,10 @@ fn a_slow_watch_gets_the_newest_state_from_memory() {
         _ = scene.store(&[1, 2, 3], &put(n)).exchange();
     }
     scene.watches.requests_count = 0;
-    assert_eq!((objects(&scene.continue_at(cursor)), scene.watches.requests_count), (vec![put(4)], 0));
+    assert_eq!(
+        (objects(&scene.continue_at(cursor)), scene.watches.requests_count),
+        (vec![put(4)], 0)
+    );
 }
 
 #[test]
@@ -159,7 +176,10 @@ fn a_watch_that_is_behind_the_memory_catches_up_by_itself_and_then_joins() {
 
     let own = scene.continue_at(old);
     assert_eq!(objects(&own), [put(1)]);
-    assert_eq!((scene.continue_at(own[0].cursor.clone()), scene.watches.open.len()), (Vec::new(), 3));
+    assert_eq!(
+        (scene.continue_at(own[0].cursor.clone()), scene.watches.open.len()),
+        (Vec::new(), 3)
+    );
     assert_eq!(objects(&scene.store(&[1, 2, 3], &put(2)).exchange()), [put(2), put(2)]);
 }
 
@@ -194,7 +214,9 @@ fn the_poll_of_two_subjects_counts_for_neither_and_ends_after_its_last_watch() {
     assert_eq!(payers, [[Tenant::from(""); 3], [payers[3]; 3]].concat());
     assert!(payers[3].credential == users[0].credential && !users.contains(&payers[3]));
 
-    scene.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |caller| caller == 9));
+    scene.run(|coordinator, cluster, _| {
+        coordinator.forget(cluster.now.instant, |caller| caller == 9)
+    });
     scene.wait(5_000);
     assert_eq!((scene.watches.open.len(), scene.coordinator.budget.held()), (0, 0));
 }
@@ -226,7 +248,10 @@ fn a_receipt_of_another_collection_shows_none_of_its_rows() {
 fn all_watches_of_a_poll_hear_of_a_gap_and_of_a_node_that_is_cut_off() {
     let (mut scene, _) = Scene::watched(2);
     scene.watches.stored = [2, 3].map(|node| (NodeId(node), (Bytes::new(), 1))).into();
-    assert_eq!(scene.exchange().into_iter().map(|changes| changes.cursor).collect::<Vec<_>>(), [None, None]);
+    assert_eq!(
+        scene.exchange().into_iter().map(|changes| changes.cursor).collect::<Vec<_>>(),
+        [None, None]
+    );
 
     let (mut scene, _) = Scene::watched(2);
     scene.down(2);
@@ -235,7 +260,10 @@ fn all_watches_of_a_poll_hear_of_a_gap_and_of_a_node_that_is_cut_off() {
     assert_eq!(scene.exchange(), []);
     scene.down(2);
     scene.wait(1);
-    assert_eq!(scene.watches.results, vec![Err(RequestError::Unavailable { replied: 1, needed: 2, region: None }); 2]);
+    assert_eq!(
+        scene.watches.results,
+        vec![Err(RequestError::Unavailable { replied: 1, needed: 2, region: None }); 2]
+    );
 }
 
 #[test]
@@ -244,7 +272,9 @@ fn a_change_of_the_view_leaves_no_earlier_request_at_a_replica() {
     let earlier: Vec<_> = scene.watches.open.keys().copied().collect();
     assert!(!earlier.is_empty());
 
-    scene.run(|coordinator, cluster, out| coordinator.view_changed(ClusterView { view: ViewId(1), ..cluster }, out));
+    scene.run(|coordinator, cluster, out| {
+        coordinator.view_changed(ClusterView { view: ViewId(1), ..cluster }, out)
+    });
     assert!(earlier.iter().all(|id| !scene.watches.open.contains_key(id)), "{}", scene.trace);
 }
 
@@ -266,7 +296,9 @@ fn refusals_from_before_a_change_of_the_view_end_no_watch() {
 #[test]
 fn a_large_object_is_sent_once_and_not_at_all_if_the_node_has_it() {
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-    let large = bind(&Operation::Put { value: Value::json("1".repeat(50_000)) }, &mint, &Object::default()).unwrap();
+    let large =
+        bind(&Operation::Put { value: Value::json("1".repeat(50_000)) }, &mint, &Object::default())
+            .unwrap();
     for (holders, copies_count) in [(&[1, 2, 3][..], 0), (&[2, 3], 1)] {
         let (mut scene, _) = Scene::watched(1);
         assert_eq!(objects(&scene.store(holders, &large).exchange()), std::slice::from_ref(&large));
@@ -285,13 +317,17 @@ fn watches_that_have_ended_leave_no_more_polls_than_their_quota() {
 
     for _ in 0..2 {
         for number in 0..5 {
-            let place = Place { collection: format!("c{number}").into(), key: Bytes::new(), ..place() };
-            let cursor = Some(shoal_protocol::codec::encode(&(1, place.row_hash(), &marks)).freeze());
+            let place =
+                Place { collection: format!("c{number}").into(), key: Bytes::new(), ..place() };
+            let cursor =
+                Some(shoal_protocol::codec::encode(&(1, place.row_hash(), &marks)).freeze());
             let watch = DataRequest::Watch(shoal_protocol::watch::Watch::new(place, cursor));
             let call = Call { account: account.clone(), ..scene.call(watch) };
             scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
             assert_eq!(scene.exchange(), []);
-            scene.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |caller| caller == 9));
+            scene.run(|coordinator, cluster, _| {
+                coordinator.forget(cluster.now.instant, |caller| caller == 9)
+            });
         }
         assert_eq!(scene.watches.open.len(), 2 * 3);
         scene.wait(5_000);
@@ -303,11 +339,22 @@ fn an_idle_poll_is_renewed_less_and_less_often_until_the_replicas_take_many_writ
     let (mut scene, _) = Scene::watched(1);
     let waits_s = [10, 10, 10, 100_000].map(|lsn| {
         let (keys, collections) = Default::default();
-        let idle = WatchResponse::Changed { keys, through: mark(lsn), is_gap: false, collections, has_more: true };
+        let idle = WatchResponse::Changed {
+            keys,
+            through: mark(lsn),
+            is_gap: false,
+            collections,
+            has_more: true,
+        };
         for id in std::mem::take(&mut scene.watches.open).into_keys() {
-            scene.run(|c, cluster, out| c.on_response(cluster, id, PeerResponse::Watch(idle.clone()), out));
+            scene.run(|c, cluster, out| {
+                c.on_response(cluster, id, PeerResponse::Watch(idle.clone()), out)
+            });
         }
-        let Some((.., WatchRequest::Changes { wait_ms, .. })) = scene.watches.open.values().next() else { panic!() };
+        let Some((.., WatchRequest::Changes { wait_ms, .. })) = scene.watches.open.values().next()
+        else {
+            panic!()
+        };
         wait_ms / 1_000
     });
     assert_eq!(waits_s, [60, 240, 240, 15]);

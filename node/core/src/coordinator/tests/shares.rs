@@ -10,7 +10,10 @@ use crate::admission::watches::WATCH_BYTES;
 impl Scene {
     /// Creates a coordinator with this much memory for clients.
     fn with_budget(bytes: usize) -> Self {
-        Self { coordinator: Coordinator::new(0, Budget::new(bytes), Limits::default()), ..Self::new() }
+        Self {
+            coordinator: Coordinator::new(0, Budget::new(bytes), Limits::default()),
+            ..Self::new()
+        }
     }
 
     fn request_as(&mut self, tenant: &'static str, request: impl Into<DataRequest>) {
@@ -75,21 +78,35 @@ fn rows() -> PeerResponse {
 
 fn value(length: usize) -> Object {
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-    bind(&Operation::AddSibling { value: Value::json("1".repeat(length)) }, &mint, &Object::default()).unwrap()
+    bind(
+        &Operation::AddSibling { value: Value::json("1".repeat(length)) },
+        &mint,
+        &Object::default(),
+    )
+    .unwrap()
 }
 
 #[test]
 fn a_small_client_gets_a_page_of_any_rows_while_another_one_holds_the_budget() {
-    for (lengths, rows_count) in [(vec![(4 << 20) - 1_000, 4 << 20], 1), (vec![12 << 20], 1), (vec![1 << 20; 2], 2)] {
+    for (lengths, rows_count) in
+        [(vec![(4 << 20) - 1_000, 4 << 20], 1), (vec![12 << 20], 1), (vec![1 << 20; 2], 2)]
+    {
         let mut scene = Scene::new();
         let _all = scene.coordinator.budget.account("hog").reserve(256 << 20).unwrap();
         scene.request_as("backup", scan());
         let row = |(key, length)| ("c".into(), vec![key].into(), value(length).encode());
-        let page = PeerResponse::Rows { rows: (0..).zip(lengths).map(row).collect(), finished: true };
+        let page =
+            PeerResponse::Rows { rows: (0..).zip(lengths).map(row).collect(), finished: true };
         for (request_id, _) in std::mem::take(&mut scene.requests) {
-            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, page.clone(), out));
+            scene.run(|coordinator, cluster, out| {
+                coordinator.on_response(cluster, request_id, page.clone(), out)
+            });
         }
-        assert!(scene.trace.ends_with(&format!("response 9 {rows_count} rows, complete true\n")), "{}", scene.trace);
+        assert!(
+            scene.trace.ends_with(&format!("response 9 {rows_count} rows, complete true\n")),
+            "{}",
+            scene.trace
+        );
     }
 }
 
@@ -106,7 +123,11 @@ fn a_client_that_left_holds_nothing_but_its_writes_go_on() {
     assert_eq!(scene.coordinator.in_flight(), 2);
     scene.trace.clear();
     scene.respond(1, applied());
-    assert!(scene.trace.contains("request 2 apply") && !scene.trace.contains("response"), "{}", scene.trace);
+    assert!(
+        scene.trace.contains("request 2 apply") && !scene.trace.contains("response"),
+        "{}",
+        scene.trace
+    );
     scene.wait(1_000);
     assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
 }
@@ -146,9 +167,13 @@ fn small_removals_count_with_the_context_that_they_have_read() {
             quorum: None,
             level: None,
         }));
-        while let Some((request_id, _)) = scene.requests.pop().filter(|_| !scene.trace.ends_with("actors\n")) {
+        while let Some((request_id, _)) =
+            scene.requests.pop().filter(|_| !scene.trace.ends_with("actors\n"))
+        {
             let state = scene.state(&object);
-            scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, state, out));
+            scene.run(|coordinator, cluster, out| {
+                coordinator.on_response(cluster, request_id, state, out)
+            });
         }
         refusals.push(scene.refusal());
     }
@@ -165,9 +190,12 @@ fn scans_wait_for_capacity_and_the_client_that_holds_least_comes_first() {
     }
     scene.request_as("bob", scan());
     assert_eq!(scene.trace.matches("request 1 scan").count(), 2);
-    let first: Vec<RequestId> = scene.requests.iter().take(2).map(|(request_id, _)| *request_id).collect();
+    let first: Vec<RequestId> =
+        scene.requests.iter().take(2).map(|(request_id, _)| *request_id).collect();
     for request_id in first {
-        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, rows(), out));
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, rows(), out)
+        });
     }
     assert_eq!(scene.trace.matches("request 1 scan").count(), 3, "bob's has begun");
     scene.wait(1_000);
@@ -196,7 +224,9 @@ fn the_pages_of_a_scan_that_has_timed_out_count_until_they_arrive() {
     assert!((1..=reserved).contains(&scene.held()), "{} bytes of {reserved}", scene.held());
 
     for (request_id, _) in scene.requests.clone() {
-        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, rows(), out));
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, rows(), out)
+        });
     }
     assert_eq!(scene.held(), 0);
 }
@@ -226,10 +256,15 @@ fn a_batch_reads_no_more_than_a_response_carries() {
     scene.start_batch(vec![get(Some(1)); 8]);
     for request_id in scene.requests.clone() {
         let shown = scene.state(&large);
-        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id.0, shown, out));
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id.0, shown, out)
+        });
     }
-    let Some(Ok(ClientResponse::Batch(results))) = scene.response.take() else { panic!("no batch") };
-    let codes: Vec<_> = results.iter().map(|result| result.as_ref().err().map_or("", RequestError::code)).collect();
+    let Some(Ok(ClientResponse::Batch(results))) = scene.response.take() else {
+        panic!("no batch")
+    };
+    let codes: Vec<_> =
+        results.iter().map(|result| result.as_ref().err().map_or("", RequestError::code)).collect();
     assert_eq!(codes, ["", "limit", "limit", "limit", "limit", "limit", "limit", "limit"]);
     assert_eq!(scene.held(), 0);
 }
@@ -251,7 +286,10 @@ fn new_watches_are_refused_at_the_limit_while_old_ones_and_other_clients_go_on()
     let place = Place { collection: Bytes::new(), ..new.place.clone() };
 
     assert_eq!(refusal("hog", WATCHES_MAX - 1, &old), "");
-    assert_eq!(refusal("hog", 1, &watch::Watch { partition: Some(0), ..watch::Watch::new(place, None) }), "limit");
+    assert_eq!(
+        refusal("hog", 1, &watch::Watch { partition: Some(0), ..watch::Watch::new(place, None) }),
+        "limit"
+    );
     assert_eq!([refusal("hog", 1, &new), refusal("hog", 1, &new)], ["", "limit"]);
     assert_eq!([refusal("hog", WATCHES_MAX, &old), refusal("hog", 1, &old)], ["", "limit"]);
     assert_eq!([refusal("bob", 1, &new), refusal("bob", 1, &old)], ["", ""]);
@@ -267,7 +305,11 @@ fn a_quantum_starts_a_part_of_the_waiting_requests_of_one_tenant() {
     assert_eq!(scene.requests, []);
 
     scene.resume();
-    assert!((16..=32).contains(&scene.requests.len()) && !scene.trace.contains("validate"), "{}", scene.trace);
+    assert!(
+        (16..=32).contains(&scene.requests.len()) && !scene.trace.contains("validate"),
+        "{}",
+        scene.trace
+    );
     let hog = scene.coordinator.budget.account("hog");
     assert!(matches!(scene.coordinator.quantum.spent(), [(payer, _)] if *payer == hog.tenant()));
 
@@ -286,11 +328,17 @@ fn a_batch_whose_response_is_full_starts_no_more_reads_and_all_its_writes() {
     let first = std::mem::take(&mut scene.requests);
     for (request_id, _) in &first {
         let shown = scene.state(&large);
-        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, *request_id, shown, out));
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, *request_id, shown, out)
+        });
     }
     scene.trace.clear();
     scene.start_all();
-    assert!(!scene.trace.contains("get") && scene.trace.contains("request 1 validate"), "{}", scene.trace);
+    assert!(
+        !scene.trace.contains("get") && scene.trace.contains("request 1 validate"),
+        "{}",
+        scene.trace
+    );
 }
 
 #[test]
@@ -318,7 +366,9 @@ fn an_expired_batch_leaves_no_items_behind_an_older_request() {
     scene.start_batch(vec![get(Some(1)), write(None)]);
 
     scene.wait(2_000);
-    let Some(Ok(ClientResponse::Batch(results))) = scene.response.take() else { panic!("{}", scene.trace) };
+    let Some(Ok(ClientResponse::Batch(results))) = scene.response.take() else {
+        panic!("{}", scene.trace)
+    };
     assert_eq!(results, [const { Err(RequestError::overloaded(Resource::Cpu)) }; 2]);
     assert_eq!(scene.coordinator.queued.calls.len(), 1);
 }
@@ -363,7 +413,10 @@ fn a_write_that_goes_on_after_its_deadline_counts_with_its_content() {
     let mut scene = Scene::new();
     let BatchItem::Write(mut write) = write(None) else { unreachable!("made as a write") };
     write.delta = value(100_000).encode();
-    let call = Call { deadline: scene.now.instant + Duration::from_millis(1), ..scene.call(DataRequest::Write(write)) };
+    let call = Call {
+        deadline: scene.now.instant + Duration::from_millis(1),
+        ..scene.call(DataRequest::Write(write))
+    };
     scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
 
     scene.wait(1);
@@ -389,7 +442,9 @@ fn completed_writes_do_not_pile_up_for_a_slow_replica_and_become_pending_handoff
 
     // The replica responds again, and gets only the writes that were kept.
     while let Some((request_id, _)) = scene.requests.pop() {
-        scene.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, applied(), out));
+        scene.run(|coordinator, cluster, out| {
+            coordinator.on_response(cluster, request_id, applied(), out)
+        });
     }
     assert_eq!(scene.trace.matches("request 2 apply").count(), kept_count);
 }

@@ -15,7 +15,8 @@ impl Scene {
         let request: DataRequest = request.into();
         self.trace.clear();
         for _ in 0..count {
-            let account = self.coordinator.budget.account(Tenant { subject, ..Tenant::from(self.tenant) });
+            let account =
+                self.coordinator.budget.account(Tenant { subject, ..Tenant::from(self.tenant) });
             let call = Call { account, ..self.call(request.clone()) };
             self.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
         }
@@ -43,7 +44,9 @@ impl Scene {
         self.now.instant = self.now.instant + Duration::from_millis(ms);
         let state = self.state(&put(1));
         for (request_id, _) in std::mem::take(&mut self.requests) {
-            self.run(|coordinator, cluster, out| coordinator.on_response(cluster, request_id, state.clone(), out));
+            self.run(|coordinator, cluster, out| {
+                coordinator.on_response(cluster, request_id, state.clone(), out)
+            });
         }
     }
 }
@@ -96,8 +99,14 @@ fn a_concurrency_limit_spares_other_classes_subjects_and_credentials() {
 #[test]
 fn timeouts_of_strict_writes_refuse_no_weak_or_sloppy_ones() {
     let mut scene = Scene::overloaded_by(write(None));
-    let sloppy = BatchItem::Write(client::Write { quorum: Some(QuorumMode::Sloppy), ..bound(put(1).encode()) });
-    assert_eq!([write(None), write(Some(1)), sloppy].map(|request| scene.offer(20, request)), [16, 20, 20]);
+    let sloppy = BatchItem::Write(client::Write {
+        quorum: Some(QuorumMode::Sloppy),
+        ..bound(put(1).encode())
+    });
+    assert_eq!(
+        [write(None), write(Some(1)), sloppy].map(|request| scene.offer(20, request)),
+        [16, 20, 20]
+    );
 }
 
 #[test]
@@ -110,7 +119,10 @@ fn timeouts_of_many_subjects_limit_their_credential_unless_others_are_served() {
             scene.offer_as(100, served_count, get(Some(1)));
             scene.serve_reads_after(1);
         }
-        assert_eq!([101, 102].map(|subject| scene.offer_as(subject, 40, get(Some(1)))), [admitted_count; 2]);
+        assert_eq!(
+            [101, 102].map(|subject| scene.offer_as(subject, 40, get(Some(1)))),
+            [admitted_count; 2]
+        );
     }
 }
 

@@ -15,7 +15,14 @@ fn scene() -> Scene {
 
 fn operate() -> DataRequest {
     let operation = Operation::CounterAdd { by: 1 };
-    DataRequest::Operate(Operate { place: place(), operation, context: None, w: None, quorum: None, level: None })
+    DataRequest::Operate(Operate {
+        place: place(),
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+    })
 }
 
 #[test]
@@ -54,7 +61,12 @@ fn a_replica_that_was_too_slow_can_still_validate_the_write_after_another_one_ha
 /// Returns the response of a replica that has bound the operation of `operate`.
 fn bound(author: u64) -> PeerResponse {
     let author = Actor::incarnation(author);
-    let mint = Mint { dot: Dot { actor: author, n: 7 }, prev: 5, hlc: Hlc(1), total: Some(Totals { p: 1, n: 0 }) };
+    let mint = Mint {
+        dot: Dot { actor: author, n: 7 },
+        prev: 5,
+        hlc: Hlc(1),
+        total: Some(Totals { p: 1, n: 0 }),
+    };
     let delta = bind(&Operation::CounterAdd { by: 1 }, &mint, &Object::default()).unwrap();
     PeerResponse::Bound { delta: delta.encode(), author }
 }
@@ -69,7 +81,12 @@ fn an_operation_that_a_silent_replica_was_to_bind_is_bound_by_the_next_one() {
     assert!(scene.response.is_none(), "{}", scene.trace);
     scene.respond(1, applied_under(1, &[]));
     assert!(matches!(scene.response, Some(Ok(_))), "{}", scene.trace);
-    assert_eq!(scene.trace.matches("apply").count(), 2, "node 2 has not responded: {}", scene.trace);
+    assert_eq!(
+        scene.trace.matches("apply").count(),
+        2,
+        "node 2 has not responded: {}",
+        scene.trace
+    );
     scene.respond(2, bound(2));
     assert_eq!(
         scene.trace.matches("apply").count(),
@@ -89,7 +106,11 @@ fn an_operation_that_was_never_bound_is_refused_and_not_unknown() {
     scene.start(operate());
     scene.wait(200);
     scene.respond(3, PeerResponse::Refused(Refusal::Request(RequestError::ContextMismatch)));
-    assert_eq!(scene.response, Some(Err(RequestError::ContextMismatch)), "node 2 cannot have let it in");
+    assert_eq!(
+        scene.response,
+        Some(Err(RequestError::ContextMismatch)),
+        "node 2 cannot have let it in"
+    );
     scene.respond(2, bound(2));
     assert_eq!(scene.trace.matches("bound").count(), 1);
     assert_eq!(scene.trace.matches("apply").count(), 1, "{}", scene.trace);

@@ -8,13 +8,18 @@ use super::*;
 const SUMMED: Day = Day(3);
 
 fn bound(actor: Actor, operation: &Operation, observed: &Object) -> Object {
-    let mint = Mint { dot: Dot { actor, n: 1 }, prev: 0, hlc: Hlc(1), total: Totals::default().plus(5) };
+    let mint =
+        Mint { dot: Dot { actor, n: 1 }, prev: 0, hlc: Hlc(1), total: Totals::default().plus(5) };
     bind(operation, &mint, observed).unwrap()
 }
 
 /// Returns the counter of a replica that has not purged yet, but has received a sum with a reset.
 fn counter_with_sum_and_no_floor() -> Object {
-    let whole = bound(Actor::incarnation(1).until(SUMMED), &Operation::CounterAdd { by: 5 }, &Object::default());
+    let whole = bound(
+        Actor::incarnation(1).until(SUMMED),
+        &Operation::CounterAdd { by: 5 },
+        &Object::default(),
+    );
     let mut summed = whole.clone();
     summed.purge(SUMMED);
     merge(&whole, &bound(Actor::session(20_000, 2), &Operation::CounterReset, &summed))

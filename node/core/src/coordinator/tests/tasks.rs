@@ -22,7 +22,11 @@ fn alone() -> Scene {
 
 /// Returns the code of the refusal, or else the last replica request.
 fn outcome(scene: &Scene) -> &str {
-    if let Some(Err(error)) = &scene.response { error.code() } else { scene.trace.lines().last().unwrap() }
+    if let Some(Err(error)) = &scene.response {
+        error.code()
+    } else {
+        scene.trace.lines().last().unwrap()
+    }
 }
 
 /// Returns the sealed context of `object`.
@@ -57,9 +61,11 @@ fn a_weak_numbered_write_goes_on_at_a_replica_that_is_behind_unless_it_might_hav
         (Conflict::Siblings, &removal, true, "stale"),
     ] {
         let mut scene = alone();
-        scene.keyspaces.get_mut(&place().keyspace).unwrap().spec.kind = KeyspaceKind::merging(conflict);
+        scene.keyspaces.get_mut(&place().keyspace).unwrap().spec.kind =
+            KeyspaceKind::merging(conflict);
         let context = has_context.then(|| seen(&scene, &of_another(&vote)));
-        scene.start(numbered(1, client::Operate { context, ..operate(operation.clone(), Some(1)) }));
+        scene
+            .start(numbered(1, client::Operate { context, ..operate(operation.clone(), Some(1)) }));
         while outcome(&scene).starts_with("request 1 get") {
             scene.respond(1, scene.state(&Object::default()));
         }
@@ -79,7 +85,10 @@ fn without_any_replica_fallbacks_take_a_numbered_write_that_needs_nothing_of_its
         let owners = rings.owners(place().partition(CLASS));
         let alive = (1..=5).map(NodeId).filter(|node| !owners.contains(node)).collect();
         let mut scene = Scene { rings, alive, ..Scene::new() };
-        scene.start(numbered(number, client::Operate { quorum: Some(QuorumMode::Sloppy), ..operate(operation, None) }));
+        scene.start(numbered(
+            number,
+            client::Operate { quorum: Some(QuorumMode::Sloppy), ..operate(operation, None) },
+        ));
         assert!(outcome(&scene).contains(expected), "{}", scene.trace);
     }
 }
@@ -88,9 +97,14 @@ fn without_any_replica_fallbacks_take_a_numbered_write_that_needs_nothing_of_its
 fn the_weak_delete_of_a_moderator_is_checked_at_one_replica() {
     let first = of_another(&Operation::AddSibling { value: Value::json("2") });
     let both = shoal_protocol::object::merge(&first, &put(1));
-    for (held, expected) in [(&first, "request 1 mint over 1 actors"), (&both, "forbidden"), (&put(1), "stale")] {
+    for (held, expected) in
+        [(&first, "request 1 mint over 1 actors"), (&both, "forbidden"), (&put(1), "stale")]
+    {
         let mut scene = alone();
-        let delete = client::Operate { context: Some(seen(&scene, &first)), ..operate(Operation::Delete, Some(1)) };
+        let delete = client::Operate {
+            context: Some(seen(&scene, &first)),
+            ..operate(Operation::Delete, Some(1))
+        };
         let rights = Rights::of(&["delete:app".parse().unwrap()]);
         let call = Call { rights, ..scene.call(DataRequest::Operate(delete)) };
         scene.run(|coordinator, cluster, out| coordinator.start(cluster, 9, call, out));
@@ -102,8 +116,11 @@ fn the_weak_delete_of_a_moderator_is_checked_at_one_replica() {
 #[test]
 fn only_a_write_that_its_client_will_not_repeat_gets_new_stamps() {
     let idempotency_key = IdempotencyKey { slot: 1, stamp: Stamp(1) };
-    let write =
-        ConditionalWrite { change: Change::Add { by: 1, least: None, most: None }, fence: None, idempotency_key };
+    let write = ConditionalWrite {
+        change: Change::Add { by: 1, least: None, most: None },
+        fence: None,
+        idempotency_key,
+    };
     let proposal = Proposal { place: place(), write: Some(Box::new(write)), is_failover: true };
     for (request, attempts_count) in
         [(DataRequest::Propose(proposal.clone()), 1), (DataRequest::ProposeOnce(proposal), 9)]
@@ -115,9 +132,14 @@ fn only_a_write_that_its_client_will_not_repeat_gets_new_stamps() {
             assert_eq!(outcome(&scene), "request 1 propose");
             scene.respond(
                 1,
-                PeerResponse::Refused(Refusal::Request(RequestError::IdempotencyKeyRefused { idempotency_key })),
+                PeerResponse::Refused(Refusal::Request(RequestError::IdempotencyKeyRefused {
+                    idempotency_key,
+                })),
             );
         }
-        assert_eq!((outcome(&scene), scene.coordinator.budget.held()), ("idempotency_key_refused", 0));
+        assert_eq!(
+            (outcome(&scene), scene.coordinator.budget.held()),
+            ("idempotency_key_refused", 0)
+        );
     }
 }

@@ -2,12 +2,14 @@
 
 mod interruptions;
 
-use shoal_protocol::conditional::{Ballot, Change, Condition, IdempotencyKey, Proposal, Stamp, Unmet, Version};
+use shoal_protocol::conditional::{
+    Ballot, Change, Condition, IdempotencyKey, Proposal, Stamp, Unmet, Version,
+};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::region::Area;
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, KeyAction, PreparedKey, RecordState, StepResult,
-    Transaction, TransactionRecord, TransactionStep, UnmetAction,
+    ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, KeyAction, PreparedKey,
+    RecordState, StepResult, Transaction, TransactionRecord, TransactionStep, UnmetAction,
 };
 
 use super::*;
@@ -24,15 +26,23 @@ impl ScriptedProposers {
         let mut scene = Scene { deadline: Duration::from_secs(5), ..Scene::new() };
         let app = scene.keyspaces.get_mut(&at("a").keyspace).unwrap();
         app.spec.kind = KeyspaceKind::Consistent;
-        let other = KeyspaceInfo { id: at("b").keyspace, name: KeyspaceName::new("other").unwrap(), ..app.clone() };
+        let other = KeyspaceInfo {
+            id: at("b").keyspace,
+            name: KeyspaceName::new("other").unwrap(),
+            ..app.clone()
+        };
         scene.keyspaces.insert(other.id, other);
         Self { scene, open: VecDeque::new() }
     }
 
-    fn run(&mut self, act: impl FnOnce(&mut Coordinator<u8>, ClusterView<'_>, &mut Vec<Effect<u8>>)) {
+    fn run(
+        &mut self,
+        act: impl FnOnce(&mut Coordinator<u8>, ClusterView<'_>, &mut Vec<Effect<u8>>),
+    ) {
         self.scene.run(|coordinator, cluster, out| {
             act(coordinator, cluster, out);
-            while let Some(OutgoingRequest { request_id, request, .. }) = coordinator.poll_request() {
+            while let Some(OutgoingRequest { request_id, request, .. }) = coordinator.poll_request()
+            {
                 let ReplicaRequest::Propose(proposal) = request else { panic!("not a proposal") };
                 self.open.push_back((request_id, proposal));
             }
@@ -42,10 +52,15 @@ impl ScriptedProposers {
 
     /// Starts a transaction that does `kind` with `a`, and gets `b`.
     fn start(mut self, kind: ActionKind, grant: &str) -> Self {
-        let actions =
-            [("a", kind), ("b", ActionKind::Get)].map(|(key, kind)| KeyAction { place: at(key), kind, fence: None });
-        let transaction = Transaction { actions: actions.into(), idempotency_key: KEY, is_sent_once: true };
-        let call = Call { rights: Rights::of(&[grant.parse().unwrap()]), ..self.scene.call(transaction) };
+        let actions = [("a", kind), ("b", ActionKind::Get)].map(|(key, kind)| KeyAction {
+            place: at(key),
+            kind,
+            fence: None,
+        });
+        let transaction =
+            Transaction { actions: actions.into(), idempotency_key: KEY, is_sent_once: true };
+        let call =
+            Call { rights: Rights::of(&[grant.parse().unwrap()]), ..self.scene.call(transaction) };
         self.run(|coordinator, cluster, out| coordinator.start_transaction(cluster, 9, call, out));
         self
     }
@@ -66,10 +81,14 @@ impl ScriptedProposers {
 
     /// Grants the `Begin`, prepares `a`, and responds to the `Prepare` of `b`.
     fn prepare(&mut self, of_b: PeerResponse) {
-        let Some(&TransactionStep::Begin { coordinator, timeouts, .. }) = self.open[0].1.step() else {
+        let Some(&TransactionStep::Begin { coordinator, timeouts, .. }) = self.open[0].1.step()
+        else {
             panic!("{:?}", self.open)
         };
-        self.reply("a Begin", record(RecordState::Pending { attempt: ATTEMPT, coordinator, timeouts }));
+        self.reply(
+            "a Begin",
+            record(RecordState::Pending { attempt: ATTEMPT, coordinator, timeouts }),
+        );
         self.reply("a Prepare", prepared());
         self.reply("b Prepare", of_b);
     }
@@ -129,13 +148,17 @@ fn result() -> ActionResult {
 }
 
 fn committed() -> RecordState {
-    let keys = ["a", "b"].map(|key| PreparedKey { place: at(key), intent: Version(5), result: result() });
+    let keys =
+        ["a", "b"].map(|key| PreparedKey { place: at(key), intent: Version(5), result: result() });
     RecordState::Committed { attempt: ATTEMPT, keys: keys.into() }
 }
 
 fn current(version: u64) -> PeerResponse {
-    let mut state =
-        Versioned { ballot: Ballot(Ballot::PER_EPOCH), value: Some(Value::json("1")), ..Versioned::default() };
+    let mut state = Versioned {
+        ballot: Ballot(Ballot::PER_EPOCH),
+        value: Some(Value::json("1")),
+        ..Versioned::default()
+    };
     state.ledger.version = Version(version);
     PeerResponse::Current { object: state.shown().encode() }
 }
@@ -168,9 +191,11 @@ fn a_commit_is_reported_and_finished_after_its_last_resolve() {
 fn an_unmet_condition_is_no_refusal_if_a_repetition_has_committed() {
     let refused = RecordState::Refused(vec![UnmetAction { index: 1, unmet: Unmet::Absent }]);
     let finished = RecordState::Finished(vec![result(); 2]);
-    for (state, version, expected) in
-        [(refused, None, "refused"), (finished.clone(), Some(3), "ok"), (finished, Some(9), "superseded")]
-    {
+    for (state, version, expected) in [
+        (refused, None, "refused"),
+        (finished.clone(), Some(3), "ok"),
+        (finished, Some(9), "superseded"),
+    ] {
         let mut script = ScriptedProposers::writing();
         script.prepare(stepped(StepResult::Unmet(Unmet::Absent)));
         script.resolve("a", false);
@@ -193,8 +218,11 @@ fn a_full_disk_aborts_the_attempt_and_leaves_no_outcome() {
 
 #[test]
 fn a_refused_stamp_is_replaced_only_before_a_commit_was_sent() {
-    let refusal =
-        || failure(RequestError::IdempotencyKeyRefused { idempotency_key: IdempotencyKey { slot: 2, ..KEY } });
+    let refusal = || {
+        failure(RequestError::IdempotencyKeyRefused {
+            idempotency_key: IdempotencyKey { slot: 2, ..KEY },
+        })
+    };
     let mut script = ScriptedProposers::writing();
     script.reply("a Begin", refusal());
     script.prepare(prepared());
@@ -239,7 +267,8 @@ fn a_snapshot_needs_two_equal_passes_and_only_a_writer_locks_busy_keys() {
 fn rights_and_kinds_of_all_keys_are_checked_before_the_first_step() {
     assert_eq!(ScriptedProposers::new().start(create(), "write:app").outcome(), "forbidden");
     let mut script = ScriptedProposers::new();
-    script.scene.keyspaces.get_mut(&at("b").keyspace).unwrap().spec.kind = KeyspaceKind::merging(Conflict::Siblings);
+    script.scene.keyspaces.get_mut(&at("b").keyspace).unwrap().spec.kind =
+        KeyspaceKind::merging(Conflict::Siblings);
     assert_eq!(script.start(ActionKind::Get, "read:*").outcome(), "bad_request");
 }
 
@@ -247,7 +276,9 @@ fn rights_and_kinds_of_all_keys_are_checked_before_the_first_step() {
 fn only_a_snapshot_can_mix_regions_or_confined_and_other_keys() {
     let outcome = |kind, of_b: &Area| {
         let mut script = ScriptedProposers::new();
-        for (info, area) in script.scene.keyspaces.values_mut().zip([Area::new("a", ["", "us"]), of_b.clone()]) {
+        for (info, area) in
+            script.scene.keyspaces.values_mut().zip([Area::new("a", ["", "us"]), of_b.clone()])
+        {
             info.area = Some(area);
         }
         script.start(kind, "write:*").outcome()
@@ -255,7 +286,10 @@ fn only_a_snapshot_can_mix_regions_or_confined_and_other_keys() {
     let same = Area::new("b", ["us", ""]);
     assert_eq!(outcome(create(), &same), "open");
     for other in [Area::new("b", ["us"]), Area { is_confined: true, ..same }] {
-        assert_eq!([outcome(create(), &other), outcome(ActionKind::Get, &other)], ["bad_request", "open"]);
+        assert_eq!(
+            [outcome(create(), &other), outcome(ActionKind::Get, &other)],
+            ["bad_request", "open"]
+        );
     }
 }
 
@@ -272,8 +306,9 @@ fn recovery_aborts_a_pending_attempt_and_follows_the_record() {
         let mut script = ScriptedProposers::new();
         for _ in 0..2 {
             assert!(script.open.is_empty());
-            script
-                .run(|coordinator, cluster, _| coordinator.recover(cluster, at("b"), Some(intent.clone()), Vec::new()));
+            script.run(|coordinator, cluster, _| {
+                coordinator.recover(cluster, at("b"), Some(intent.clone()), Vec::new())
+            });
             script.wait(1_500);
         }
         script.reply("a ReadRecord", record(OF_RIVAL));
@@ -287,8 +322,12 @@ fn recovery_aborts_a_pending_attempt_and_follows_the_record() {
 fn recovery_finishes_a_committed_record_only_after_all_resolves() {
     let mut script = ScriptedProposers::new();
     // This node does not know the keyspace as dropped, so the proposer may only be behind.
-    for of_b in [failure(RequestError::KeyspaceGone { id: at("b").keyspace }), stepped(StepResult::Resolved)] {
-        let records = vec![TransactionRecord { idempotency_key: KEY, digest: 0, state: committed() }];
+    for of_b in [
+        failure(RequestError::KeyspaceGone { id: at("b").keyspace }),
+        stepped(StepResult::Resolved),
+    ] {
+        let records =
+            vec![TransactionRecord { idempotency_key: KEY, digest: 0, state: committed() }];
         script.run(|coordinator, cluster, _| coordinator.recover(cluster, at("a"), None, records));
         script.wait(3_000);
         script.reply("a ReadRecord", record(committed()));

@@ -10,7 +10,9 @@ fn bad_contexts_and_forged_deltas_fail_validation() {
     let foreign = EncodedContext::seal(&scene.keys, &elsewhere, &seen);
     let unknown_key = ContextKeys(vec![ContextKey { id: 9, key: [9; 32] }]);
     let made_up = EncodedContext::seal(&unknown_key, &place(), &seen);
-    let reading = |context| DataRequest::Get(Get { place: place(), r: None, min_ctx: Some(context), level: None });
+    let reading = |context| {
+        DataRequest::Get(Get { place: place(), r: None, min_ctx: Some(context), level: None })
+    };
     assert_eq!(refused(reading(foreign)), "context_mismatch");
     assert_eq!(refused(reading(made_up)), "context_invalid");
 

@@ -37,7 +37,13 @@ impl Scene {
 fn changed(keys: &[(&'static str, u64)], through: u64, is_gap: bool) -> PeerResponse {
     let keys = keys.iter().map(|(key, lsn)| ((*key).into(), Lsn(*lsn))).collect();
     let collections = Vec::new();
-    PeerResponse::Watch(WatchResponse::Changed { keys, through: mark(through), is_gap, collections, has_more: true })
+    PeerResponse::Watch(WatchResponse::Changed {
+        keys,
+        through: mark(through),
+        is_gap,
+        collections,
+        has_more: true,
+    })
 }
 
 fn shown(object: &Object, lsn: u64) -> PeerResponse {
@@ -51,7 +57,14 @@ pub(super) fn showing(row: ShownRow) -> PeerResponse {
 pub(super) fn row_of(place: Place, object: Bytes, lsn: u64) -> ShownRow {
     let digest = Digest::of_encoded(&DigestKey([2; 32]), &place, &object);
     let bytes = object.len() as u32;
-    ShownRow { collection: place.collection, key: place.key, object: Some(object), digest, bytes, at: mark(lsn) }
+    ShownRow {
+        collection: place.collection,
+        key: place.key,
+        object: Some(object),
+        digest,
+        bytes,
+        at: mark(lsn),
+    }
 }
 
 pub(super) fn mark(lsn: u64) -> Mark {
@@ -68,7 +81,10 @@ fn a_key_that_one_replica_reports_is_read_from_all() {
     scene.respond(1, shown(&put(1), 11));
     scene.respond(2, shown(&Object::default(), 0));
     let Changes { rows, cursor, .. } = scene.changes();
-    assert_eq!(rows.iter().map(|row| Object::decode(&row.object).unwrap()).collect::<Vec<_>>(), [put(1)]);
+    assert_eq!(
+        rows.iter().map(|row| Object::decode(&row.object).unwrap()).collect::<Vec<_>>(),
+        [put(1)]
+    );
     assert!(cursor.is_some());
 }
 
@@ -98,7 +114,11 @@ fn a_watch_that_too_many_replicas_refuse_ends_at_once() {
     scene.respond(2, PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
     assert_eq!(scene.response, None);
     scene.respond(3, PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
-    assert!(matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.response);
+    assert!(
+        matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))),
+        "{:?}",
+        scene.response
+    );
 }
 
 #[test]
@@ -109,7 +129,10 @@ fn a_waiting_watch_fails_as_soon_as_its_node_is_cut_off() {
     scene.down(2);
     assert_eq!(scene.response, None);
     scene.down(3);
-    assert_eq!(scene.response, Some(Err(RequestError::Unavailable { replied: 1, needed: 2, region: None })));
+    assert_eq!(
+        scene.response,
+        Some(Err(RequestError::Unavailable { replied: 1, needed: 2, region: None }))
+    );
 }
 
 #[test]
@@ -121,7 +144,11 @@ fn a_watch_that_cannot_read_a_changed_key_does_not_say_that_nothing_has_changed(
         scene.respond(node, changed(&[("k", 11)], 11, false));
     }
     scene.wait(1_000);
-    assert!(matches!(scene.response, Some(Err(RequestError::Unavailable { .. }))), "{:?}", scene.response);
+    assert!(
+        matches!(scene.response, Some(Err(RequestError::Unavailable { .. }))),
+        "{:?}",
+        scene.response
+    );
 }
 
 #[test]
@@ -146,7 +173,11 @@ fn a_watch_is_overloaded_if_too_many_replicas_refuse_to_show_a_key() {
     }
     scene.wait(5);
     scene.respond(1, PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
-    assert!(matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.response);
+    assert!(
+        matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))),
+        "{:?}",
+        scene.response
+    );
 }
 
 #[test]
@@ -158,14 +189,20 @@ fn a_watch_goes_on_without_one_replica_and_restarts_without_two() {
     // without a gap.
     scene.respond(3, changed(&[], 1, true));
     scene.respond(2, changed(&[], 1, true));
-    assert_eq!(scene.changes(), Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE, has_more: false });
+    assert_eq!(
+        scene.changes(),
+        Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE, has_more: false }
+    );
     scene.watch(cursor.clone());
     scene.down(3);
     scene.wait(1_000);
     assert!(scene.changes().cursor.is_some(), "nothing has changed, and that is a response");
     scene.down(2);
     scene.watch(cursor);
-    assert!(matches!(scene.response, Some(Err(RequestError::Unavailable { replied: 1, needed: 2, region: None }))));
+    assert!(matches!(
+        scene.response,
+        Some(Err(RequestError::Unavailable { replied: 1, needed: 2, region: None }))
+    ));
 }
 
 #[test]
@@ -183,8 +220,11 @@ fn the_open_requests_of_a_watch_are_cancelled_when_its_client_leaves() {
     let cursor = scene.cursor();
     scene.requests.clear();
     scene.watch(cursor);
-    let expected: Vec<_> =
-        scene.requests.iter().map(|(request_id, to)| format!("request {} cancel {}", to.0, request_id.0)).collect();
+    let expected: Vec<_> = scene
+        .requests
+        .iter()
+        .map(|(request_id, to)| format!("request {} cancel {}", to.0, request_id.0))
+        .collect();
     assert_eq!(expected.len(), 3);
 
     scene.trace.clear();
@@ -213,7 +253,12 @@ fn a_response_has_the_first_of_many_large_objects_and_leaves_the_others_to_the_n
     let requests = std::mem::take(&mut scene.requests);
     for ((key, _), requests) in keys.into_iter().rev().zip(requests.rchunks(3)) {
         scene.requests = requests.to_vec();
-        let row = ShownRow { key: key.into(), object: None, bytes: 5_000_000, ..row_of(place(), Bytes::new(), 13) };
+        let row = ShownRow {
+            key: key.into(),
+            object: None,
+            bytes: 5_000_000,
+            ..row_of(place(), Bytes::new(), 13)
+        };
         scene.respond(2, showing(row));
     }
     scene.respond(1, shown(&put(1), 13));
@@ -255,12 +300,17 @@ fn a_watch_of_a_partition_keeps_equal_keys_of_two_collections_apart() {
     let shows = &requests[requests.len() - 6..];
     for (collection, requests) in ["z", "a"].into_iter().zip(shows.chunks(3)) {
         scene.requests = requests.to_vec();
-        let shown = showing(row_of(Place { collection: collection.into(), ..place() }, put(1).encode(), 12));
+        let shown = showing(row_of(
+            Place { collection: collection.into(), ..place() },
+            put(1).encode(),
+            12,
+        ));
         for node in 1..=3 {
             scene.respond(node, shown.clone());
         }
     }
-    let collections: Vec<Bytes> = scene.changes().rows.into_iter().map(|row| row.collection).collect();
+    let collections: Vec<Bytes> =
+        scene.changes().rows.into_iter().map(|row| row.collection).collect();
     assert_eq!(collections, ["z", "a"]);
 }
 
@@ -274,8 +324,13 @@ fn the_waiting_requests_of_watches_that_have_ended_are_not_sent() {
     for number in 0..5_000 {
         scene.watch(cursor.clone());
         let keys = vec![(number.to_string().into(), Lsn(11))];
-        let report =
-            WatchResponse::Changed { keys, through: mark(11), is_gap: false, collections: Vec::new(), has_more: true };
+        let report = WatchResponse::Changed {
+            keys,
+            through: mark(11),
+            is_gap: false,
+            collections: Vec::new(),
+            has_more: true,
+        };
         scene.respond(1, PeerResponse::Watch(report));
         scene.requests.clear();
         scene.now.instant = scene.now.instant + Duration::from_millis(5);
@@ -295,8 +350,13 @@ fn the_waiting_requests_of_watches_that_have_ended_are_not_sent() {
 fn the_marks_of_a_cursor_count_in_the_budget() {
     let mut scene = Scene::new();
     let cursor = scene.cursor().unwrap();
-    let (version, place_hash, mut marks): (u8, u64, BTreeMap<NodeId, (Mark, bool)>) = codec::decode(&cursor).unwrap();
+    let (version, place_hash, mut marks): (u8, u64, BTreeMap<NodeId, (Mark, bool)>) =
+        codec::decode(&cursor).unwrap();
     marks.extend((4..300).map(|node| (NodeId(node), (mark(1), true))));
     scene.watch(Some(codec::encode(&(version, place_hash, &marks)).freeze()));
-    assert!(scene.coordinator.budget.held() > 2 * marks.len() * size_of::<(NodeId, Mark)>(), "{}", scene.trace);
+    assert!(
+        scene.coordinator.budget.held() > 2 * marks.len() * size_of::<(NodeId, Mark)>(),
+        "{}",
+        scene.trace
+    );
 }

@@ -15,8 +15,12 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Get { have, .. } => if have.is_some() { "get, have" } else { "get" }.into(),
         ReplicaRequest::Scan(scan) => format!("scan up to {}", scan.rows_max),
         ReplicaRequest::Validate { .. } => "validate".into(),
-        ReplicaRequest::Mint { dated_after, .. } if dated_after.0 > 0 => format!("mint after {}", dated_after.0),
-        ReplicaRequest::Mint { observed: Some(seen), .. } => format!("mint over {} actors", seen.actors().count()),
+        ReplicaRequest::Mint { dated_after, .. } if dated_after.0 > 0 => {
+            format!("mint after {}", dated_after.0)
+        }
+        ReplicaRequest::Mint { observed: Some(seen), .. } => {
+            format!("mint over {} actors", seen.actors().count())
+        }
         ReplicaRequest::Mint { .. } => "mint".into(),
         ReplicaRequest::Bind { .. } => "bind".into(),
         ReplicaRequest::StoreHint { target, .. } => format!("store hint for {}", target.0),
@@ -27,10 +31,12 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::ChangedKeys(_) => "changed keys".into(),
         ReplicaRequest::Lookup(_) => "lookup".into(),
         ReplicaRequest::Batch { lists, .. } => format!("{} lists", lists.len()),
-        ReplicaRequest::Watch(WatchRequest::Changes { after, .. } | WatchRequest::PartitionChanges { after, .. }) => {
-            if after.is_some() { "what changes" } else { "where it is" }.into()
+        ReplicaRequest::Watch(
+            WatchRequest::Changes { after, .. } | WatchRequest::PartitionChanges { after, .. },
+        ) => if after.is_some() { "what changes" } else { "where it is" }.into(),
+        ReplicaRequest::Watch(WatchRequest::Cancel { watch_number, .. }) => {
+            format!("cancel {watch_number}")
         }
-        ReplicaRequest::Watch(WatchRequest::Cancel { watch_number, .. }) => format!("cancel {watch_number}"),
         ReplicaRequest::Watch(WatchRequest::Show { .. }) => "show".into(),
     }
 }
@@ -45,10 +51,16 @@ pub(super) fn said(response: &PeerResponse) -> String {
         PeerResponse::Relayed(acks) => format!("relayed to {}", acks.len()),
         PeerResponse::Same => "same".into(),
         PeerResponse::TooLarge { bytes, .. } => format!("{bytes} bytes"),
-        PeerResponse::State { object, .. } if Object::decode(object).unwrap().is_vacant() => "nothing".into(),
+        PeerResponse::State { object, .. } if Object::decode(object).unwrap().is_vacant() => {
+            "nothing".into()
+        }
         PeerResponse::State { .. } => "an object".into(),
-        PeerResponse::Rows { rows, finished } => format!("{} rows{}", rows.len(), if *finished { ", all" } else { "" }),
-        PeerResponse::Watch(WatchResponse::Changed { keys, .. }) => format!("{} keys changed", keys.len()),
+        PeerResponse::Rows { rows, finished } => {
+            format!("{} rows{}", rows.len(), if *finished { ", all" } else { "" })
+        }
+        PeerResponse::Watch(WatchResponse::Changed { keys, .. }) => {
+            format!("{} keys changed", keys.len())
+        }
         PeerResponse::Watch(WatchResponse::Shown(row)) => format!("an object of {}", row.at.lsn.0),
         PeerResponse::Metadata { .. }
         | PeerResponse::Summaries { .. }
@@ -73,15 +85,21 @@ pub(super) fn said(response: &PeerResponse) -> String {
 
 pub(super) fn verdict(result: &Result<ClientResponse, RequestError>) -> String {
     match result {
-        Ok(ClientResponse::Got(got)) => format!("got from {}{}", got.replies, if got.weak { ", weak" } else { "" }),
+        Ok(ClientResponse::Got(got)) => {
+            format!("got from {}{}", got.replies, if got.weak { ", weak" } else { "" })
+        }
         Ok(ClientResponse::Written(w)) if w.fallbacks > 0 => {
             format!("written with {}, {} by fallbacks", w.acks, w.fallbacks)
         }
-        Ok(ClientResponse::Written(w)) => format!("written with {}{}", w.acks, if w.weak { ", weak" } else { "" }),
+        Ok(ClientResponse::Written(w)) => {
+            format!("written with {}{}", w.acks, if w.weak { ", weak" } else { "" })
+        }
         Ok(ClientResponse::Page(client::Page { rows, left_out: Some((_, key)), .. })) => {
             format!("{} rows, without {key:?}", rows.len())
         }
-        Ok(ClientResponse::Page(page)) => format!("{} rows, complete {}", page.rows.len(), page.complete),
+        Ok(ClientResponse::Page(page)) => {
+            format!("{} rows, complete {}", page.rows.len(), page.complete)
+        }
         Ok(ClientResponse::Changes(changes)) => {
             format!("{} changes, cursor {}", changes.rows.len(), changes.cursor.is_some())
         }

@@ -5,10 +5,13 @@ use shoal_protocol::access::{Grant, Proof};
 use shoal_protocol::address::Place;
 use shoal_protocol::backup::{BackupRequest, PauseCommand};
 use shoal_protocol::client::{
-    BatchItem, DataRequest, Find, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope, Write,
+    BatchItem, DataRequest, Find, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope,
+    Write,
 };
 use shoal_protocol::cluster::LayoutChange;
-use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version};
+use shoal_protocol::conditional::{
+    Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version,
+};
 use shoal_protocol::id::{KeyspaceId, NodeId};
 use shoal_protocol::object::Operation;
 use shoal_protocol::transaction::{ActionKind, KeyAction, Transaction};
@@ -25,24 +28,22 @@ pub(in crate::node) fn after(last: Option<&ClientRequest>, place: &Place) -> Opt
     let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
     Some(match last {
         None => ClientRequest::Data(DataRequest::Get(get)),
-        Some(ClientRequest::Data(last)) => {
-            after_data(last, place.clone()).map_or(ClientRequest::Batch(vec![BatchItem::Get(get)]), ClientRequest::Data)
-        }
+        Some(ClientRequest::Data(last)) => after_data(last, place.clone())
+            .map_or(ClientRequest::Batch(vec![BatchItem::Get(get)]), ClientRequest::Data),
         Some(ClientRequest::Batch(_)) => ClientRequest::Transaction(Box::new(Transaction {
             actions: vec![KeyAction { place: place.clone(), kind: ActionKind::Get, fence: None }],
             idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) },
             is_sent_once: true,
         })),
-        Some(ClientRequest::Transaction(_)) => {
-            ClientRequest::Keyspace(KeyspaceRequest::Show { name: KeyspaceName::new("app").unwrap() })
-        }
+        Some(ClientRequest::Transaction(_)) => ClientRequest::Keyspace(KeyspaceRequest::Show {
+            name: KeyspaceName::new("app").unwrap(),
+        }),
         Some(ClientRequest::Keyspace(last)) => {
             let explain = ClusterRequest::Explain { place: place.clone() };
             after_keyspace(last).map_or(ClientRequest::Cluster(explain), ClientRequest::Keyspace)
         }
-        Some(ClientRequest::Cluster(last)) => {
-            after_cluster(last).map_or(ClientRequest::Access(AccessRequest::List), ClientRequest::Cluster)
-        }
+        Some(ClientRequest::Cluster(last)) => after_cluster(last)
+            .map_or(ClientRequest::Access(AccessRequest::List), ClientRequest::Cluster),
         Some(ClientRequest::Access(last)) => return after_access(last).map(ClientRequest::Access),
     })
 }
@@ -52,7 +53,11 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
     let w = None;
     let quorum = None;
     let find = |scope| {
-        DataRequest::Find(Box::new(Find { scan: scan(place.keyspace, scope), query: Default::default(), count: true }))
+        DataRequest::Find(Box::new(Find {
+            scan: scan(place.keyspace, scope),
+            query: Default::default(),
+            count: true,
+        }))
     };
     Some(match last {
         DataRequest::Get(_) => {
@@ -91,7 +96,9 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
                 level: None,
             })
         }
-        DataRequest::OperateOnCopy(_) => DataRequest::Propose(Proposal { place, write: None, is_failover: false }),
+        DataRequest::OperateOnCopy(_) => {
+            DataRequest::Propose(Proposal { place, write: None, is_failover: false })
+        }
         DataRequest::Propose(Proposal { write: None, .. }) => {
             let change = Change::Release { fence: Version(1) };
             let idempotency_key = IdempotencyKey { slot: 1, stamp: Stamp(1) };
@@ -102,17 +109,25 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
             DataRequest::Backup(Box::new(BackupRequest::Get { place, r: None, pinned: Vec::new() }))
         }
         DataRequest::Backup(_) => find(ScanScope::Collection(place.collection)),
-        DataRequest::Find(last) if last.scan.scope != ScanScope::Keyspace => find(ScanScope::Keyspace),
+        DataRequest::Find(last) if last.scan.scope != ScanScope::Keyspace => {
+            find(ScanScope::Keyspace)
+        }
         DataRequest::Find(_) => {
-            let footprint = shoal_protocol::object::Footprint::of(&Operation::MapRemove { field: "f".into() })?;
-            DataRequest::GetPart(Box::new(Get { place, r: None, min_ctx: None, level: None }), footprint)
+            let footprint =
+                shoal_protocol::object::Footprint::of(&Operation::MapRemove { field: "f".into() })?;
+            DataRequest::GetPart(
+                Box::new(Get { place, r: None, min_ctx: None, level: None }),
+                footprint,
+            )
         }
         DataRequest::GetPart(..) => {
             let operation = Operation::CounterAdd { by: 1 };
             let operate = Operate { place, operation, context, w, quorum, level: None };
             DataRequest::Numbered { operate: Box::new(operate), number: 1 }
         }
-        DataRequest::Numbered { .. } => DataRequest::ProposeOnce(Proposal { place, write: None, is_failover: false }),
+        DataRequest::Numbered { .. } => {
+            DataRequest::ProposeOnce(Proposal { place, write: None, is_failover: false })
+        }
         DataRequest::ProposeOnce(_) | DataRequest::Step(_) => return None,
     })
 }
@@ -120,7 +135,9 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
 fn after_keyspace(last: &KeyspaceRequest) -> Option<KeyspaceRequest> {
     let name = KeyspaceName::new("app").unwrap();
     Some(match last {
-        KeyspaceRequest::Show { .. } => KeyspaceRequest::Set { name, change: KeyspaceChange::default() },
+        KeyspaceRequest::Show { .. } => {
+            KeyspaceRequest::Set { name, change: KeyspaceChange::default() }
+        }
         KeyspaceRequest::Set { .. } => KeyspaceRequest::Drop { name },
         KeyspaceRequest::Drop { .. } => KeyspaceRequest::Create { name, spec: spec(), area: None },
         KeyspaceRequest::Create { .. } => {
@@ -168,8 +185,12 @@ fn after_access(last: &AccessRequest) -> Option<AccessRequest> {
         AccessRequest::Policy => AccessRequest::SetPolicy("{}".into()),
         AccessRequest::SetPolicy(_) => AccessRequest::Caller,
         AccessRequest::Caller => AccessRequest::Limits,
-        AccessRequest::Limits => AccessRequest::SetLimits { name: "x".into(), change: Default::default() },
-        AccessRequest::SetLimits { .. } => AccessRequest::Group(Box::new(shoal_protocol::group::GroupRequest::Mine)),
+        AccessRequest::Limits => {
+            AccessRequest::SetLimits { name: "x".into(), change: Default::default() }
+        }
+        AccessRequest::SetLimits { .. } => {
+            AccessRequest::Group(Box::new(shoal_protocol::group::GroupRequest::Mine))
+        }
         AccessRequest::Group(_) => return None,
     })
 }
@@ -193,8 +214,11 @@ fn scan(keyspace: KeyspaceId, scope: ScanScope) -> Scan {
 /// Sends every request with one grant, and returns the kinds of requests that were not refused as
 /// `forbidden`.
 fn allowed(rig: &mut Rig, grant: &str, place: &Place) -> Vec<String> {
-    let principal =
-        Principal { name: "x".into(), rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
+    let principal = Principal {
+        name: "x".into(),
+        rights: Rights::of(&[grant.parse().unwrap()]),
+        ..Principal::operator()
+    };
     let mut last = None;
     let mut allowed = Vec::new();
     while let Some(request) = after(last.as_ref(), place) {
@@ -222,7 +246,10 @@ fn an_admin_of_another_keyspace_is_refused_every_request_about_this_one() {
         allowed(&mut rig, "admin:other", &place),
         ["Keyspace List", "Cluster Routes", "Cluster Status", "Access Caller"]
     );
-    let principal = Principal { rights: Rights::of(&["admin:other".parse().unwrap()]), ..Principal::operator() };
+    let principal = Principal {
+        rights: Rights::of(&["admin:other".parse().unwrap()]),
+        ..Principal::operator()
+    };
     assert_eq!(
         rig.request_as(principal, ClientRequest::Keyspace(KeyspaceRequest::List)),
         Ok(ClientResponse::Keyspaces(Vec::new()))
@@ -232,10 +259,17 @@ fn an_admin_of_another_keyspace_is_refused_every_request_about_this_one() {
 #[test]
 fn an_admin_of_one_collection_is_refused_every_request_about_another() {
     // Clients need the keyspace's id, which they find by its name.
-    let open = ["Keyspace Show", "Keyspace List", "Cluster Routes", "Cluster Status", "Access Caller"];
-    for grant in ["admin:app/user:ada", "admin:app/user:bo", "admin:app/user:bob:lists", "admin:app/user:bobby"] {
+    let open =
+        ["Keyspace Show", "Keyspace List", "Cluster Routes", "Cluster Status", "Access Caller"];
+    for grant in [
+        "admin:app/user:ada",
+        "admin:app/user:bo",
+        "admin:app/user:bob:lists",
+        "admin:app/user:bobby",
+    ] {
         let mut rig = Rig::start(1);
-        let place = Place { keyspace: rig.keyspace(), collection: "user:bob".into(), key: "k".into() };
+        let place =
+            Place { keyspace: rig.keyspace(), collection: "user:bob".into(), key: "k".into() };
         assert_eq!(allowed(&mut rig, grant, &place), open, "{grant}");
     }
 }
@@ -244,13 +278,21 @@ fn an_admin_of_one_collection_is_refused_every_request_about_another() {
 fn only_a_reader_of_all_keyspaces_learns_the_name_of_a_large_collection() {
     let mut rig = Rig::start(1);
     let keyspace = rig.keyspace();
-    let sized = |name: &'static str, bytes| SizedCollection { keyspace, collection: name.into(), rows_count: 1, bytes };
-    let row_stats =
-        RowStats { largest: vec![sized("bob", 31 << 30), sized("ada\n`", 33 << 30)], ..RowStats::default() };
+    let sized = |name: &'static str, bytes| SizedCollection {
+        keyspace,
+        collection: name.into(),
+        rows_count: 1,
+        bytes,
+    };
+    let row_stats = RowStats {
+        largest: vec![sized("bob", 31 << 30), sized("ada\n`", 33 << 30)],
+        ..RowStats::default()
+    };
     rig.stored(0, StoreDone::Swept(Box::new(Swept { row_stats, ..Swept::default() })));
 
     let mut status_for = |grant: &str| {
-        let principal = Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
+        let principal =
+            Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
         let response = rig.request_as(principal, ClientRequest::Cluster(ClusterRequest::Status));
         let Ok(ClientResponse::Status(status)) = response else { panic!("{response:?}") };
         assert_eq!(status.warnings.len(), 1);
@@ -258,7 +300,10 @@ fn only_a_reader_of_all_keyspaces_learns_the_name_of_a_large_collection() {
     };
     let reader = status_for("read:*");
     let other = status_for("admin:other");
-    assert!(reader.warnings[0].starts_with(r"collection `app/ada\n\u{60}` is larger than 32 GiB"), "{reader:?}");
+    assert!(
+        reader.warnings[0].starts_with(r"collection `app/ada\n\u{60}` is larger than 32 GiB"),
+        "{reader:?}"
+    );
     assert!(!format!("{other:?}").contains("app/"));
 }
 
@@ -269,7 +314,9 @@ fn keyspaces_are_listed_by_name() {
     for name in names {
         rig.keyspace_named(KeyspaceName::new(name).unwrap());
     }
-    let Ok(ClientResponse::Keyspaces(listed)) = rig.request(ClientRequest::Keyspace(KeyspaceRequest::List)) else {
+    let Ok(ClientResponse::Keyspaces(listed)) =
+        rig.request(ClientRequest::Keyspace(KeyspaceRequest::List))
+    else {
         panic!()
     };
     assert_eq!(listed.iter().map(|info| info.name.as_str()).collect::<String>(), "abcde");
@@ -277,9 +324,14 @@ fn keyspaces_are_listed_by_name() {
 
 #[test]
 fn only_an_admin_of_everything_creates_keyspaces() {
-    let create = KeyspaceRequest::Create { name: KeyspaceName::new("app").unwrap(), spec: spec(), area: None };
+    let create = KeyspaceRequest::Create {
+        name: KeyspaceName::new("app").unwrap(),
+        spec: spec(),
+        area: None,
+    };
     let is_allowed = |grant: &str| {
-        let principal = Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
+        let principal =
+            Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
         principal.check_rights(&ClientRequest::Keyspace(create.clone())).is_ok()
     };
     assert_eq!(["admin:app", "write:*", "admin:*"].map(is_allowed), [false, false, true]);

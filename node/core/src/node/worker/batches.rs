@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::id::RequestId;
 use shoal_protocol::index::{IndexEntry, IndexPage, LOOKUP_BYTES_MAX, PeerLookup};
-use shoal_protocol::peer::{ListRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{
+    ListRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
+};
 use shoal_protocol::time::Instant;
 
 use super::WorkerRun;
@@ -73,7 +75,11 @@ impl WorkerRun<'_> {
                 }
                 ListRequest::Lookup(lookup) => {
                     parts.extend(self.parts_of(&lookup).into_iter().map(|part| (at, part)));
-                    GatheredList { response: None, entries_max: lookup.entries_max as usize, reverse: lookup.reverse }
+                    GatheredList {
+                        response: None,
+                        entries_max: lookup.entries_max as usize,
+                        reverse: lookup.reverse,
+                    }
                 }
             });
         }
@@ -85,15 +91,32 @@ impl WorkerRun<'_> {
         let tenant = from.tenant();
         self.state.batches.next_number += parts.len() as u64;
         let waiting = parts.iter().map(|(at, _)| Some(*at)).collect();
-        let batch = OpenBatch { from, deadline, lists, parts: waiting, missing_count: parts.len(), wild_bytes: 0 };
+        let batch = OpenBatch {
+            from,
+            deadline,
+            lists,
+            parts: waiting,
+            missing_count: parts.len(),
+            wild_bytes: 0,
+        };
         self.state.batches.open.insert(first, batch);
         for (number, (_, part)) in (first..).zip(parts) {
             if self.is_for_other_worker(None, &part) {
-                let call = self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(part));
+                let call =
+                    self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(part));
                 let request = CallId { owner: Owner::Batches, number }.into();
-                cx.out.push(Effect::Call { to: self.node.config.node, request, call: PeerCall { tenant, ..call } });
+                cx.out.push(Effect::Call {
+                    to: self.node.config.node,
+                    request,
+                    call: PeerCall { tenant, ..call },
+                });
             } else {
-                self.serve(cx, Requester::Batch { request_id: RequestId(number), tenant }, deadline, part);
+                self.serve(
+                    cx,
+                    Requester::Batch { request_id: RequestId(number), tenant },
+                    deadline,
+                    part,
+                );
             }
         }
     }
@@ -105,7 +128,8 @@ impl WorkerRun<'_> {
             by_cell.entry(self.node.cells.id_of(partition)).or_default().push(partition.index);
         }
         let count = PART_SEARCHES_COUNT.div_ceil(1 + lookup.ranges.len());
-        let part = |partitions: &[u16]| PeerLookup { partitions: partitions.to_vec(), ..lookup.clone() };
+        let part =
+            |partitions: &[u16]| PeerLookup { partitions: partitions.to_vec(), ..lookup.clone() };
         by_cell
             .values()
             .flat_map(|all| all.chunks(count))
@@ -114,13 +138,24 @@ impl WorkerRun<'_> {
     }
 
     /// Takes the response to a part, and responds to the batch if it was the last one.
-    pub(super) fn on_part_response(&mut self, cx: &mut StepContext<'_>, id: RequestId, mut response: PeerResponse) {
+    pub(super) fn on_part_response(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        id: RequestId,
+        mut response: PeerResponse,
+    ) {
         let open = &mut self.state.batches.open;
         let Some((&first, batch)) = open.range_mut(..=id.0).next_back() else { return };
-        let Some(at) = batch.parts.get_mut((id.0 - first) as usize).and_then(Option::take) else { return };
+        let Some(at) = batch.parts.get_mut((id.0 - first) as usize).and_then(Option::take) else {
+            return;
+        };
         if let PeerResponse::Entries(page) = &mut response {
-            batch.wild_bytes +=
-                page.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len()).sum::<usize>();
+            batch.wild_bytes += page
+                .wild
+                .iter()
+                .flatten()
+                .map(|(collection, key)| collection.len() + key.len())
+                .sum::<usize>();
             if batch.wild_bytes > WILD_BYTES_MAX {
                 page.wild = None;
             }
@@ -131,15 +166,23 @@ impl WorkerRun<'_> {
         if batch.missing_count == 0
             && let Some(OpenBatch { from, lists, .. }) = open.remove(&first)
         {
-            let response_of = |list: GatheredList| list.response.unwrap_or(PeerResponse::Refused(Refusal::Malformed));
-            self.respond_to(cx, from, PeerResponse::Batch(lists.into_iter().map(response_of).collect()));
+            let response_of = |list: GatheredList| {
+                list.response.unwrap_or(PeerResponse::Refused(Refusal::Malformed))
+            };
+            self.respond_to(
+                cx,
+                from,
+                PeerResponse::Batch(lists.into_iter().map(response_of).collect()),
+            );
         }
     }
 
     /// Drops the batches that are past their deadline, because cells drop their parts.
     pub(super) fn expire_batches(&mut self, cx: &mut StepContext<'_>) {
         let now = cx.now.instant;
-        while let Some(oldest) = self.state.batches.open.first_entry().filter(|oldest| oldest.get().deadline <= now) {
+        while let Some(oldest) =
+            self.state.batches.open.first_entry().filter(|oldest| oldest.get().deadline <= now)
+        {
             if let Requester::Peer { link, request, .. } = oldest.remove().from {
                 cx.out.push(Effect::DropPeerCall { link, request });
             }
@@ -150,7 +193,9 @@ impl WorkerRun<'_> {
 impl GatheredList {
     fn add(&mut self, response: PeerResponse) {
         self.response = Some(match (self.response.take(), response) {
-            (Some(PeerResponse::Entries(a)), PeerResponse::Entries(b)) => PeerResponse::Entries(self.merge(a, b)),
+            (Some(PeerResponse::Entries(a)), PeerResponse::Entries(b)) => {
+                PeerResponse::Entries(self.merge(a, b))
+            }
             (Some(refusal @ PeerResponse::Refused(_)), _) => refusal,
             (_, response) => response,
         });
@@ -166,7 +211,8 @@ impl GatheredList {
 
         let all_count = entries.len();
         let mut bytes = 0;
-        let reached_count = entries.partition_point(|entry| end.as_ref().is_none_or(|end| order(entry, end).is_le()));
+        let reached_count = entries
+            .partition_point(|entry| end.as_ref().is_none_or(|end| order(entry, end).is_le()));
         entries.truncate(reached_count.min(self.entries_max.max(1)));
         entries.retain(|entry| {
             bytes += entry.bytes_count();
@@ -187,7 +233,10 @@ mod tests {
     use super::*;
 
     fn page(keys: &str, finished: bool) -> PeerResponse {
-        let entries = keys.bytes().map(|key| IndexEntry { key: vec![key].into(), ..IndexEntry::default() }).collect();
+        let entries = keys
+            .bytes()
+            .map(|key| IndexEntry { key: vec![key].into(), ..IndexEntry::default() })
+            .collect();
         PeerResponse::Entries(IndexPage { entries, finished, wild: Some(Vec::new()) })
     }
 

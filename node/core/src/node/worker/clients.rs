@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_protocol::client::{AccessRequest, ClientCall, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
+use shoal_protocol::client::{
+    AccessRequest, ClientCall, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest,
+};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Now;
@@ -29,27 +31,41 @@ impl WorkerRun<'_> {
     ) {
         self.state.requests_count += 1;
         match self.admit_call(cx.now, caller, call) {
-            Ok(call) if self.node.names_unknown(&call.request) => cx.pass(PassedWork::ClientCall(tag, call)),
+            Ok(call) if self.node.names_unknown(&call.request) => {
+                cx.pass(PassedWork::ClientCall(tag, call))
+            }
             Ok(call) => self.begin(cx, tag, call),
             Err(error) => respond(tag, Err(error), cx.out),
         }
     }
 
     /// Carries out a request whose keyspaces were looked up, or passes it on.
-    pub(in crate::node) fn begin(&mut self, cx: &mut StepContext<'_>, tag: ClientTag, call: Call<ClientRequest>) {
+    pub(in crate::node) fn begin(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        tag: ClientTag,
+        call: Call<ClientRequest>,
+    ) {
         let (client, request) = call.split();
         match request {
-            ClientRequest::Data(request) => self.run_coordinator(cx, |coordinator, view, effects| {
-                coordinator.start(view, tag, client.with(request), effects);
-            }),
-            ClientRequest::Batch(items) => self.run_coordinator(cx, |coordinator, view, effects| {
-                coordinator.start_batch(view, tag, client.with(items), effects);
-            }),
-            ClientRequest::Transaction(transaction) => self.run_coordinator(cx, |coordinator, view, effects| {
-                coordinator.start_transaction(view, tag, client.with(*transaction), effects);
-            }),
+            ClientRequest::Data(request) => {
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start(view, tag, client.with(request), effects);
+                })
+            }
+            ClientRequest::Batch(items) => {
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start_batch(view, tag, client.with(items), effects);
+                })
+            }
+            ClientRequest::Transaction(transaction) => {
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start_transaction(view, tag, client.with(*transaction), effects);
+                })
+            }
             ClientRequest::Access(AccessRequest::Group(request)) => {
-                let call = client.with(GroupCall { request: *request, policy: self.node.policy().clone() });
+                let call = client
+                    .with(GroupCall { request: *request, policy: self.node.policy().clone() });
                 self.run_coordinator(cx, |coordinator, view, effects| {
                     coordinator.start_group(view, tag, call, effects)
                 });
@@ -65,7 +81,11 @@ impl WorkerRun<'_> {
     }
 
     /// Ends the requests of clients that have gone.
-    pub(super) fn clients_gone(&mut self, cx: &mut StepContext<'_>, connections: BTreeSet<ConnectionId>) {
+    pub(super) fn clients_gone(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        connections: BTreeSet<ConnectionId>,
+    ) {
         let now = cx.now.instant;
         self.state.cpu.forget(&connections);
         let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
@@ -80,14 +100,21 @@ impl WorkerRun<'_> {
     }
 
     /// Checks a request against the caller's rights and this node's limits.
-    fn admit_call(&mut self, now: Now, caller: &Caller, call: ClientCall) -> Result<Call<ClientRequest>, RequestError> {
-        let deadline = now.instant + Duration::from_millis(u64::from(call.deadline_ms.min(DEADLINE_MS_MAX)));
+    fn admit_call(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        call: ClientCall,
+    ) -> Result<Call<ClientRequest>, RequestError> {
+        let deadline =
+            now.instant + Duration::from_millis(u64::from(call.deadline_ms.min(DEADLINE_MS_MAX)));
         let refusal = self.node.permit(now, &caller.principal, &call.request).err();
         let account = self.account_of(caller);
         self.state.cpu.quantum.spend(account.tenant(), 0);
         let refusal = account.admit_request(now.instant, &call.request).err().or(refusal);
         let rights = caller.principal.rights.clone();
-        let call = Call { session: caller.session, rights, account, deadline, request: call.request };
+        let call =
+            Call { session: caller.session, rights, account, deadline, request: call.request };
         refusal.or_else(|| self.not_now(now, &call)).map_or(Ok(call), Err)
     }
 
@@ -97,7 +124,8 @@ impl WorkerRun<'_> {
         if matches!(request, ClientRequest::Cluster(ClusterRequest::Status)) {
             return None;
         }
-        if self.node.cluster.rings.is_none() && !matches!(request, ClientRequest::Cluster(ClusterRequest::MemberViews))
+        if self.node.cluster.rings.is_none()
+            && !matches!(request, ClientRequest::Cluster(ClusterRequest::MemberViews))
         {
             return Some(self.node.not_serving());
         }
@@ -121,15 +149,21 @@ impl WorkerRun<'_> {
     }
 
     /// Checks that a client may begin one more request.
-    pub(in crate::node) fn check_requests_count(&self, account: &Account) -> Result<(), RequestError> {
+    pub(in crate::node) fn check_requests_count(
+        &self,
+        account: &Account,
+    ) -> Result<(), RequestError> {
         let node = self.node;
-        let waiting = node.lookups.len() + node.gatherings.len() + node.routing.metadata_calls.changes.len();
-        let in_flight = self.state.open_requests_count() + self.state.others.requests_count + waiting;
+        let waiting =
+            node.lookups.len() + node.gatherings.len() + node.routing.metadata_calls.changes.len();
+        let in_flight =
+            self.state.open_requests_count() + self.state.others.requests_count + waiting;
         let count_max = node.config.limits.requests_max;
         let own = account.requests();
         // Batches and the reads for watches take a client beyond the limit, and could use up a reserve. The memory budget
         // bounds the requests of many small clients.
-        let is_modest = is_small(count_max, own.subject + 1) && (own.subject == 0 || own.credential / 2 < count_max);
+        let is_modest = is_small(count_max, own.subject + 1)
+            && (own.subject == 0 || own.credential / 2 < count_max);
         let has_capacity = is_modest || own.admits(count_max, in_flight, 1);
         if has_capacity { Ok(()) } else { Err(RequestError::overloaded(Resource::Requests)) }
     }
@@ -173,9 +207,15 @@ mod tests {
 
     #[test]
     fn a_client_far_above_the_limit_of_requests_does_not_keep_another_one_out() {
-        let mut rig =
-            Rig::with(NodeConfig { limits: NodeLimits { requests_max: 64, ..NodeLimits::default() }, ..config() }, 1);
-        let get = Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None, level: None };
+        let mut rig = Rig::with(
+            NodeConfig {
+                limits: NodeLimits { requests_max: 64, ..NodeLimits::default() },
+                ..config()
+            },
+            1,
+        );
+        let get =
+            Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None, level: None };
         // The rig reads no rows, so each request that is admitted stays open.
         let mut is_admitted = |name: &str, count| {
             let principal = Arc::new(Principal::named(name, None));
@@ -184,9 +224,17 @@ mod tests {
                 deadline_ms: 1_000,
                 request: ClientRequest::Batch(vec![BatchItem::Get(get.clone()); count]),
             };
-            rig.handle(Input::ClientCall { connection: ConnectionId(1), request: RequestId(1), caller, call });
+            rig.handle(Input::ClientCall {
+                connection: ConnectionId(1),
+                request: RequestId(1),
+                caller,
+                call,
+            });
             rig.client_responses.pop().is_none()
         };
-        assert_eq!([is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)], [true, false, true]);
+        assert_eq!(
+            [is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)],
+            [true, false, true]
+        );
     }
 }

@@ -22,7 +22,9 @@ impl WorkerRun<'_> {
             return;
         }
         let requester = peer.requester(&call);
-        let PeerRequest::Replica(request) = call.request else { return cx.pass(PassedWork::PeerCall(peer, call)) };
+        let PeerRequest::Replica(request) = call.request else {
+            return cx.pass(PassedWork::PeerCall(peer, call));
+        };
 
         let deadline = cx.now.instant + Duration::from_millis(u64::from(call.deadline_ms));
         self.serve(cx, requester, deadline, request);
@@ -31,7 +33,8 @@ impl WorkerRun<'_> {
     /// Returns whether too many requests wait in the cells. A client with short queues can exceed the limit by a
     /// reserve.
     fn is_full_for(&self, tenant: Option<Tenant>) -> bool {
-        let count = self.cells.iter().map(Replica::waiting_count).sum::<usize>() + self.state.others.waiting_count;
+        let count = self.cells.iter().map(Replica::waiting_count).sum::<usize>()
+            + self.state.others.waiting_count;
         let count_max = self.node.config.limits.replica_requests_max;
         let own = |tenant| self.cells.iter().map(|cell| cell.queued_count(tenant)).sum::<Held>();
         count >= count_max && !tenant.is_some_and(|tenant| own(tenant).admits(count_max, count, 1))
@@ -55,28 +58,45 @@ impl WorkerRun<'_> {
                 if self.node.worker_of(partition) == self.id
                     && !matches!(request, ReplicaRequest::StoreHint { .. }) =>
             {
-                self.dispatch_request(cx, IncomingRequest::new(from, deadline, partition, from.tenant(), request));
+                self.dispatch_request(
+                    cx,
+                    IncomingRequest::new(from, deadline, partition, from.tenant(), request),
+                );
             }
             Ok(_) => cx.pass(PassedWork::Serve { from, deadline, request }),
         }
     }
 
     /// Passes a request to the proposer, the coordinator, or the cell of its partition. Hints have partitions of their own.
-    pub(in crate::node) fn dispatch_request(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
+    pub(in crate::node) fn dispatch_request(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        incoming: IncomingRequest<Requester>,
+    ) {
         let IncomingRequest { from, deadline, partition, .. } = incoming;
         if let ReplicaRequest::Propose(proposal) = incoming.request {
             self.run_proposer(cx, self.proposed(from, deadline, partition, proposal));
         } else if matches!(incoming.request, ReplicaRequest::Relay { .. }) {
             self.serve_relay(cx, incoming);
-        } else if matches!(incoming.request, ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. }) {
-            self.send_to_cell(cx, IncomingRequest { partition: hint_partition(partition), ..incoming });
+        } else if matches!(
+            incoming.request,
+            ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. }
+        ) {
+            self.send_to_cell(
+                cx,
+                IncomingRequest { partition: hint_partition(partition), ..incoming },
+            );
         } else {
             self.serve_partition(cx, incoming);
         }
     }
 
     /// Passes a request for data to its cell, if the keyspace exists and this node may serve the partition.
-    pub(super) fn serve_partition(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
+    pub(super) fn serve_partition(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        incoming: IncomingRequest<Requester>,
+    ) {
         match self.node.check_holder(&incoming) {
             Ok(()) => self.send_to_cell(cx, incoming),
             Err(why) => self.refuse(cx, incoming.from, why),
@@ -84,11 +104,17 @@ impl WorkerRun<'_> {
     }
 
     /// Passes another node's response to the coordinator or the proposer, if one of them has asked.
-    pub(super) fn on_peer_response(&mut self, cx: &mut StepContext<'_>, received: ReceivedResponse) {
+    pub(super) fn on_peer_response(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        received: ReceivedResponse,
+    ) {
         let ReceivedResponse { from, request, response } = received;
         match CallId::read(request) {
             Some(CallId { owner: Owner::Coordinator, .. }) => {
-                if let PeerResponse::Applied(applied) | PeerResponse::Minted { applied, .. } = &response {
+                if let PeerResponse::Applied(applied) | PeerResponse::Minted { applied, .. } =
+                    &response
+                {
                     self.note_ack(from, applied);
                 }
                 self.respond_to(
@@ -101,10 +127,17 @@ impl WorkerRun<'_> {
                 if let PeerResponse::Voted(voted) = &response {
                     self.note_ack(from, &voted.applied);
                 }
-                self.run_proposer(cx, ProposerInput::Response { request_id: RequestId(number), response });
+                self.run_proposer(
+                    cx,
+                    ProposerInput::Response { request_id: RequestId(number), response },
+                );
             }
-            Some(CallId { owner: Owner::Batches, number }) => self.on_part_response(cx, RequestId(number), response),
-            Some(id) => cx.pass(PassedWork::PeerResponse(id, ReceivedResponse { from, request, response })),
+            Some(CallId { owner: Owner::Batches, number }) => {
+                self.on_part_response(cx, RequestId(number), response)
+            }
+            Some(id) => {
+                cx.pass(PassedWork::PeerResponse(id, ReceivedResponse { from, request, response }))
+            }
             None => {}
         }
     }
@@ -134,7 +167,12 @@ mod tests {
         // The rig reads no rows, so each read waits.
         let mut read = |tenant, key: u32| {
             let place = Place { key: key.to_string().into(), ..place.clone() };
-            let get = PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None, footprint: None });
+            let get = PeerRequest::Replica(ReplicaRequest::Get {
+                place,
+                have: None,
+                bytes_max: None,
+                footprint: None,
+            });
             let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), get);
             rig.called(PeerCall { tenant: Some(Tenant::of(tenant)), ..call });
             std::mem::take(&mut rig.refusals)

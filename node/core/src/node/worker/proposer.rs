@@ -16,15 +16,25 @@ use crate::replica::IncomingRequest;
 
 impl WorkerRun<'_> {
     /// Passes an input to the proposer, and adds the effects to the step's queue.
-    pub(in crate::node) fn run_proposer(&mut self, cx: &mut StepContext<'_>, input: ProposerInput<Requester>) {
+    pub(in crate::node) fn run_proposer(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        input: ProposerInput<Requester>,
+    ) {
         let Some(view) = self.node.cluster.view(self.node.config.node, cx.now) else { return };
         let mut effects = Vec::new();
         self.state.proposer.set_passed(self.node.cluster.passed(cx.now.instant));
         self.state.proposer.handle(view, input, &mut effects);
-        cx.work.extend(effects.into_iter().map(|effect| Work::Worker(self.id, WorkerWork::Proposer(effect))));
+        cx.work.extend(
+            effects.into_iter().map(|effect| Work::Worker(self.id, WorkerWork::Proposer(effect))),
+        );
     }
 
-    pub(super) fn route_proposer(&mut self, cx: &mut StepContext<'_>, effect: ProposerEffect<Requester>) {
+    pub(super) fn route_proposer(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        effect: ProposerEffect<Requester>,
+    ) {
         match effect {
             ProposerEffect::Request(outgoing) => self.request_vote(cx, outgoing),
             ProposerEffect::Respond { to, response } => {
@@ -34,7 +44,9 @@ impl WorkerRun<'_> {
             ProposerEffect::PendingHandoff(handoff) => self.on_pending_handoff(cx, handoff),
             ProposerEffect::ExchangeMetadata { with } => cx.pass_now(PassedWork::Differs(with)),
             ProposerEffect::Unsettled { place, intent, records } => {
-                self.run_coordinator(cx, |coordinator, view, _| coordinator.recover(view, place, intent, records));
+                self.run_coordinator(cx, |coordinator, view, _| {
+                    coordinator.recover(view, place, intent, records)
+                });
             }
         }
     }
@@ -45,9 +57,13 @@ impl WorkerRun<'_> {
         let tenant = Some(tenant);
         if to == self.node.config.node {
             let from = Requester::Proposer { request_id, tenant };
-            self.serve_partition(cx, IncomingRequest::new(from, deadline, partition, tenant, request));
+            self.serve_partition(
+                cx,
+                IncomingRequest::new(from, deadline, partition, tenant, request),
+            );
         } else {
-            let call = self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
+            let call =
+                self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
             let request = CallId { owner: Owner::Proposer, number: request_id.0 }.into();
             cx.out.push(Effect::Call { to, request, call: PeerCall { tenant, ..call } });
         }
@@ -64,7 +80,14 @@ impl WorkerRun<'_> {
         let tenant = from.tenant().unwrap_or(Tenant::BACKGROUND);
         let cell = &self.cells[self.node.cells.position(self.node.cells.id_of(partition))];
         let may_only_remove = cell.may_only_remove(tenant);
-        ProposerInput::Proposed(ProposalRequest { from, deadline, partition, tenant, may_only_remove, proposal })
+        ProposerInput::Proposed(ProposalRequest {
+            from,
+            deadline,
+            partition,
+            tenant,
+            may_only_remove,
+            proposal,
+        })
     }
 }
 
@@ -74,7 +97,9 @@ mod tests {
 
     use shoal_protocol::address::Place;
     use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
-    use shoal_protocol::conditional::{Change, Condition, ConditionalWrite, IdempotencyKey, Outcome, Stamp};
+    use shoal_protocol::conditional::{
+        Change, Condition, ConditionalWrite, IdempotencyKey, Outcome, Stamp,
+    };
     use shoal_protocol::error::RequestError;
     use shoal_protocol::id::KeyspaceId;
     use shoal_protocol::object::Value;
@@ -83,12 +108,21 @@ mod tests {
     use super::*;
     use crate::node::rig::{Rig, now};
 
-    fn decide(rig: &mut Rig, keyspace: KeyspaceId, key: &str, change: Change) -> Result<Outcome, RequestError> {
-        let idempotency_key = IdempotencyKey { slot: 1, stamp: Stamp(Stamp::of(now().wall).0 + rig.appended_count) };
+    fn decide(
+        rig: &mut Rig,
+        keyspace: KeyspaceId,
+        key: &str,
+        change: Change,
+    ) -> Result<Outcome, RequestError> {
+        let idempotency_key =
+            IdempotencyKey { slot: 1, stamp: Stamp(Stamp::of(now().wall).0 + rig.appended_count) };
         let place = Place { keyspace, collection: "".into(), key: key.to_owned().into() };
         let write = Some(Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
-        let response =
-            rig.request(ClientRequest::Data(DataRequest::Propose(Proposal { place, write, is_failover: false })))?;
+        let response = rig.request(ClientRequest::Data(DataRequest::Propose(Proposal {
+            place,
+            write,
+            is_failover: false,
+        })))?;
         let ClientResponse::Decided(outcome) = response else { panic!("{response:?}") };
         Ok(outcome)
     }
@@ -106,12 +140,17 @@ mod tests {
         for _ in 0..300 {
             _ = decide(&mut rig, core, "long", put()).unwrap();
         }
-        assert!((0..300).any(|key| decide(&mut rig, core, &key.to_string(), put()) == Err(RequestError::DiskFull)));
+        assert!(
+            (0..300).any(|key| decide(&mut rig, core, &key.to_string(), put())
+                == Err(RequestError::DiskFull))
+        );
 
         let appended_count = rig.appended_count;
-        for change in
-            [delete(Condition::Always), delete(Condition::Present), Change::Add { by: 1, least: None, most: None }]
-        {
+        for change in [
+            delete(Condition::Always),
+            delete(Condition::Present),
+            Change::Add { by: 1, least: None, most: None },
+        ] {
             assert_eq!(decide(&mut rig, core, "new", change), Err(RequestError::DiskFull));
         }
         assert_eq!(rig.appended_count, appended_count);

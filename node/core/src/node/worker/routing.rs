@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use shoal_protocol::conditional::Voted;
 use shoal_protocol::id::Partition;
-use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{
+    ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
+};
 use shoal_storage::CellId;
 
 use super::WorkerRun;
@@ -43,13 +45,22 @@ impl WorkerRun<'_> {
     pub(in crate::node) fn run_coordinator(
         &mut self,
         cx: &mut StepContext<'_>,
-        run: impl FnOnce(&mut Coordinator<ClientTag>, ClusterView<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
+        run: impl FnOnce(
+            &mut Coordinator<ClientTag>,
+            ClusterView<'_>,
+            &mut Vec<coordinator::Effect<ClientTag>>,
+        ),
     ) {
         let Some(view) = self.node.cluster.view(self.node.config.node, cx.now) else { return };
         let effects = &mut self.state.coordinator_effects;
         run(&mut self.state.coordinator, view, effects);
-        self.state.cpu.queue.push_waiting(&mut self.state.coordinator.quantum, WorkSource::Coordinator);
-        cx.work.extend(effects.drain(..).map(|effect| Work::Worker(self.id, WorkerWork::Coordinator(effect))));
+        self.state
+            .cpu
+            .queue
+            .push_waiting(&mut self.state.coordinator.quantum, WorkSource::Coordinator);
+        cx.work.extend(
+            effects.drain(..).map(|effect| Work::Worker(self.id, WorkerWork::Coordinator(effect))),
+        );
         effects.shrink_to(QUEUE_KEPT_COUNT);
         while let Some(outgoing) = self.state.coordinator.poll_request() {
             self.route_request(cx, outgoing);
@@ -68,12 +79,20 @@ impl WorkerRun<'_> {
         run(replica, effects);
         self.state.cpu.queue.push_waiting(&mut replica.quantum, WorkSource::Cell(cell));
         cx.store(cell, replica.store_effects());
-        cx.work.extend(effects.drain(..).map(|effect| Work::Worker(self.id, WorkerWork::Replica(cell, effect))));
+        cx.work.extend(
+            effects
+                .drain(..)
+                .map(|effect| Work::Worker(self.id, WorkerWork::Replica(cell, effect))),
+        );
         effects.shrink_to(QUEUE_KEPT_COUNT);
     }
 
     /// Passes a request to the cell of its partition, which belongs to this worker.
-    pub(in crate::node) fn send_to_cell(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
+    pub(in crate::node) fn send_to_cell(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        incoming: IncomingRequest<Requester>,
+    ) {
         let now = cx.now;
         let cell = self.node.cells.id_of(incoming.partition);
         self.state.requests_count += u64::from(incoming.tenant.is_some());
@@ -82,23 +101,39 @@ impl WorkerRun<'_> {
 
     /// Refuses a request before it has reached a cell.
     pub(super) fn refuse(&self, cx: &mut StepContext<'_>, to: Requester, why: Refusal) {
-        cx.work.push_back(Work::Worker(self.id, WorkerWork::Respond { to, response: PeerResponse::Refused(why) }));
+        cx.work.push_back(Work::Worker(
+            self.id,
+            WorkerWork::Respond { to, response: PeerResponse::Refused(why) },
+        ));
     }
 
     /// Passes a response to the coordinator, to the proposer, or to the other node that has asked.
-    pub(super) fn respond_to(&mut self, cx: &mut StepContext<'_>, to: Requester, response: PeerResponse) {
+    pub(super) fn respond_to(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        to: Requester,
+        response: PeerResponse,
+    ) {
         match to {
-            Requester::Peer { link, request, .. } => cx.out.push(Effect::RespondToPeer { link, request, response }),
-            Requester::Coordinator { request_id, .. } if self.node.worker_of_request(request_id) == self.id => {
+            Requester::Peer { link, request, .. } => {
+                cx.out.push(Effect::RespondToPeer { link, request, response })
+            }
+            Requester::Coordinator { request_id, .. }
+                if self.node.worker_of_request(request_id) == self.id =>
+            {
                 self.node.trace_response(request_id, &response, cx.out);
                 self.run_coordinator(cx, |coordinator, view, effects| {
                     coordinator.on_response(view, request_id, response, effects);
                 });
             }
-            Requester::Proposer { request_id, .. } if self.node.worker_of_request(request_id) == self.id => {
+            Requester::Proposer { request_id, .. }
+                if self.node.worker_of_request(request_id) == self.id =>
+            {
                 self.run_proposer(cx, ProposerInput::Response { request_id, response });
             }
-            Requester::Batch { request_id, .. } if self.node.worker_of_request(request_id) == self.id => {
+            Requester::Batch { request_id, .. }
+                if self.node.worker_of_request(request_id) == self.id =>
+            {
                 self.on_part_response(cx, request_id, response);
             }
             Requester::Coordinator { .. }
@@ -124,7 +159,8 @@ impl WorkerRun<'_> {
             horizon,
             caller,
         } = outgoing;
-        let is_read_repair = matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. });
+        let is_read_repair =
+            matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. });
         if is_read_repair && horizon != self.node.cluster.metadata.calendar().horizon {
             return;
         }
@@ -136,7 +172,8 @@ impl WorkerRun<'_> {
 
         let from = Requester::Coordinator { request_id, tenant, is_relaxed };
         if to != self.node.config.node || self.is_for_other_worker(partition, &request) {
-            let call = self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
+            let call =
+                self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
             return cx.out.push(Effect::Call {
                 to,
                 request: request_id,
@@ -144,40 +181,73 @@ impl WorkerRun<'_> {
             });
         }
         if let Some(partition) = partition {
-            self.serve_partition(cx, IncomingRequest::new(from, deadline, partition, tenant, request));
+            self.serve_partition(
+                cx,
+                IncomingRequest::new(from, deadline, partition, tenant, request),
+            );
         } else {
             self.serve(cx, from, deadline, request);
         }
     }
 
-    pub(super) fn is_for_other_worker(&self, partition: Option<Partition>, request: &ReplicaRequest) -> bool {
-        let owner = || partition.map(|known| self.node.worker_of(known)).or_else(|| self.node.worker_serving(request));
+    pub(super) fn is_for_other_worker(
+        &self,
+        partition: Option<Partition>,
+        request: &ReplicaRequest,
+    ) -> bool {
+        let owner = || {
+            partition
+                .map(|known| self.node.worker_of(known))
+                .or_else(|| self.node.worker_serving(request))
+        };
         self.node.config.workers_count > 1 && owner().is_some_and(|owner| owner != self.id)
     }
 
-    fn route_coordinator(&mut self, cx: &mut StepContext<'_>, effect: coordinator::Effect<ClientTag>) {
+    fn route_coordinator(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        effect: coordinator::Effect<ClientTag>,
+    ) {
         match effect {
             coordinator::Effect::Respond { to, mut result, reservation } => {
                 self.node.add_addresses(&mut result);
                 let ClientTag { connection, request } = to;
-                cx.out.push(Effect::RespondToClient { connection, request, result, reservation: Some(reservation) });
+                cx.out.push(Effect::RespondToClient {
+                    connection,
+                    request,
+                    result,
+                    reservation: Some(reservation),
+                });
             }
-            coordinator::Effect::Relayed { number, response } => self.on_relayed(cx, number, response),
+            coordinator::Effect::Relayed { number, response } => {
+                self.on_relayed(cx, number, response)
+            }
             coordinator::Effect::PendingHandoff(handoff) => self.on_pending_handoff(cx, handoff),
-            coordinator::Effect::ExchangeMetadata { with } => cx.pass_now(PassedWork::Differs(with)),
+            coordinator::Effect::ExchangeMetadata { with } => {
+                cx.pass_now(PassedWork::Differs(with))
+            }
         }
     }
 
     /// Keeps a pending handoff for handoff. While a node is down every write is missed, and passing each would stop the
     /// other workers all the time.
-    pub(super) fn on_pending_handoff(&mut self, cx: &StepContext<'_>, handoff: coordinator::PendingHandoff) {
+    pub(super) fn on_pending_handoff(
+        &mut self,
+        cx: &StepContext<'_>,
+        handoff: coordinator::PendingHandoff,
+    ) {
         if self.state.pending_handoffs.is_empty() {
             self.state.handoffs_due = cx.now.instant + HANDOFFS_WITHIN;
         }
         self.state.pending_handoffs.push(handoff);
     }
 
-    fn route_replica(&mut self, cx: &mut StepContext<'_>, cell: CellId, effect: ReplicaEffect<Requester>) {
+    fn route_replica(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        cell: CellId,
+        effect: ReplicaEffect<Requester>,
+    ) {
         match effect {
             ReplicaEffect::Respond { to, response } => self.respond_to(cx, to, response),
             ReplicaEffect::Ack { to, partition, lsn, minted } => {

@@ -16,7 +16,9 @@ use shoal_storage::invariants::Violation;
 use shoal_storage::{CellId, StoreDone};
 
 use super::{WorkerRun, WorkerState};
-use crate::admission::{Backlog, CpuQueue, Meter, PEER_REQUEST_BYTES, QUANTUM_BYTES, Quantum, Shares};
+use crate::admission::{
+    Backlog, CpuQueue, Meter, PEER_REQUEST_BYTES, QUANTUM_BYTES, Quantum, Shares,
+};
 use crate::coordinator::ACKS_WITHIN;
 use crate::node::calls::{CallId, Owner};
 use crate::node::clients::respond;
@@ -50,13 +52,17 @@ struct QueuedInput {
 
 impl Scheduling {
     pub(super) fn new(meter: Meter) -> Self {
-        Self { queue: CpuQueue::new(meter), quantum: Quantum::new(), inputs: Backlog::new(), places: Shares::default() }
+        Self {
+            queue: CpuQueue::new(meter),
+            quantum: Quantum::new(),
+            inputs: Backlog::new(),
+            places: Shares::default(),
+        }
     }
 
     /// Drops the waiting requests of clients that have gone.
     pub(super) fn forget(&mut self, gone: &BTreeSet<ConnectionId>) {
-        let is_gone =
-            |input: &Input| matches!(input, Input::ClientCall { connection, .. } if gone.contains(connection));
+        let is_gone = |input: &Input| matches!(input, Input::ClientCall { connection, .. } if gone.contains(connection));
         for (tenant, queued) in self.inputs.extract_if(|queued| is_gone(&queued.input)) {
             self.places.remove(tenant, queued.places_count);
         }
@@ -76,7 +82,8 @@ impl WorkerState {
 
     pub(in crate::node) fn check_tickets(&self) -> Result<(), Violation> {
         let inputs = self.cpu.inputs.tenants().map(|tenant| (tenant, WorkSource::Inputs));
-        let coordinated = self.coordinator.queued_tenants().map(|tenant| (tenant, WorkSource::Coordinator));
+        let coordinated =
+            self.coordinator.queued_tenants().map(|tenant| (tenant, WorkSource::Coordinator));
         self.cpu.queue.check_invariants(inputs.chain(coordinated))
     }
 }
@@ -90,7 +97,9 @@ impl WorkerRun<'_> {
         let Some(tenant) = self.tenant_of(&input) else { return self.take(cx, input) };
         self.state.cpu.quantum.spend(tenant, 0);
         match (bytes == 0).then(|| self.places_for(&input)).flatten() {
-            Some(places_count) => self.queue(cx, tenant, QueuedInput { arrived: cx.now.instant, places_count, input }),
+            Some(places_count) => {
+                self.queue(cx, tenant, QueuedInput { arrived: cx.now.instant, places_count, input })
+            }
             None => self.take(cx, input),
         }
     }
@@ -104,10 +113,17 @@ impl WorkerRun<'_> {
             WorkSource::Inputs => self.resume_inputs(cx, tenant),
             WorkSource::Coordinator => {
                 let count = self.state.coordinator.queued_count();
-                self.run_coordinator(cx, |coordinator, view, effects| coordinator.resume(view, tenant, effects));
-                self.state.cpu.queue.started(count.saturating_sub(self.state.coordinator.queued_count()));
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.resume(view, tenant, effects)
+                });
+                self.state
+                    .cpu
+                    .queue
+                    .started(count.saturating_sub(self.state.coordinator.queued_count()));
             }
-            WorkSource::Cell(cell) => self.run_cell(cx, cell, |replica, effects| replica.resume(now, tenant, effects)),
+            WorkSource::Cell(cell) => {
+                self.run_cell(cx, cell, |replica, effects| replica.resume(now, tenant, effects))
+            }
         }
         self.state.cpu.quantum.spend(tenant, 0);
     }
@@ -136,13 +152,16 @@ impl WorkerRun<'_> {
             (!is_for_data).then(|| self.account_of(caller).tenant())
         } else if let Input::PeerResponse { request, .. } = input {
             match CallId::read(*request)? {
-                CallId { owner: Owner::Gatherings, number } => self.node.gatherings.tenant_of(number),
+                CallId { owner: Owner::Gatherings, number } => {
+                    self.node.gatherings.tenant_of(number)
+                }
                 CallId { owner, .. } => (owner == Owner::Repair).then_some(Tenant::BACKGROUND),
             }
         } else if let Input::Stored { cell, done: StoreDone::Scanned(read) } = input {
             Some(self.cells[self.node.cells.position(*cell)].scanner(read.id))
         } else {
-            matches!(input, Input::Stored { done: StoreDone::Repair(_), .. }).then_some(Tenant::BACKGROUND)
+            matches!(input, Input::Stored { done: StoreDone::Repair(_), .. })
+                .then_some(Tenant::BACKGROUND)
         }
     }
 
@@ -176,7 +195,8 @@ impl WorkerRun<'_> {
 
     fn resume_inputs(&mut self, cx: &mut StepContext<'_>, tenant: Tenant) {
         while let Scheduling { quantum, inputs, places, .. } = &mut self.state.cpu
-            && let Some(QueuedInput { arrived, places_count, mut input }) = inputs.pop(tenant, quantum)
+            && let Some(QueuedInput { arrived, places_count, mut input }) =
+                inputs.pop(tenant, quantum)
         {
             places.remove(tenant, places_count);
             if shorten_deadline(&mut input, cx.now.instant.since(arrived)) {
@@ -187,8 +207,12 @@ impl WorkerRun<'_> {
             self.deliver(cx);
 
             // The size of work for the whole node is unknown.
-            let has_time = cx.work.is_empty() && self.cells.iter().all(|cell| cell.quantum.has_time());
-            self.state.cpu.quantum.spend(tenant, if has_time { QUANTUM_BYTES / 64 } else { QUANTUM_BYTES });
+            let has_time =
+                cx.work.is_empty() && self.cells.iter().all(|cell| cell.quantum.has_time());
+            self.state
+                .cpu
+                .quantum
+                .spend(tenant, if has_time { QUANTUM_BYTES / 64 } else { QUANTUM_BYTES });
         }
         self.state.cpu.queue.push_waiting(&mut self.state.cpu.quantum, WorkSource::Inputs);
     }
@@ -200,13 +224,17 @@ const fn may_wait(request: &ReplicaRequest) -> bool {
     if let ReplicaRequest::Watch(watch) = request {
         return matches!(watch, WatchRequest::Show { .. });
     }
-    !matches!(request, ReplicaRequest::Vote { .. } | ReplicaRequest::Apply { cause: ApplyCause::Unused, .. })
+    !matches!(
+        request,
+        ReplicaRequest::Vote { .. } | ReplicaRequest::Apply { cause: ApplyCause::Unused, .. }
+    )
 }
 
 /// Subtracts the time that a request has waited from its deadline. Returns whether its sender still waits for it.
 fn shorten_deadline(input: &mut Input, waited: Duration) -> bool {
     let (deadline_ms, grace) = if let Input::PeerCall { call, .. } = input {
-        let is_validated = matches!(call.request, PeerRequest::Replica(ReplicaRequest::Apply { .. }));
+        let is_validated =
+            matches!(call.request, PeerRequest::Replica(ReplicaRequest::Apply { .. }));
         (&mut call.deadline_ms, if is_validated { ACKS_WITHIN } else { Duration::ZERO })
     } else if let Input::ClientCall { call, .. } = input {
         (&mut call.deadline_ms, Duration::ZERO)
@@ -220,9 +248,16 @@ fn shorten_deadline(input: &mut Input, waited: Duration) -> bool {
 
 fn refuse(cx: &mut StepContext<'_>, input: &Input) {
     if let Input::PeerCall { link, from, request, .. } = *input {
-        cx.out.push(PeerTag { link, from, request }.respond(PeerResponse::Refused(Refusal::overloaded(Resource::Cpu))));
+        cx.out.push(
+            PeerTag { link, from, request }
+                .respond(PeerResponse::Refused(Refusal::overloaded(Resource::Cpu))),
+        );
     } else if let Input::ClientCall { connection, request, .. } = *input {
-        respond(ClientTag { connection, request }, Err(RequestError::overloaded(Resource::Cpu)), cx.out);
+        respond(
+            ClientTag { connection, request },
+            Err(RequestError::overloaded(Resource::Cpu)),
+            cx.out,
+        );
     }
 }
 
@@ -262,7 +297,8 @@ mod tests {
             let mut rig = Rig::start(1);
             rig.is_storing = true;
             let place = place_in(rig.keyspace(), 0, 1);
-            let get = BatchItem::Get(Get { place: place.clone(), r: None, min_ctx: None, level: None });
+            let get =
+                BatchItem::Get(Get { place: place.clone(), r: None, min_ctx: None, level: None });
             rig.request(ClientRequest::Data(get.into())).unwrap();
             let mut timed = Self { rig, now: now(), place };
             assert_eq!(timed.step(timed.get(Some(HOG)), |_| LONG), [(HOG, true)]);
@@ -272,7 +308,12 @@ mod tests {
         fn get(&self, tenant: Option<u64>) -> Input {
             self.call(
                 tenant,
-                ReplicaRequest::Get { place: self.place.clone(), have: None, bytes_max: None, footprint: None },
+                ReplicaRequest::Get {
+                    place: self.place.clone(),
+                    have: None,
+                    bytes_max: None,
+                    footprint: None,
+                },
             )
         }
 
@@ -280,11 +321,20 @@ mod tests {
             let view = Some(self.rig.node.hello().view);
             let call = PeerCall::new(Duration::from_secs(1), view, PeerRequest::Replica(request));
             let call = PeerCall { tenant: tenant.map(Tenant::of), ..call };
-            Input::PeerCall { link: LinkId(1), from: NodeId(2), request: RequestId(tenant.unwrap_or(0)), call }
+            Input::PeerCall {
+                link: LinkId(1),
+                from: NodeId(2),
+                request: RequestId(tenant.unwrap_or(0)),
+                call,
+            }
         }
 
         /// Returns the tenant of each response, and whether it is no refusal.
-        fn step(&mut self, input: Input, cost: impl Fn(&[(u64, bool)]) -> Duration) -> Vec<(u64, bool)> {
+        fn step(
+            &mut self,
+            input: Input,
+            cost: impl Fn(&[(u64, bool)]) -> Duration,
+        ) -> Vec<(u64, bool)> {
             let mut out = Vec::new();
             let mut responses = Vec::new();
             self.rig.node.handle(self.now, input, &mut out);
@@ -309,8 +359,13 @@ mod tests {
         fn drain(&mut self) -> Vec<(u64, bool)> {
             let mut responses = Vec::new();
             while self.rig.node.is_behind() {
-                assert!(self.rig.node.may_resume(WorkerId::FIRST, self.now.instant), "the loop is idle");
-                let cost = |responses: &[_]| if responses.contains(&(HOG, true)) { LONG } else { LONG / 10 };
+                assert!(
+                    self.rig.node.may_resume(WorkerId::FIRST, self.now.instant),
+                    "the loop is idle"
+                );
+                let cost = |responses: &[_]| {
+                    if responses.contains(&(HOG, true)) { LONG } else { LONG / 10 }
+                };
                 responses.extend(self.step(Input::Resume { worker: WorkerId::FIRST }, cost));
             }
             responses
@@ -321,7 +376,12 @@ mod tests {
         let principal = Arc::new(Principal { tenant: Tenant::of(tenant), ..Principal::operator() });
         let caller = Caller { principal, ..Caller::operator(Actor::session(30_000, 1)) };
         let call = ClientCall { deadline_ms: 60_000, request };
-        Input::ClientCall { connection: ConnectionId(tenant), request: RequestId(tenant), caller, call }
+        Input::ClientCall {
+            connection: ConnectionId(tenant),
+            request: RequestId(tenant),
+            caller,
+            call,
+        }
     }
 
     #[test]
@@ -331,8 +391,12 @@ mod tests {
             for tenant in [vec![Some(HOG); 4], vec![other; 100]].concat() {
                 assert_eq!(timed.send(timed.get(tenant)), []);
             }
-            let before_last = timed.drain().iter().rposition(|(tenant, _)| *tenant == HOG).unwrap() - 3;
-            assert!(before_last.abs_diff(usize::from(40 * weight / Tenant::WEIGHT)) <= 1, "{before_last}");
+            let before_last =
+                timed.drain().iter().rposition(|(tenant, _)| *tenant == HOG).unwrap() - 3;
+            assert!(
+                before_last.abs_diff(usize::from(40 * weight / Tenant::WEIGHT)) <= 1,
+                "{before_last}"
+            );
         }
     }
 
@@ -347,7 +411,12 @@ mod tests {
     #[test]
     fn an_iteration_starts_few_requests_however_little_time_that_takes() {
         let mut rig = Rig::start(1);
-        let get = BatchItem::Get(Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None, level: None });
+        let get = BatchItem::Get(Get {
+            place: place_in(rig.keyspace(), 0, 1),
+            r: None,
+            min_ctx: None,
+            level: None,
+        });
         rig.handle(request(HOG, ClientRequest::Batch(vec![get; 1_000])));
         assert!(rig.node.is_behind() && (32..100).contains(&rig.node.cells.waiting_count()));
     }
@@ -356,17 +425,21 @@ mod tests {
     fn a_vote_does_not_wait_for_the_processor() {
         let mut timed = TimedLoop::busy();
         let request = VoteRequest::Prepare { epoch: Epoch(1), have: Ballot(0) };
-        timed.send(timed.call(Some(HOG), ReplicaRequest::Vote { place: timed.place.clone(), request }));
+        timed.send(
+            timed.call(Some(HOG), ReplicaRequest::Vote { place: timed.place.clone(), request }),
+        );
         assert!(!timed.rig.node.is_behind());
     }
 
     #[test]
     fn a_request_passes_the_batches_and_reports_of_a_costly_tenant() {
         let mut timed = TimedLoop::busy();
-        let get = BatchItem::Get(Get { place: timed.place.clone(), r: None, min_ctx: None, level: None });
+        let get =
+            BatchItem::Get(Get { place: timed.place.clone(), r: None, min_ctx: None, level: None });
         let report = || ClientRequest::Cluster(ClusterRequest::Layouts);
         timed.send(request(HOG, ClientRequest::Batch(vec![get.clone(); 100])));
-        let refused = (0..CLIENT_CALLS_MAX + 10).flat_map(|_| timed.send(request(HOG, report()))).count();
+        let refused =
+            (0..CLIENT_CALLS_MAX + 10).flat_map(|_| timed.send(request(HOG, report()))).count();
         assert!((10..20).contains(&refused), "{refused}");
 
         timed.send(request(OTHER, ClientRequest::Data(get.into())));

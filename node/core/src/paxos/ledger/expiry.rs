@@ -26,7 +26,8 @@ impl Lifetimes {
 impl Draft {
     /// Sets the time that has passed and the keyspace's default lifetime, and deletes the value if it has expired.
     pub(in crate::paxos) fn begin_expiry(&mut self, passed: Option<WallTime>, ttl_s: Option<u32>) {
-        let default_end = ttl_s.map(|ttl_s| WallTime(self.wall.0.saturating_add(1_000 * u64::from(ttl_s))));
+        let default_end =
+            ttl_s.map(|ttl_s| WallTime(self.wall.0.saturating_add(1_000 * u64::from(ttl_s))));
         self.lifetimes = Lifetimes { passed, default_end };
         self.expire();
     }
@@ -46,8 +47,11 @@ impl Draft {
         version: Version,
     ) -> Result<NextContent, Unmet> {
         let mut next = apply(&self.state, change, fence, version, self.wall)?;
-        let creates = self.state.value.is_none() && matches!(change, Change::Patch { .. } | Change::Add { .. });
-        if let Some(value) = next.value.as_mut().filter(|_| creates || matches!(change, Change::Put { .. })) {
+        let creates = self.state.value.is_none()
+            && matches!(change, Change::Patch { .. } | Change::Add { .. });
+        if let Some(value) =
+            next.value.as_mut().filter(|_| creates || matches!(change, Change::Put { .. }))
+        {
             value.expires_at = value.expires_at.or(self.lifetimes.default_end);
         }
         Ok(next)
@@ -79,15 +83,29 @@ mod tests {
     }
 
     fn patch(end: Option<u64>) -> Change {
-        Change::Patch { patch: until(end), filter: None, condition: Condition::Always, parents: None }
+        Change::Patch {
+            patch: until(end),
+            filter: None,
+            condition: Condition::Always,
+            parents: None,
+        }
     }
 
     fn write(stamp: u64, change: Change) -> ConditionalWrite {
-        ConditionalWrite { change, fence: None, idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(stamp) } }
+        ConditionalWrite {
+            change,
+            fence: None,
+            idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(stamp) },
+        }
     }
 
     fn after(ttl_s: Option<u32>, changes: Vec<Change>) -> Draft {
-        let mut draft = Draft::new(Versioned::default(), Ballot(10_000), WallTime(0), StoredResultLimits::default());
+        let mut draft = Draft::new(
+            Versioned::default(),
+            Ballot(10_000),
+            WallTime(0),
+            StoredResultLimits::default(),
+        );
         draft.begin_expiry(None, ttl_s);
         for (stamp, change) in (1..).zip(changes) {
             draft.apply(&write(stamp, change)).unwrap().unwrap();

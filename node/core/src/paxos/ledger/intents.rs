@@ -6,8 +6,8 @@
 use shoal_protocol::conditional::{ConditionalWrite, IdempotencyKey, Unmet, Version};
 use shoal_protocol::object::LeaseTerms;
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, AttemptId, IntentName, PendingWrite, RecordState, StepResult, TransactionStep,
-    WriteIntent,
+    ActionKind, ActionResult, AttemptId, IntentName, PendingWrite, RecordState, StepResult,
+    TransactionStep, WriteIntent,
 };
 
 use super::{Draft, Unapplied};
@@ -25,7 +25,13 @@ impl Draft {
         match *step {
             TransactionStep::Prepare { ref anchor, attempt, arrived, ref kind, fence } => {
                 let version = Version(self.last.0 + 1);
-                let name = IntentName { anchor: detached(anchor), idempotency_key, attempt, arrived, version };
+                let name = IntentName {
+                    anchor: detached(anchor),
+                    idempotency_key,
+                    attempt,
+                    arrived,
+                    version,
+                };
                 return self.prepare(name, kind, fence, lacks_space);
             }
             TransactionStep::Resolve { intent, commits } => {
@@ -35,12 +41,20 @@ impl Draft {
                 return Ok(StepResult::Resolved);
             }
             TransactionStep::Begin { digest, coordinator, overdue, timeouts } => {
-                let pending = RecordState::Pending { attempt: AttemptId(self.last.0 + 1), coordinator, timeouts };
+                let pending = RecordState::Pending {
+                    attempt: AttemptId(self.last.0 + 1),
+                    coordinator,
+                    timeouts,
+                };
                 self.begin_record(idempotency_key, digest, pending, overdue)?;
             }
-            TransactionStep::Commit { attempt, ref keys } => self.commit_record(idempotency_key, attempt, keys)?,
+            TransactionStep::Commit { attempt, ref keys } => {
+                self.commit_record(idempotency_key, attempt, keys)?
+            }
             TransactionStep::Abort(attempt) => self.abort_record(idempotency_key, attempt),
-            TransactionStep::Refuse { digest, ref unmet } => self.refuse_record(idempotency_key, digest, unmet)?,
+            TransactionStep::Refuse { digest, ref unmet } => {
+                self.refuse_record(idempotency_key, digest, unmet)?
+            }
             TransactionStep::Finish(attempt) => self.finish_record(idempotency_key, attempt),
             TransactionStep::ReadRecord => {}
         }
@@ -50,8 +64,11 @@ impl Draft {
     /// Checks that no intent holds off a write that is not part of a transaction.
     pub(super) fn check_unblocked(&self, write: &ConditionalWrite) -> Result<(), Unapplied> {
         let Some(intent) = &self.state.ledger.intent else { return Ok(()) };
-        let is_unmet = || self.pending_write(&ActionKind::Write(write.change.clone()), write.fence).is_err();
-        if Rule::WritesWaitForIntents.is_broken() || (Rule::RefusalsWaitForIntents.is_broken() && is_unmet()) {
+        let is_unmet =
+            || self.pending_write(&ActionKind::Write(write.change.clone()), write.fence).is_err();
+        if Rule::WritesWaitForIntents.is_broken()
+            || (Rule::RefusalsWaitForIntents.is_broken() && is_unmet())
+        {
             return Ok(());
         }
         Err(Unapplied::Blocked(Box::new(intent.name.clone())))
@@ -73,7 +90,8 @@ impl Draft {
                 return Ok(self.prepared(intent, kind));
             }
             // The other transaction may have committed, so the stored value cannot justify a refusal.
-            if !Rule::RefusalsWaitForIntents.is_broken() || self.pending_write(kind, fence).is_ok() {
+            if !Rule::RefusalsWaitForIntents.is_broken() || self.pending_write(kind, fence).is_ok()
+            {
                 return Err(Unapplied::Blocked(Box::new(held.clone())));
             }
         }
@@ -94,7 +112,11 @@ impl Draft {
     }
 
     /// Returns what an action would make of the key; `None` if it writes nothing.
-    fn pending_write(&self, kind: &ActionKind, fence: Option<Version>) -> Result<Option<PendingWrite>, Unmet> {
+    fn pending_write(
+        &self,
+        kind: &ActionKind,
+        fence: Option<Version>,
+    ) -> Result<Option<PendingWrite>, Unmet> {
         // An intent would keep the holder from renewing its lease.
         if let Some(LeaseTerms { fence, lease_ms }) = self.state.ledger.lease {
             return Err(Unmet::Held { fence, lease_ms });
@@ -123,8 +145,12 @@ impl Draft {
 
     fn resolve(&mut self, version: Version, commits: bool) {
         let held = &mut self.state.ledger.intent;
-        let taken = held.take_if(|intent| intent.name.version == version || Rule::ResolvesNameIntents.is_broken());
-        if let Some(WriteIntent { name, write: Some(write) }) = taken.filter(|_| commits).map(|intent| *intent) {
+        let taken = held.take_if(|intent| {
+            intent.name.version == version || Rule::ResolvesNameIntents.is_broken()
+        });
+        if let Some(WriteIntent { name, write: Some(write) }) =
+            taken.filter(|_| commits).map(|intent| *intent)
+        {
             self.state.set_value(write.value);
             self.state.written_at = self.state.written_at.next_write(self.wall);
             self.state.ledger.fence = write.fence;

@@ -57,7 +57,8 @@ impl Draft {
     ) -> Result<(), Unapplied> {
         let open_bytes = self.open_bytes();
         let Some(state) = self.record_mut(key) else { return Ok(()) };
-        let is_lax = Rule::CommitNeedsItsAttempt.is_broken() && matches!(state, RecordState::Pending { .. });
+        let is_lax =
+            Rule::CommitNeedsItsAttempt.is_broken() && matches!(state, RecordState::Pending { .. });
         if !is_pending_with(state, attempt) && !is_lax {
             return Ok(());
         }
@@ -77,7 +78,9 @@ impl Draft {
 
     pub(super) fn abort_record(&mut self, key: IdempotencyKey, attempt: AttemptId) {
         let records = &mut self.state.ledger.records;
-        records.retain(|record| record.idempotency_key != key || !is_pending_with(&record.state, attempt));
+        records.retain(|record| {
+            record.idempotency_key != key || !is_pending_with(&record.state, attempt)
+        });
     }
 
     pub(super) fn refuse_record(
@@ -91,7 +94,11 @@ impl Draft {
         match self.record_mut(key) {
             Some(state) if matches!(state, RecordState::Pending { .. }) => *state = refused,
             Some(_) => {}
-            None => self.insert_record(TransactionRecord { idempotency_key: key, digest, state: refused }),
+            None => self.insert_record(TransactionRecord {
+                idempotency_key: key,
+                digest,
+                state: refused,
+            }),
         }
         Ok(())
     }
@@ -110,14 +117,16 @@ impl Draft {
     pub(super) fn drop_old_records(&mut self) {
         let limits = self.limits;
         let mut bytes = records_bytes(&self.state.ledger);
-        let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(AGE_FACTOR * limits.age_ms_max)));
+        let oldest =
+            Stamp::of(WallTime(self.wall.0.saturating_sub(AGE_FACTOR * limits.age_ms_max)));
         let Ledger { records, records_dropped, .. } = &mut self.state.ledger;
         let mut closed_count = records.iter().filter(|record| !record.state.is_open()).count();
 
         records.retain(|record| {
             let stamp = record.idempotency_key.stamp;
             let count_max = if stamp < oldest { limits.count_min } else { limits.count_max };
-            let stays = record.state.is_open() || (closed_count <= count_max && bytes <= RECORDS_BYTES_MAX);
+            let stays =
+                record.state.is_open() || (closed_count <= count_max && bytes <= RECORDS_BYTES_MAX);
             if !stays {
                 closed_count -= 1;
                 bytes -= bytes_of(&record.state);
@@ -146,19 +155,23 @@ impl Draft {
                 || newest_first().take_while(is_ahead).count() >= ahead_count_max);
 
         if is_too_far_ahead || (key.stamp <= dropped && !Rule::DroppedRecordsCount.is_broken()) {
-            return Err(Unapplied::IdempotencyKey { fitting: nth_newest(0).min(present).next(self.wall) });
+            return Err(Unapplied::IdempotencyKey {
+                fitting: nth_newest(0).min(present).next(self.wall),
+            });
         }
         Ok(())
     }
 
     fn record_mut(&mut self, key: IdempotencyKey) -> Option<&mut RecordState> {
-        let record = self.state.ledger.records.iter_mut().rfind(|record| record.idempotency_key == key)?;
+        let record =
+            self.state.ledger.records.iter_mut().rfind(|record| record.idempotency_key == key)?;
         Some(&mut record.state)
     }
 
     fn insert_record(&mut self, record: TransactionRecord) {
         let records = &mut self.state.ledger.records;
-        let at = records.partition_point(|other| other.idempotency_key.stamp <= record.idempotency_key.stamp);
+        let at = records
+            .partition_point(|other| other.idempotency_key.stamp <= record.idempotency_key.stamp);
         records.insert(at, record);
     }
 
@@ -173,7 +186,8 @@ fn is_pending_with(state: &RecordState, wanted: AttemptId) -> bool {
 }
 
 fn bytes_of(state: &RecordState) -> usize {
-    let key_bytes = |key: &PreparedKey| 2 * ACTION_BYTES + key.place.collection.len() + key.place.key.len();
+    let key_bytes =
+        |key: &PreparedKey| 2 * ACTION_BYTES + key.place.collection.len() + key.place.key.len();
     RECORD_BYTES
         + match state {
             RecordState::Pending { .. } => RECORD_BYTES,

@@ -4,15 +4,20 @@ use shoal_protocol::address::Place;
 use shoal_protocol::conditional::{Change, Condition, Unmet};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, AttemptId, AttemptTimeouts, PreparedKey, RecordState, StepResult, TransactionStep,
+    ActionKind, ActionResult, AttemptId, AttemptTimeouts, PreparedKey, RecordState, StepResult,
+    TransactionStep,
 };
 
 use super::*;
 
 const NOW: WallTime = WallTime(1_000_000);
 const ADD: Change = Change::Add { by: 1, least: None, most: None };
-const BEGIN: TransactionStep =
-    TransactionStep::Begin { digest: 0, coordinator: 0, overdue: None, timeouts: AttemptTimeouts::NONE };
+const BEGIN: TransactionStep = TransactionStep::Begin {
+    digest: 0,
+    coordinator: 0,
+    overdue: None,
+    timeouts: AttemptTimeouts::NONE,
+};
 const REFUSE: TransactionStep = TransactionStep::Refuse { digest: 0, unmet: Vec::new() };
 
 fn draft() -> Draft {
@@ -24,15 +29,26 @@ fn key(slot: u64) -> IdempotencyKey {
 }
 
 fn place() -> Place {
-    Place { keyspace: KeyspaceId(1), collection: vec![b'c'; 512].into(), key: vec![b'k'; 512].into() }
+    Place {
+        keyspace: KeyspaceId(1),
+        collection: vec![b'c'; 512].into(),
+        key: vec![b'k'; 512].into(),
+    }
 }
 
 fn prepare(kind: ActionKind) -> TransactionStep {
-    TransactionStep::Prepare { anchor: place(), attempt: AttemptId(1), arrived: Stamp(0), kind, fence: None }
+    TransactionStep::Prepare {
+        anchor: place(),
+        attempt: AttemptId(1),
+        arrived: Stamp(0),
+        kind,
+        fence: None,
+    }
 }
 
 fn commit(attempt: u64, keys_count: usize) -> TransactionStep {
-    let prepared = PreparedKey { place: place(), intent: Version(1), result: ActionResult::default() };
+    let prepared =
+        PreparedKey { place: place(), intent: Version(1), result: ActionResult::default() };
     TransactionStep::Commit { attempt: AttemptId(attempt), keys: vec![prepared; keys_count] }
 }
 
@@ -55,7 +71,10 @@ fn an_intent_blocks_writes_and_refusals_until_its_own_resolve() {
     assert!(matches!(draft.apply(&write(4, ADD)), Err(Unapplied::Blocked(_))));
 
     _ = draft.step(key(2), &TransactionStep::Resolve { intent, commits: true }, false);
-    assert_eq!(draft.step(key(3), &unmet, false), Ok(StepResult::Unmet(Unmet::Exists { version: intent })));
+    assert_eq!(
+        draft.step(key(3), &unmet, false),
+        Ok(StepResult::Unmet(Unmet::Exists { version: intent }))
+    );
     assert_eq!(draft.apply(&write(4, ADD)).unwrap().unwrap().number, Some(3));
 }
 
@@ -74,7 +93,11 @@ fn only_the_pending_attempt_commits_and_no_late_step_undoes_that() {
     let mut run = |step: TransactionStep| draft.step(key(1), &step, false);
     let record = |state| Ok(StepResult::Record(Some(state)));
     let pending = |attempt| {
-        record(RecordState::Pending { attempt: AttemptId(attempt), coordinator: 0, timeouts: AttemptTimeouts::NONE })
+        record(RecordState::Pending {
+            attempt: AttemptId(attempt),
+            coordinator: 0,
+            timeouts: AttemptTimeouts::NONE,
+        })
     };
     let take_over = |attempt| TransactionStep::Begin {
         digest: 0,
@@ -84,9 +107,13 @@ fn only_the_pending_attempt_commits_and_no_late_step_undoes_that() {
     };
 
     assert_eq!(run(BEGIN), pending(10_001));
-    for step in
-        [take_over(10_001), take_over(10_001), BEGIN, commit(10_001, 1), TransactionStep::Abort(AttemptId(10_001))]
-    {
+    for step in [
+        take_over(10_001),
+        take_over(10_001),
+        BEGIN,
+        commit(10_001, 1),
+        TransactionStep::Abort(AttemptId(10_001)),
+    ] {
         assert_eq!(run(step), pending(10_002));
     }
     let committed = run(commit(10_002, 1));
@@ -95,7 +122,10 @@ fn only_the_pending_attempt_commits_and_no_late_step_undoes_that() {
     }
     let finished = record(RecordState::Finished(vec![ActionResult::default()]));
     assert_eq!(run(TransactionStep::Finish(AttemptId(10_002))), finished);
-    assert_eq!(run(TransactionStep::Refuse { digest: 1, unmet: Vec::new() }), Err(Unapplied::Reused));
+    assert_eq!(
+        run(TransactionStep::Refuse { digest: 1, unmet: Vec::new() }),
+        Err(Unapplied::Reused)
+    );
 }
 
 #[test]
@@ -108,11 +138,17 @@ fn an_open_record_stays_and_a_dropped_one_cannot_begin_again() {
     let state = draft.finish();
     assert_eq!((state.ledger.records.len(), state.ledger.records_dropped), (257, key(44).stamp));
 
-    let mut later = Draft::new(state, Ballot(20_000), WallTime(NOW.0 + 61_000), StoredResultLimits::default());
-    let Err(Unapplied::IdempotencyKey { fitting }) = later.step(key(44), &BEGIN, false) else { panic!() };
+    let mut later =
+        Draft::new(state, Ballot(20_000), WallTime(NOW.0 + 61_000), StoredResultLimits::default());
+    let Err(Unapplied::IdempotencyKey { fitting }) = later.step(key(44), &BEGIN, false) else {
+        panic!()
+    };
     assert!(later.step(IdempotencyKey { slot: 44, stamp: fitting }, &BEGIN, false).is_ok());
-    assert!(later.step(IdempotencyKey { slot: 45, stamp: Stamp(u64::MAX) }, &BEGIN, false).is_err());
-    let slots: Vec<_> = later.finish().ledger.records.iter().map(|record| record.idempotency_key.slot).collect();
+    assert!(
+        later.step(IdempotencyKey { slot: 45, stamp: Stamp(u64::MAX) }, &BEGIN, false).is_err()
+    );
+    let slots: Vec<_> =
+        later.finish().ledger.records.iter().map(|record| record.idempotency_key.slot).collect();
     assert_eq!(slots, [0, 299, 300, 44]);
 }
 
@@ -122,7 +158,8 @@ fn large_open_records_hold_off_others_until_they_finish() {
     for slot in 1..=5 {
         _ = draft.step(key(slot), &BEGIN, false);
     }
-    let commits = [1, 2, 3, 4, 5].map(|slot| draft.step(key(slot), &commit(10_000 + slot, 100), false).is_ok());
+    let commits = [1, 2, 3, 4, 5]
+        .map(|slot| draft.step(key(slot), &commit(10_000 + slot, 100), false).is_ok());
     assert_eq!(commits, [true, true, true, true, false]);
     assert_eq!(draft.step(key(6), &BEGIN, false), Err(Unapplied::TooManyRecords));
 

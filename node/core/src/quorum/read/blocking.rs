@@ -24,38 +24,53 @@ pub(super) struct BlockingRepairs {
 }
 
 impl Read {
-    pub(crate) fn blocking(cluster: ClusterView<'_>, place: Place, scope: Scope) -> Result<Self, RequestError> {
+    pub(crate) fn blocking(
+        cluster: ClusterView<'_>,
+        place: Place,
+        scope: Scope,
+    ) -> Result<Self, RequestError> {
         let info = scope.keyspace(cluster, place.keyspace)?;
-        let mut read = Self::within(cluster, info, scope, Get { place, r: None, min_ctx: None, level: None })?;
+        let mut read =
+            Self::within(cluster, info, scope, Get { place, r: None, min_ctx: None, level: None })?;
         read.block(cluster)?;
         Ok(read)
     }
 
     /// Makes the response wait for the repairs.
     fn block(&mut self, cluster: ClusterView<'_>) -> Result<(), RequestError> {
-        self.tally.add_quorums(self.scope.quorum(cluster, self.partition, None, |numbers| numbers.w)?.0);
-        self.blocking =
-            Some(Box::new(BlockingRepairs { view: cluster.view, in_flight: Vec::new(), failed: Vec::new() }));
+        self.tally
+            .add_quorums(self.scope.quorum(cluster, self.partition, None, |numbers| numbers.w)?.0);
+        self.blocking = Some(Box::new(BlockingRepairs {
+            view: cluster.view,
+            in_flight: Vec::new(),
+            failed: Vec::new(),
+        }));
         Ok(())
     }
 
     /// Returns whether `min_ctx` may come from another region, and fewer than W replicas of this one have shown it. A quorum
     /// read then blocks, because the client's next scan relies on the repair.
     pub(super) fn is_spreading(&self, cluster: ClusterView<'_>) -> bool {
-        let Some(seen) = self.min_ctx.as_ref().filter(|_| !self.weak && self.footprint.is_none()) else { return false };
+        let Some(seen) = self.min_ctx.as_ref().filter(|_| !self.weak && self.footprint.is_none())
+        else {
+            return false;
+        };
         if cluster.rings.iter().all(|ring| ring.sets(self.partition).len() < 2)
             || Rule::FetchedWritesAreSynced.is_broken()
         {
             return false;
         }
         let has_it = |node: &NodeId| {
-            self.replies.get(node).is_some_and(|digest| !self.merged.is_behind(*digest, seen, self.horizon))
+            self.replies
+                .get(node)
+                .is_some_and(|digest| !self.merged.is_behind(*digest, seen, self.horizon))
         };
         let quorum = local_quorum(cluster, self.partition, |numbers| numbers.w);
         let is_enough = |(count, needed): (u8, u8)| count >= needed;
         // With R < W, replicas that agree must still serve reads while no write quorum is up.
         !is_enough(quorum.reach(has_it))
-            && (is_enough(quorum.reach(|node| cluster.is_readable(*node))) || !self.replies.keys().all(has_it))
+            && (is_enough(quorum.reach(|node| cluster.is_readable(*node)))
+                || !self.replies.keys().all(has_it))
     }
 
     /// Goes on as a blocking read.
@@ -74,7 +89,12 @@ impl Read {
         self.blocking.as_ref().is_some_and(|repairs| repairs.in_flight.contains(&node))
     }
 
-    pub(super) fn on_repair_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: &PeerResponse) -> Step {
+    pub(super) fn on_repair_response(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        response: &PeerResponse,
+    ) -> Step {
         if matches!(response, PeerResponse::Refused(Refusal::UnknownView)) {
             cx.exchange_metadata(from);
         }
@@ -90,7 +110,8 @@ impl Read {
 
     /// Asks another replica in the place of `node`, if that was to be repaired.
     pub(super) fn give_up_repairs(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
-        if let Some(repairs) = self.blocking.as_mut().filter(|repairs| repairs.in_flight.contains(&node))
+        if let Some(repairs) =
+            self.blocking.as_mut().filter(|repairs| repairs.in_flight.contains(&node))
             && !self.responded
         {
             repairs.in_flight.retain(|other| *other != node);
@@ -103,9 +124,12 @@ impl Read {
         if self.tally.verdict() == QuorumVerdict::Reached {
             self.repair(cx);
         }
-        let Some(BlockingRepairs { view, in_flight, failed }) = self.blocking.as_deref() else { return Step::Pending };
-        let has_all =
-            |node: &NodeId| self.replies.contains_key(node) && !in_flight.contains(node) && !failed.contains(node);
+        let Some(BlockingRepairs { view, in_flight, failed }) = self.blocking.as_deref() else {
+            return Step::Pending;
+        };
+        let has_all = |node: &NodeId| {
+            self.replies.contains_key(node) && !in_flight.contains(node) && !failed.contains(node)
+        };
         let (replied, needed) = self.tally.reach(has_all);
         let is_idle = in_flight.is_empty() && self.waiting.is_empty() && self.behind.is_empty();
 

@@ -31,7 +31,10 @@ impl Hedge {
     /// Returns how long to wait before `next` is asked. If the preferred replica is always slow, most latencies are its own,
     /// and only those of `next` show that waiting is needless.
     pub(crate) fn delay_before(&self, next: NodeId) -> Duration {
-        self.by_node.get(&next).and_then(|own| own.slow).map_or(self.delay(), |own| own.min(self.delay()))
+        self.by_node
+            .get(&next)
+            .and_then(|own| own.slow)
+            .map_or(self.delay(), |own| own.min(self.delay()))
     }
 }
 

@@ -17,9 +17,13 @@ pub(super) enum Merged {
 impl Merged {
     /// Returns whether the object has the events of `seen`, except those of the actors that have ended by `horizon`.
     pub(super) fn covers(&self, seen: &EncodedContext, horizon: Day) -> bool {
-        let covers = |context: &Context| seen.claim().is_ok_and(|seen| context.covers_all_after(&seen, horizon));
+        let covers = |context: &Context| {
+            seen.claim().is_ok_and(|seen| context.covers_all_after(&seen, horizon))
+        };
         match self {
-            Self::Same(bytes) => seen.is_of(bytes) || Object::context_in(bytes).is_ok_and(|context| covers(&context)),
+            Self::Same(bytes) => {
+                seen.is_of(bytes) || Object::context_in(bytes).is_ok_and(|context| covers(&context))
+            }
             Self::Joined(object, _) => covers(object.context()),
         }
     }
@@ -28,7 +32,9 @@ impl Merged {
     pub(super) fn is_behind(&self, digest: Digest, seen: &EncodedContext, horizon: Day) -> bool {
         let Self::Joined(_, known) = self else { return false };
         let Ok(seen) = seen.claim() else { return false };
-        known.iter().any(|(shown, object)| *shown == digest && !object.context().covers_all_after(&seen, horizon))
+        known.iter().any(|(shown, object)| {
+            *shown == digest && !object.context().covers_all_after(&seen, horizon)
+        })
     }
 
     pub(super) fn bytes(&self) -> usize {

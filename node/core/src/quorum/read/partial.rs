@@ -28,9 +28,9 @@ impl Read {
             Merged::Same(_) => true,
             Merged::Joined(_, known) => {
                 let binders = self.scope.own_owners(cluster, self.partition);
-                let mut own = known
-                    .iter()
-                    .filter(|(digest, _)| binders.iter().any(|node| self.replies.get(node) == Some(digest)));
+                let mut own = known.iter().filter(|(digest, _)| {
+                    binders.iter().any(|node| self.replies.get(node) == Some(digest))
+                });
                 own.any(|(_, one)| known.iter().all(|(_, other)| one.subsumes(other)))
             }
         };

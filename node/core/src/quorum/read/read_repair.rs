@@ -33,10 +33,14 @@ impl Read {
         for (node, shown) in self.replies.iter_mut() {
             if *shown != digest {
                 let held = known.iter().find(|(known, _)| known == shown);
-                if held.is_some_and(|(_, held)| merged.is_purged_by(held, self.place.keyspace, self.horizon)) {
+                if held.is_some_and(|(_, held)| {
+                    merged.is_purged_by(held, self.place.keyspace, self.horizon)
+                }) {
                     continue;
                 }
-                let delta = held.map_or_else(|| merged.clone(), |(_, held)| merged.delta_for(held)).encode();
+                let delta = held
+                    .map_or_else(|| merged.clone(), |(_, held)| merged.delta_for(held))
+                    .encode();
                 // If a later response changes the merged object, the replica gets only the difference.
                 *shown = digest;
                 let place = self.place.clone();

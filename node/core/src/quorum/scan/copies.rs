@@ -9,7 +9,9 @@ use bytes::Bytes;
 use shoal_protocol::client::Got;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Object;
-use shoal_protocol::peer::{ApplyCause, FoundRow, Mismatch, ReplicaRequest, RowFilter, RowMatch, RowSummary};
+use shoal_protocol::peer::{
+    ApplyCause, FoundRow, Mismatch, ReplicaRequest, RowFilter, RowMatch, RowSummary,
+};
 use shoal_protocol::time::WallTime;
 
 use super::STEP_WEIGHT_MAX;
@@ -97,11 +99,18 @@ impl Examiner<'_, '_> {
         };
 
         if self.selection.has_votes() {
-            return self.votes(&copies.position, object, is_same || Rule::ScansNeedVotes.is_broken());
+            return self.votes(
+                &copies.position,
+                object,
+                is_same || Rule::ScansNeedVotes.is_broken(),
+            );
         }
         let wall = self.cx.cluster.now.wall;
-        let is_match = |copy: &Bytes| matches!(self.object(&copies.position, copy, wall), Verdict::Match(..));
-        if Rule::OneFieldAtReplicas.is_broken() && !copies.contents().filter_map(Content::object).any(is_match) {
+        let is_match =
+            |copy: &Bytes| matches!(self.object(&copies.position, copy, wall), Verdict::Match(..));
+        if Rule::OneFieldAtReplicas.is_broken()
+            && !copies.contents().filter_map(Content::object).any(is_match)
+        {
             return Verdict::Filtered;
         }
         self.object(&copies.position, &object, wall)
@@ -112,7 +121,9 @@ impl Examiner<'_, '_> {
         let filter = row_filter(self.selection, self.cx.cluster.now.wall);
         let is_pinned = self.selection.pinned.is_some();
         match filter.check_vote(&object, &mut self.work.weight) {
-            Some(checked) if is_same && (checked.is_err() || !is_pinned) => self.verdict(position, checked),
+            Some(checked) if is_same && (checked.is_err() || !is_pinned) => {
+                self.verdict(position, checked)
+            }
             Some(_) | None => Verdict::Read(is_pinned.then_some(object)),
         }
     }
@@ -185,9 +196,13 @@ impl Examiner<'_, '_> {
 
     /// Merges objects that differ between replicas, and sends each replica what it lacks.
     fn merge(&mut self, copies: &RowCopies) -> Bytes {
-        let decoded = |content: &Option<Content>| Object::decode_shared(content.as_ref()?.object()?).ok();
-        let shown: Vec<(NodeId, Object)> =
-            copies.shown.iter().map(|(node, content)| (*node, decoded(content).unwrap_or_default())).collect();
+        let decoded =
+            |content: &Option<Content>| Object::decode_shared(content.as_ref()?.object()?).ok();
+        let shown: Vec<(NodeId, Object)> = copies
+            .shown
+            .iter()
+            .map(|(node, content)| (*node, decoded(content).unwrap_or_default()))
+            .collect();
         let mut merged = Object::default();
         for (_, object) in &shown {
             merged.merge_into(object);
@@ -199,13 +214,15 @@ impl Examiner<'_, '_> {
         }
 
         let horizon = self.cx.cluster.calendar.horizon;
-        for (node, held) in shown
-            .iter()
-            .filter(|(_, held)| *held != merged && !merged.is_purged_by(held, self.selection.info.id, horizon))
-        {
+        for (node, held) in shown.iter().filter(|(_, held)| {
+            *held != merged && !merged.is_purged_by(held, self.selection.info.id, horizon)
+        }) {
             let place = self.selection.place(&copies.position);
             let delta = merged.delta_for(held).encode();
-            self.cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
+            self.cx.notify(
+                *node,
+                ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair },
+            );
         }
         merged.encode()
     }
@@ -224,7 +241,11 @@ impl RowCopies {
     /// Returns the bytes that a replica has read for this row, with its names.
     pub(super) fn stored_bytes(&self) -> usize {
         let bytes = |content: &Content| {
-            if let Content::Summary(summary) = content { summary.bytes as usize } else { content.held_bytes() }
+            if let Content::Summary(summary) = content {
+                summary.bytes as usize
+            } else {
+                content.held_bytes()
+            }
         };
         self.position.entry.bytes_count() + self.contents().map(bytes).max().unwrap_or(0)
     }

@@ -77,7 +77,12 @@ impl Feed {
 }
 
 impl Feeds {
-    pub(super) fn new(cluster: ClusterView<'_>, selection: &Selection, plan: &QueryPlan, list: List) -> Self {
+    pub(super) fn new(
+        cluster: ClusterView<'_>,
+        selection: &Selection,
+        plan: &QueryPlan,
+        list: List,
+    ) -> Self {
         let tally = selection.pinned.clone().unwrap_or_else(|| Tally::new(Vec::new()));
         let candidates = Vec::new();
         let feeds = SortedMap::new();
@@ -97,12 +102,18 @@ impl Feeds {
     }
 
     /// Adds the quorums of all active layouts, and their replicas as candidates.
-    pub(super) fn add_layouts(&mut self, cluster: ClusterView<'_>, selection: &Selection, plan: &QueryPlan) {
+    pub(super) fn add_layouts(
+        &mut self,
+        cluster: ClusterView<'_>,
+        selection: &Selection,
+        plan: &QueryPlan,
+    ) {
         let breaks = |rule: Rule| plan.has_index() && rule.is_broken();
         let r = if breaks(Rule::QuorumNamesKeys) { Some(1) } else { selection.scan.r };
         // A layout that is newer than the request can have fewer replicas than `r`.
         let needed = |numbers: Numbers| r.map_or(numbers.r, |r| r.min(numbers.n));
-        if let Ok((tally, _)) = selection.scope().quorum(cluster, self.list.partition, None, needed) {
+        if let Ok((tally, _)) = selection.scope().quorum(cluster, self.list.partition, None, needed)
+        {
             self.tally.add_quorums(tally);
         }
 
@@ -127,18 +138,25 @@ impl Feeds {
     /// Reads one more replica, if a quorum needs it beside the feeds that count.
     pub(super) fn add_feed(&mut self, cluster: ClusterView<'_>, counts: fn(&Feed) -> bool) -> bool {
         let is_coming = |node: &NodeId| self.feeds.get(node).is_some_and(counts);
-        let helps = |node: &NodeId| cluster.alive.contains(node) && self.tally.lacks(*node, is_coming);
+        let helps =
+            |node: &NodeId| cluster.alive.contains(node) && self.tally.lacks(*node, is_coming);
         let Some(next) = self.candidates.iter().position(helps) else { return false };
         self.feeds.insert(self.candidates.remove(next), Feed::default());
         true
     }
 
     /// Takes the response of a feed, or drops the feed if it has refused. Returns the bytes of the objects in it.
-    pub(super) fn receive(&mut self, selection: &Selection, node: NodeId, response: PeerResponse) -> usize {
+    pub(super) fn receive(
+        &mut self,
+        selection: &Selection,
+        node: NodeId,
+        response: PeerResponse,
+    ) -> usize {
         let Some(feed) = self.feeds.get_mut(&node) else { return 0 };
         if let PeerResponse::Refused(refusal) = &response {
             self.lacks_index |= *refusal == Refusal::NotIndexed;
-            self.lacks_partition |= matches!(refusal, Refusal::NotIndexed | Refusal::NotSynced | Refusal::Storage);
+            self.lacks_partition |=
+                matches!(refusal, Refusal::NotIndexed | Refusal::NotSynced | Refusal::Storage);
         }
         feed.state = FeedState::Idle;
         if let PeerResponse::Ranges(ranges) = response {
@@ -171,12 +189,17 @@ impl Feeds {
     pub(super) fn settle(&mut self, selection: &Selection) -> bool {
         if !self.comparison.has_ended && self.has_quorum() {
             if let Some(gap) = self.comparison.gap() {
-                if gap.last.as_ref().is_none_or(|last| self.first_row().is_some_and(|row| row <= last)) {
+                if gap
+                    .last
+                    .as_ref()
+                    .is_none_or(|last| self.first_row().is_some_and(|row| row <= last))
+                {
                     return true;
                 }
                 self.comparison.move_on();
             } else {
-                let responses = self.feeds.values_mut().map(|feed| std::mem::take(&mut feed.ranges)).collect();
+                let responses =
+                    self.feeds.values_mut().map(|feed| std::mem::take(&mut feed.ranges)).collect();
                 self.comparison.compare(selection, responses);
             }
             self.clear();
@@ -193,14 +216,19 @@ impl Feeds {
 
     /// Returns whether a quorum of feeds is ready. Stops reading the replicas that it has overtaken.
     fn has_quorum(&mut self) -> bool {
-        if Rule::PageWaitsForAllLists.is_broken() && self.taken_count > 0 && self.first_row().is_some() {
+        if Rule::PageWaitsForAllLists.is_broken()
+            && self.taken_count > 0
+            && self.first_row().is_some()
+        {
             return true;
         }
         if self.is_short(Feed::is_ready) {
             return false;
         }
         if !self.feeds.values().all(Feed::is_ready) {
-            self.candidates.extend(self.feeds.take_if(|_, feed| !feed.is_ready()).into_iter().map(|(node, _)| node));
+            self.candidates.extend(
+                self.feeds.take_if(|_, feed| !feed.is_ready()).into_iter().map(|(node, _)| node),
+            );
         }
         true
     }
@@ -216,8 +244,9 @@ impl Feeds {
 
     /// Removes a head that is not decided, and returns what each replica has there.
     pub(super) fn take(&mut self, head: &Position) -> Vec<(NodeId, Option<Content>)> {
-        let take =
-            |feed: &mut Feed| feed.rows.pop_front_if(|(position, _)| position == head).map(|(_, content)| content);
+        let take = |feed: &mut Feed| {
+            feed.rows.pop_front_if(|(position, _)| position == head).map(|(_, content)| content)
+        };
         let shown = self.feeds.iter_mut().map(|(node, feed)| (*node, take(feed))).collect();
         if self.comparison.pass_row(head) {
             self.comparison.move_on();
@@ -231,7 +260,10 @@ impl Feeds {
         if self.feeds.contains_key(&me) {
             return Some(me);
         }
-        self.feeds.keys().nth(usize::from(self.list.partition.index).checked_rem(self.feeds.len())?).copied()
+        self.feeds
+            .keys()
+            .nth(usize::from(self.list.partition.index).checked_rem(self.feeds.len())?)
+            .copied()
     }
 
     /// Returns how many feeds count and how many are needed, in the layout that is furthest from its quorum.
@@ -239,8 +271,14 @@ impl Feeds {
         self.tally.reach(|node| self.feeds.get(node).is_some_and(counts))
     }
 
-    pub(super) fn unavailable(&self, cluster: ClusterView<'_>, counts: fn(&Feed) -> bool) -> RequestError {
-        cluster.unavailable(self.list.partition, &self.tally, |node| self.feeds.get(node).is_some_and(counts))
+    pub(super) fn unavailable(
+        &self,
+        cluster: ClusterView<'_>,
+        counts: fn(&Feed) -> bool,
+    ) -> RequestError {
+        cluster.unavailable(self.list.partition, &self.tally, |node| {
+            self.feeds.get(node).is_some_and(counts)
+        })
     }
 
     pub(super) fn is_short(&self, counts: fn(&Feed) -> bool) -> bool {
@@ -250,16 +288,31 @@ impl Feeds {
 }
 
 /// Returns the rows of a response, and whether its list ends with them; `None` for a refusal.
-fn rows_of(selection: &Selection, response: PeerResponse) -> Option<(Vec<(Position, Content)>, bool)> {
+fn rows_of(
+    selection: &Selection,
+    response: PeerResponse,
+) -> Option<(Vec<(Position, Content)>, bool)> {
     let at = |collection, key| selection.position(Bytes::new(), collection, key);
     if let PeerResponse::Rows { rows, finished } = response {
-        Some((rows.into_iter().map(|(c, key, object)| (at(c, key), Content::Object(object))).collect(), finished))
+        Some((
+            rows.into_iter()
+                .map(|(c, key, object)| (at(c, key), Content::Object(object)))
+                .collect(),
+            finished,
+        ))
     } else if let PeerResponse::Summaries { rows, finished } = response {
-        Some((rows.into_iter().map(|(c, key, summary)| (at(c, key), Content::Summary(summary))).collect(), finished))
+        Some((
+            rows.into_iter()
+                .map(|(c, key, summary)| (at(c, key), Content::Summary(summary)))
+                .collect(),
+            finished,
+        ))
     } else if let PeerResponse::TooLarge { collection, key, .. } = response {
         Some((vec![(at(collection, key), Content::TooLarge)], false))
     } else if let PeerResponse::Entries(page) = response {
-        let row = |IndexEntry { term, collection, key }| (selection.position(term, collection, key), Content::Entry);
+        let row = |IndexEntry { term, collection, key }| {
+            (selection.position(term, collection, key), Content::Entry)
+        };
         Some((page.entries.into_iter().map(row).collect(), page.finished))
     } else {
         None

@@ -25,7 +25,12 @@ impl KeyFilter {
                 Test::In(terms) => named = Some(terms.iter().filter_map(key_of).collect()),
                 Test::Gt(term) | Test::Ge(term) => scan.from = scan.from.take().max(key_of(term)),
                 Test::Lt(term) | Test::Le(term) => {
-                    scan.to = scan.to.take().into_iter().chain(key_of(term).map(|key| successor(&key))).min();
+                    scan.to = scan
+                        .to
+                        .take()
+                        .into_iter()
+                        .chain(key_of(term).map(|key| successor(&key)))
+                        .min();
                 }
                 Test::Prefix(prefix) if prefix.as_bytes().starts_with(&scan.prefix) => {
                     scan.prefix = prefix.clone().into()

@@ -45,25 +45,42 @@ pub(super) struct Portion {
 
 impl QueryPlan {
     /// Returns the lists that the walk merges. If it `is_split`, each has one partition.
-    pub(super) fn lists(&self, selection: &Selection, cluster: ClusterView<'_>, is_split: bool) -> Vec<List> {
+    pub(super) fn lists(
+        &self,
+        selection: &Selection,
+        cluster: ClusterView<'_>,
+        is_split: bool,
+    ) -> Vec<List> {
         let class = selection.info.spec.class;
         let single = |partition, source| List { partition, further: Vec::new(), source };
         if let Some((collection, keys)) = selection.named_keys().filter(|_| !self.has_index()) {
             let lists = keys.iter().enumerate().map(|(source, key)| {
-                let place = Place { keyspace: selection.info.id, collection: collection.clone(), key: key.clone() };
+                let place = Place {
+                    keyspace: selection.info.id,
+                    collection: collection.clone(),
+                    key: key.clone(),
+                };
                 single(place.partition(class), source)
             });
-            return lists.filter(|list| selection.partitions.contains(&list.partition.index)).collect();
+            return lists
+                .filter(|list| selection.partitions.contains(&list.partition.index))
+                .collect();
         }
 
         let lists = selection.partitions.clone().map(|index| single(Partition { class, index }, 0));
         if !self.has_index() {
             return lists.collect();
         }
-        let lists: Vec<List> =
-            if is_split || lists.len() == 1 { lists.collect() } else { by_replicas(cluster, selection.scope(), lists) };
-        let sources = (0..self.indexes.len()).filter(|source| !self.indexes[*source].ranges.is_empty());
-        sources.flat_map(|source| lists.iter().map(move |list| List { source, ..list.clone() })).collect()
+        let lists: Vec<List> = if is_split || lists.len() == 1 {
+            lists.collect()
+        } else {
+            by_replicas(cluster, selection.scope(), lists)
+        };
+        let sources =
+            (0..self.indexes.len()).filter(|source| !self.indexes[*source].ranges.is_empty());
+        sources
+            .flat_map(|source| lists.iter().map(move |list| List { source, ..list.clone() }))
+            .collect()
     }
 
     /// Returns the request for the part of a list after a position, or else for the beginning of the page.
@@ -74,7 +91,9 @@ impl QueryPlan {
         after: Option<&Position>,
         portion: Portion,
     ) -> ListRequest {
-        let after = after.or(selection.after.as_ref().filter(|_| self.is_ordered)).map(|after| &after.entry);
+        let after = after
+            .or(selection.after.as_ref().filter(|_| self.is_ordered))
+            .map(|after| &after.entry);
         let Some(access) = self.indexes.get(list.source) else {
             return ListRequest::Scan(Box::new(scan_request(selection, list, after, portion)));
         };
@@ -96,7 +115,10 @@ impl QueryPlan {
             }
             (from < to).then_some(LookupRange { prefix, from, to: Some(to) })
         };
-        let pairs = access.prefixes.iter().flat_map(|prefix| access.ranges.iter().map(move |terms| (prefix, terms)));
+        let pairs = access
+            .prefixes
+            .iter()
+            .flat_map(|prefix| access.ranges.iter().map(move |terms| (prefix, terms)));
         ListRequest::Lookup(Box::new(PeerLookup {
             class: list.partition.class,
             partitions: [&[list.partition.index][..], &list.further[..]].concat(),
@@ -112,7 +134,11 @@ impl QueryPlan {
 }
 
 /// Joins the lists whose partitions have the same replicas.
-fn by_replicas(cluster: ClusterView<'_>, scope: Scope, lists: impl Iterator<Item = List>) -> Vec<List> {
+fn by_replicas(
+    cluster: ClusterView<'_>,
+    scope: Scope,
+    lists: impl Iterator<Item = List>,
+) -> Vec<List> {
     let mut joined = BTreeMap::<Vec<NodeId>, List>::new();
     let mut replicas = Vec::<NodeId>::new();
     for list in lists {
@@ -151,22 +177,37 @@ fn bounds(selection: &Selection, range: &TermRange) -> (IndexEntry, IndexEntry) 
     };
 
     let scan = &selection.scan;
-    let entry = |key: &Bytes| IndexEntry { term: range.from.clone(), collection: collection.clone(), key: key.clone() };
+    let entry = |key: &Bytes| IndexEntry {
+        term: range.from.clone(),
+        collection: collection.clone(),
+        key: key.clone(),
+    };
     let raised = scan.prefix.iter().rposition(|byte| *byte < u8::MAX);
-    let prefix_end = raised.map(|at| Bytes::from([&scan.prefix[..at], &[scan.prefix[at] + 1]].concat()));
-    let collection_end = || IndexEntry { collection: successor(collection), ..first(range.from.clone()) };
+    let prefix_end =
+        raised.map(|at| Bytes::from([&scan.prefix[..at], &[scan.prefix[at] + 1]].concat()));
+    let collection_end =
+        || IndexEntry { collection: successor(collection), ..first(range.from.clone()) };
     let to = scan.to.iter().chain(&prefix_end).min().map_or_else(collection_end, entry);
     (entry(scan.from.iter().fold(&scan.prefix, Ord::max)), to)
 }
 
-fn scan_request(selection: &Selection, list: &List, after: Option<&IndexEntry>, portion: Portion) -> PeerScan {
+fn scan_request(
+    selection: &Selection,
+    list: &List,
+    after: Option<&IndexEntry>,
+    portion: Portion,
+) -> PeerScan {
     let Portion { rows_max, bytes_max, wall, detail, is_local } = portion;
     let scan = &selection.scan;
     let partitions_count = selection.partitions.len();
     let named = selection.named_keys().map(|(_, keys)| &keys[list.source]);
     // Most partitions have no row in a short page, so reading its rows afterwards moves fewer bytes.
-    let is_short = (scan.limit as usize) < partitions_count / 2 && (!is_local || detail == Detail::Rows);
-    let above_bytes = if !selection.query.reads_fields() && selection.pinned.is_none() && (!scan.values || is_short) {
+    let is_short =
+        (scan.limit as usize) < partitions_count / 2 && (!is_local || detail == Detail::Rows);
+    let above_bytes = if !selection.query.reads_fields()
+        && selection.pinned.is_none()
+        && (!scan.values || is_short)
+    {
         0
     } else if partitions_count > 1 || named.is_some() {
         // A response has at least one row, and there is no memory for a large one from each list.
@@ -179,7 +220,10 @@ fn scan_request(selection: &Selection, list: &List, after: Option<&IndexEntry>, 
 
     // Over several collections a range of keys is a filter, with which a replica could pass over any number of rows for
     // one response. So the coordinator applies that filter.
-    let range = selection.collection.as_ref().map(|_| (scan.prefix.clone(), scan.from.clone(), scan.to.clone()));
+    let range = selection
+        .collection
+        .as_ref()
+        .map(|_| (scan.prefix.clone(), scan.from.clone(), scan.to.clone()));
     let (prefix, from, to) = range.unwrap_or_default();
     let (from, to) = named.map_or((from, to), |key| (Some(key.clone()), Some(successor(key))));
     PeerScan {

@@ -42,44 +42,64 @@ impl QueryPlan {
     /// Returns the plan that needs no index.
     pub(super) fn by_rows(selection: &Selection) -> Self {
         // A count can choose its order, until its cursor has one.
-        let may_choose = selection.is_count && selection.after.as_ref().is_none_or(|after| after.entry.term.is_empty());
+        let may_choose = selection.is_count
+            && selection.after.as_ref().is_none_or(|after| after.entry.term.is_empty());
         let by_key = may_choose || selection.query.order_path().is_none();
         Self { indexes: Vec::new(), by_key, is_ordered: by_key, probe_max: None }
     }
 
     /// Returns the plans that use an index.
-    pub(super) fn by_indexes(cluster: ClusterView<'_>, selection: &Selection, rights: &Rights) -> VecDeque<Self> {
+    pub(super) fn by_indexes(
+        cluster: ClusterView<'_>,
+        selection: &Selection,
+        rights: &Rights,
+    ) -> VecDeque<Self> {
         let mut usable: Vec<&Index> = selection.indexes(cluster).iter().collect();
-        usable.retain(|index| is_usable(selection, rights, index) && !selection.can_miss_rows(cluster, index.id));
+        usable.retain(|index| {
+            is_usable(selection, rights, index) && !selection.can_miss_rows(cluster, index.id)
+        });
         usable.sort_by_key(|index| index.spec.across);
-        let mut plans: Vec<Self> = usable.iter().filter_map(|index| Self::by_index(selection, index)).collect();
+        let mut plans: Vec<Self> =
+            usable.iter().filter_map(|index| Self::by_index(selection, index)).collect();
         plans.extend(Self::by_branches(selection, &usable));
-        plans.sort_by_key(|plan| (!plan.is_ordered, Reverse(plan.paths().len()), !plan.ranges().all(is_one_term)));
+        plans.sort_by_key(|plan| {
+            (!plan.is_ordered, Reverse(plan.paths().len()), !plan.ranges().all(is_one_term))
+        });
 
         // A plan that must sort all its rows is the last resort before `needs_index`.
         let probe = |plan: &Self, count| Self { probe_max: Some(count), ..plan.clone() };
         let must_sort = !Self::by_rows(selection).is_ordered;
         let full = |plan: &Self| {
-            if plan.is_ordered { Some(plan.clone()) } else { must_sort.then(|| probe(plan, EXAMINED_ROWS_MAX)) }
+            if plan.is_ordered {
+                Some(plan.clone())
+            } else {
+                must_sort.then(|| probe(plan, EXAMINED_ROWS_MAX))
+            }
         };
         let full: Vec<Self> = plans.iter().filter_map(full).collect();
 
         // The first of these needs no probe, because it runs if no other index is selective.
-        let others =
-            plans.iter().skip(full.len().min(1)).filter(|plan| plan.indexes.iter().all(IndexAccess::has_condition));
+        let others = plans
+            .iter()
+            .skip(full.len().min(1))
+            .filter(|plan| plan.indexes.iter().all(IndexAccess::has_condition));
         // An index of some of its fields cannot be more selective. It serves only while that one is being built.
         let first = full.first().map_or(&[][..], Self::paths);
         let is_within = |plan: &Self| {
-            first.len() > 1 && !plan.paths().is_empty() && plan.paths().iter().all(|path| first.contains(path))
+            first.len() > 1
+                && !plan.paths().is_empty()
+                && plan.paths().iter().all(|path| first.contains(path))
         };
-        let (late, early): (Vec<_>, Vec<_>) = others.map(|plan| probe(plan, SELECTIVE_COUNT_MAX)).partition(is_within);
+        let (late, early): (Vec<_>, Vec<_>) =
+            others.map(|plan| probe(plan, SELECTIVE_COUNT_MAX)).partition(is_within);
         let mut full = full.into_iter();
         early.into_iter().chain(full.next()).chain(late).chain(full).collect()
     }
 
     fn by_index(selection: &Selection, index: &Index) -> Option<Self> {
         let has_order = selection.query.order_path() == index.spec.paths.last();
-        let access = IndexAccess::of(&selection.query, index).filter(|access| has_order || access.has_condition())?;
+        let access = IndexAccess::of(&selection.query, index)
+            .filter(|access| has_order || access.has_condition())?;
         let by_key = Self::by_rows(selection).by_key && !(has_order && selection.after.is_none());
         let is_ordered = if by_key { access.ranges.iter().all(is_one_term) } else { has_order };
         Some(Self { indexes: vec![access], by_key, is_ordered, probe_max: None })
@@ -89,12 +109,20 @@ impl QueryPlan {
     fn by_branches(selection: &Selection, usable: &[&Index]) -> Option<Self> {
         let mut plan = Self::by_rows(selection);
         for (own, branch) in selection.query.or.iter().zip(selection.query.branches()) {
-            let tested = usable.iter().filter(|index| own.iter().any(|each| index.spec.paths.contains(&each.path)));
-            let all = tested.filter_map(|index| IndexAccess::of(&branch, index)).filter(IndexAccess::has_condition);
-            let best =
-                all.min_by_key(|access| (!access.ranges.iter().all(is_one_term), access.index.spec.paths.len() == 1))?;
+            let tested = usable
+                .iter()
+                .filter(|index| own.iter().any(|each| index.spec.paths.contains(&each.path)));
+            let all = tested
+                .filter_map(|index| IndexAccess::of(&branch, index))
+                .filter(IndexAccess::has_condition);
+            let best = all.min_by_key(|access| {
+                (!access.ranges.iter().all(is_one_term), access.index.spec.paths.len() == 1)
+            })?;
             plan.is_ordered &= best.ranges.iter().all(is_one_term);
-            match plan.indexes.iter_mut().find(|same| same.index.id == best.index.id && same.prefixes == best.prefixes)
+            match plan
+                .indexes
+                .iter_mut()
+                .find(|same| same.index.id == best.index.id && same.prefixes == best.prefixes)
             {
                 Some(same) => same.ranges.extend(best.ranges),
                 None => plan.indexes.push(best),
@@ -109,7 +137,8 @@ impl QueryPlan {
 
     /// Returns `Page::index`.
     pub(super) fn index_names(&self) -> Option<String> {
-        let names: BTreeSet<&str> = self.indexes.iter().map(|access| access.index.name.as_str()).collect();
+        let names: BTreeSet<&str> =
+            self.indexes.iter().map(|access| access.index.name.as_str()).collect();
         self.has_index().then(|| Vec::from_iter(names).join(","))
     }
 
@@ -133,10 +162,14 @@ impl IndexAccess {
         for path in equal {
             let terms = query.ranges(path);
             let ranges_count = prefixes.len() * terms.len() * ranges.len().max(1);
-            if !terms.iter().all(is_one_term) || (terms.len() > 1 && ranges_count > COMBINATIONS_MAX) {
+            if !terms.iter().all(is_one_term)
+                || (terms.len() > 1 && ranges_count > COMBINATIONS_MAX)
+            {
                 return None;
             }
-            let pairs = prefixes.iter().flat_map(|head| terms.iter().map(move |term| [&head[..], &term.from[..]]));
+            let pairs = prefixes
+                .iter()
+                .flat_map(|head| terms.iter().map(move |term| [&head[..], &term.from[..]]));
             prefixes = pairs.map(|pair| Bytes::from(pair.concat())).collect();
         }
         Some(Self { index: index.clone(), prefixes, ranges })
@@ -152,7 +185,8 @@ impl IndexAccess {
 fn is_usable(selection: &Selection, rights: &Rights, index: &Index) -> bool {
     let spec = &index.spec;
     let Some(collection) = selection.top_collection() else { return spec.across };
-    spec.covers(collection) && (!spec.across || rights.check(Right::Read, &selection.info.name, None).is_ok())
+    spec.covers(collection)
+        && (!spec.across || rights.check(Right::Read, &selection.info.name, None).is_ok())
 }
 
 pub(super) fn is_one_term(range: &TermRange) -> bool {

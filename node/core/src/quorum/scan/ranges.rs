@@ -64,7 +64,9 @@ impl Comparison {
     pub(super) fn compare(&mut self, selection: &Selection, responses: Vec<Vec<RangeSummary>>) {
         self.add_ranges(selection, responses);
         // Feeds cannot ask for digests while they read a gap. At the end of a last gap, all other lists would wait for them.
-        if selection.partitions.len() > 1 && self.ranges.pop_back_if(|range| range.runs.is_none()).is_some() {
+        if selection.partitions.len() > 1
+            && self.ranges.pop_back_if(|range| range.runs.is_none()).is_some()
+        {
             self.ranges.push_back(ComparedRange::REST);
         }
         if self.ranges.front().is_some_and(|range| range.runs.is_some()) {
@@ -73,9 +75,13 @@ impl Comparison {
     }
 
     fn add_ranges(&mut self, selection: &Selection, mut responses: Vec<Vec<RangeSummary>>) {
-        let position = |(collection, key): (Bytes, Bytes)| selection.position(Bytes::new(), collection, key);
-        let reach = responses.iter().filter_map(|ranges| ranges.last()?.last.clone()).map(position).min();
-        let Some(at) = responses.iter().position(|ranges| ranges.first().is_some_and(|range| range.runs.is_some()))
+        let position =
+            |(collection, key): (Bytes, Bytes)| selection.position(Bytes::new(), collection, key);
+        let reach =
+            responses.iter().filter_map(|ranges| ranges.last()?.last.clone()).map(position).min();
+        let Some(at) = responses
+            .iter()
+            .position(|ranges| ranges.first().is_some_and(|range| range.runs.is_some()))
         else {
             // The replica that was to find the matches is slow, or has failed.
             self.ranges.push_back(ComparedRange { last: reach, rows_max: usize::MAX, runs: None });
@@ -83,12 +89,18 @@ impl Comparison {
         };
 
         for RangeSummary { last, digest, runs } in responses.swap_remove(at) {
-            let is_equal = responses.iter().all(|ranges| ranges.iter().any(|range| range.digest == digest));
+            let is_equal =
+                responses.iter().all(|ranges| ranges.iter().any(|range| range.digest == digest));
             let last = last.map(position);
-            let rows_max = runs.iter().flatten().map(|(_, _, run)| run.rows_count()).sum::<usize>() + SPARE_ROWS_COUNT;
-            let is_cut = || reach.as_ref().is_some_and(|reach| last.as_ref().is_none_or(|last| last >= reach));
+            let rows_max = runs.iter().flatten().map(|(_, _, run)| run.rows_count()).sum::<usize>()
+                + SPARE_ROWS_COUNT;
+            let is_cut = || {
+                reach.as_ref().is_some_and(|reach| last.as_ref().is_none_or(|last| last >= reach))
+            };
             if let Some(runs) = runs.filter(|_| is_equal || Rule::RangesAreCompared.is_broken()) {
-                let runs = runs.into_iter().map(|(collection, key, run)| (position((collection, key)), run));
+                let runs = runs
+                    .into_iter()
+                    .map(|(collection, key, run)| (position((collection, key)), run));
                 self.ranges.push_back(ComparedRange { last, rows_max, runs: Some(runs.collect()) });
             } else if !self.ranges.is_empty() && is_cut() {
                 // A response has ended within this range, so its rows may well be equal.

@@ -79,8 +79,7 @@ impl Reads {
             self.queued.insert(number);
             return Ok(None);
         }
-        let is_too_large =
-            matches!(&result, Ok(ClientResponse::Got(got)) if got.object.len() > PAGE_OBJECT_BYTES_MAX as usize);
+        let is_too_large = matches!(&result, Ok(ClientResponse::Got(got)) if got.object.len() > PAGE_OBJECT_BYTES_MAX as usize);
         if is_too_large || matches!(result, Err(RequestError::Limit { .. })) {
             return Ok(self.open.remove(&number).map(|candidate| (candidate, None)));
         }

@@ -28,7 +28,13 @@ pub(super) struct Results {
 
 impl Results {
     /// Adds a row, and drops the last ones beyond the limits. The first row may have any size.
-    pub(super) fn insert(&mut self, position: Position, object: RowMatch, count_max: usize, bytes_max: usize) {
+    pub(super) fn insert(
+        &mut self,
+        position: Position,
+        object: RowMatch,
+        count_max: usize,
+        bytes_max: usize,
+    ) {
         if self.end.as_ref().is_some_and(|end| position > *end) {
             self.has_more = true;
             return;
@@ -89,18 +95,27 @@ impl Results {
         let mut totals = Subtotals::default();
         let mut sealer = ContextSealer::default();
         rows.reserve(if selection.is_count { 0 } else { self.objects.len() });
-        for (position, found) in self.objects.into_iter().take_while(|(position, _)| is_within(position)) {
+        for (position, found) in
+            self.objects.into_iter().take_while(|(position, _)| is_within(position))
+        {
             count += 1;
             if selection.is_count {
                 totals.merge(&query.aggregates, found.totals);
                 continue;
             }
             let object = found.object;
-            let seal = || sealer.seal_of(cluster.context_keys, &selection.place(&position), &object).ok();
+            let seal =
+                || sealer.seal_of(cluster.context_keys, &selection.place(&position), &object).ok();
             let context = (selection.scan.values && query.select.is_empty()).then(seal).flatten();
-            rows.push(Row { collection: position.entry.collection, key: position.entry.key, object, context });
+            rows.push(Row {
+                collection: position.entry.collection,
+                key: position.entry.key,
+                object,
+                context,
+            });
         }
-        let left_out = self.left_out.filter(|(position, is_ordered)| !is_ordered || is_within(position));
+        let left_out =
+            self.left_out.filter(|(position, is_ordered)| !is_ordered || is_within(position));
         Ok(Page {
             count,
             rows,

@@ -57,7 +57,11 @@ pub(super) enum IndexObstacle {
 }
 
 impl Selection {
-    pub(super) fn new(cluster: ClusterView<'_>, find: Find, pinned: Option<Vec<NodeId>>) -> Result<Self, RequestError> {
+    pub(super) fn new(
+        cluster: ClusterView<'_>,
+        find: Find,
+        pinned: Option<Vec<NodeId>>,
+    ) -> Result<Self, RequestError> {
         let Find { mut scan, mut query, count } = find;
         let is_count = count || !query.aggregates.is_empty();
         let info = validate::keyspace(cluster, scan.keyspace)?.clone();
@@ -72,7 +76,11 @@ impl Selection {
                 max: SCAN_LIMIT_MAX.into(),
             });
         }
-        scan.from.iter().chain(&scan.to).chain([&scan.prefix]).try_for_each(|key| validate::names(&[], key))?;
+        scan.from
+            .iter()
+            .chain(&scan.to)
+            .chain([&scan.prefix])
+            .try_for_each(|key| validate::names(&[], key))?;
         if info.spec.kind.has_votes() {
             validate::no_replies(scan.r)?;
             scan.limit = scan.limit.min(CONFIRMED_ROWS_MAX as u32);
@@ -90,13 +98,20 @@ impl Selection {
         let pinned = pinned.map(|pinned| backup::all_of(cluster, first, &pinned)).transpose()?;
 
         if collection.is_none() && query.order.as_ref().is_some_and(FieldPath::is_key) {
-            let reason = "keys are sorted only within a collection; name one, or leave the order out";
+            let reason =
+                "keys are sorted only within a collection; name one, or leave the order out";
             return Err(RequestError::BadQuery { place: "order".into(), reason: reason.into() });
         }
         let keys = KeyFilter::new(query.take_key_tests(), &mut scan);
 
-        let mut selection = Self { info, scan, query, keys, is_count, partitions, collection, after: None, pinned };
-        selection.after = selection.scan.cursor.clone().map(|cursor| selection.read_cursor(&cursor)).transpose()?;
+        let mut selection =
+            Self { info, scan, query, keys, is_count, partitions, collection, after: None, pinned };
+        selection.after = selection
+            .scan
+            .cursor
+            .clone()
+            .map(|cursor| selection.read_cursor(&cursor))
+            .transpose()?;
         Ok(selection)
     }
 
@@ -120,7 +135,10 @@ impl Selection {
     /// the merge of two regions. Source: docs/design/regions.md#indexes-of-merged-values.
     pub(super) fn can_miss_rows(&self, cluster: ClusterView<'_>, id: IndexId) -> bool {
         self.spans_regions(cluster)
-            && self.indexes(cluster).iter().any(|index| index.id == id && index.stage != IndexStage::Plain)
+            && self
+                .indexes(cluster)
+                .iter()
+                .any(|index| index.id == id && index.stage != IndexStage::Plain)
             && !Rule::MergedIndexesServeOneRegion.is_broken()
     }
 
@@ -129,7 +147,8 @@ impl Selection {
             return Err(bad("the cursor is too long"));
         }
         let mut parts = codec::decode::<Vec<Bytes>>(cursor).unwrap_or_default().into_iter();
-        let [Some(collection), Some(key), term, order, None] = [(); 5].map(|()| parts.next()) else {
+        let [Some(collection), Some(key), term, order, None] = [(); 5].map(|()| parts.next())
+        else {
             return Err(bad("the cursor is damaged; start again without it"));
         };
         validate::names(&collection, key.strip_suffix(b"\0").unwrap_or(&key[..]))
@@ -143,9 +162,15 @@ impl Selection {
             return Err(bad("the cursor is damaged; start again without it"));
         }
         let own = self.order_text();
-        let fits = if term.is_empty() { own.is_none() || self.is_count } else { own.is_some() && order == own };
+        let fits = if term.is_empty() {
+            own.is_none() || self.is_count
+        } else {
+            own.is_some() && order == own
+        };
         if !fits {
-            return Err(bad("the cursor belongs to a query with another order; start again without it"));
+            return Err(bad(
+                "the cursor belongs to a query with another order; start again without it",
+            ));
         }
         // The walk of an index across collections can end at an entry of another one.
         if term.is_empty() && self.collection.as_ref().is_some_and(|own| *own != collection) {
@@ -193,24 +218,34 @@ impl Selection {
     }
 
     /// Returns the error for a query that has too many rows to sort.
-    pub(super) fn needs_index(&self, cluster: ClusterView<'_>, obstacle: IndexObstacle) -> RequestError {
+    pub(super) fn needs_index(
+        &self,
+        cluster: ClusterView<'_>,
+        obstacle: IndexObstacle,
+    ) -> RequestError {
         let mut paths = self.query.index_paths();
         if self.spans_regions(cluster) {
             paths.retain(|path| Some(path) == self.query.order_path());
         }
         let would_serve = |Index { spec, .. }: &Index| {
-            spec.paths == paths && self.top_collection().map_or(spec.across, |collection| spec.covers(collection))
+            spec.paths == paths
+                && self.top_collection().map_or(spec.across, |collection| spec.covers(collection))
         };
-        if self.indexes(cluster).iter().any(|index| would_serve(index) && self.can_miss_rows(cluster, index.id)) {
-            let reason =
-                "this field has additions, and its index sorts sums only within a region; use the level `local`";
+        if self
+            .indexes(cluster)
+            .iter()
+            .any(|index| would_serve(index) && self.can_miss_rows(cluster, index.id))
+        {
+            let reason = "this field has additions, and its index sorts sums only within a region; use the level `local`";
             return RequestError::BadQuery { place: "order".into(), reason: reason.into() };
         }
         if obstacle == IndexObstacle::Wild {
             let reason = "too many documents have more than 256 values in this field, and no index can \
                           sort those; order by a field with a plain value";
-            let wide = ". Or the subtree has too many collections for this index; query a smaller one";
-            let reason = [reason, if self.scan.scope.root().is_some() { wide } else { "" }].concat();
+            let wide =
+                ". Or the subtree has too many collections for this index; query a smaller one";
+            let reason =
+                [reason, if self.scan.scope.root().is_some() { wide } else { "" }].concat();
             return RequestError::BadQuery { place: "order".into(), reason };
         }
         let is_building = obstacle == IndexObstacle::Building;
@@ -218,8 +253,12 @@ impl Selection {
         let path = quoted(FieldPath::join(&paths));
         let command = match self.top_collection() {
             _ if is_building => format!("shoal index list {keyspace}"),
-            Some(collection) if collection.is_empty() => format!("shoal index create {keyspace} {path}"),
-            Some(collection) => format!("shoal index create {keyspace}/{} {path}", encode_part(collection)),
+            Some(collection) if collection.is_empty() => {
+                format!("shoal index create {keyspace} {path}")
+            }
+            Some(collection) => {
+                format!("shoal index create {keyspace}/{} {path}", encode_part(collection))
+            }
             None => format!("shoal index create {keyspace} {path} --across"),
         };
         RequestError::NeedsIndex { command, is_building }
@@ -243,8 +282,11 @@ impl Position {
 
 impl Ord for Position {
     fn cmp(&self, other: &Self) -> Ordering {
-        let (a, b) = if self.is_reverse { (&other.entry, &self.entry) } else { (&self.entry, &other.entry) };
-        compare(&a.term, &b.term).then_with(|| compare(&a.collection, &b.collection)).then_with(|| a.key.cmp(&b.key))
+        let (a, b) =
+            if self.is_reverse { (&other.entry, &self.entry) } else { (&self.entry, &other.entry) };
+        compare(&a.term, &b.term)
+            .then_with(|| compare(&a.collection, &b.collection))
+            .then_with(|| a.key.cmp(&b.key))
     }
 }
 
@@ -279,9 +321,15 @@ pub fn rewrite_scan_cursor(bytes: &[u8], info: KeyspaceInfo, query: Query) -> Op
 }
 
 /// Checks a scope. Returns its partitions, and its collection if it has only one.
-fn locate(info: &KeyspaceInfo, scope: &ScanScope) -> Result<(Range<u16>, Option<Bytes>), RequestError> {
+fn locate(
+    info: &KeyspaceInfo,
+    scope: &ScanScope,
+) -> Result<(Range<u16>, Option<Bytes>), RequestError> {
     let unnamed = (info.spec.layout == KeyspaceLayout::Key).then(Bytes::new);
-    if let ScanScope::Collection(name) | ScanScope::Subtree(name) | ScanScope::SubtreeInPartition(name, _) = scope {
+    if let ScanScope::Collection(name)
+    | ScanScope::Subtree(name)
+    | ScanScope::SubtreeInPartition(name, _) = scope
+    {
         if unnamed.is_some() {
             return Err(bad("a keyspace with layout key has no collections to scan"));
         }
@@ -292,7 +340,8 @@ fn locate(info: &KeyspaceInfo, scope: &ScanScope) -> Result<(Range<u16>, Option<
     }
     match scope {
         ScanScope::Collection(collection) => {
-            let place = Place { keyspace: info.id, collection: collection.clone(), key: Bytes::new() };
+            let place =
+                Place { keyspace: info.id, collection: collection.clone(), key: Bytes::new() };
             let index = place.partition(info.spec.class).index;
             Ok((index..index + 1, Some(place.collection)))
         }
@@ -319,7 +368,11 @@ fn predecessor(key: &[u8]) -> Bytes {
 
 /// Compares bytes that are often empty. On some processors, `memcmp` is very slow at their dangling pointers.
 fn compare(a: &[u8], b: &[u8]) -> Ordering {
-    if a.is_empty() || b.is_empty() || std::ptr::eq(a, b) { a.len().cmp(&b.len()) } else { a.cmp(b) }
+    if a.is_empty() || b.is_empty() || std::ptr::eq(a, b) {
+        a.len().cmp(&b.len())
+    } else {
+        a.cmp(b)
+    }
 }
 
 fn bad(reason: &str) -> RequestError {
@@ -333,4 +386,5 @@ fn quoted(word: String) -> String {
 }
 
 /// Largest cursor that is decoded: the longest names, term and path, and space for their lengths.
-const CURSOR_BYTES_MAX: usize = COLLECTION_BYTES_MAX + KEY_BYTES_MAX + TERM_KEY_BYTES_MAX + FIELD_PATH_BYTES_MAX + 16;
+const CURSOR_BYTES_MAX: usize =
+    COLLECTION_BYTES_MAX + KEY_BYTES_MAX + TERM_KEY_BYTES_MAX + FIELD_PATH_BYTES_MAX + 16;

@@ -117,7 +117,12 @@ impl ListWalk {
     }
 
     /// Takes the next row, or asks replicas for about `wanted` further ones.
-    pub(super) fn next(&mut self, cx: &mut OpContext<'_>, selection: &Selection, wanted: usize) -> Next {
+    pub(super) fn next(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        selection: &Selection,
+        wanted: usize,
+    ) -> Next {
         if self.lists.is_empty() {
             self.begin(cx.cluster, selection);
         }
@@ -155,8 +160,10 @@ impl ListWalk {
     }
 
     fn is_too_long(&self, page_bytes_max: usize) -> bool {
-        self.progress.taken_count >= self.progress.exempt_count + self.plan.probe_max.unwrap_or(EXAMINED_ROWS_MAX)
-            || self.progress.taken_bytes >= self.progress.exempt_bytes + EXAMINED_PAGES_MAX * page_bytes_max
+        self.progress.taken_count
+            >= self.progress.exempt_count + self.plan.probe_max.unwrap_or(EXAMINED_ROWS_MAX)
+            || self.progress.taken_bytes
+                >= self.progress.exempt_bytes + EXAMINED_PAGES_MAX * page_bytes_max
     }
 
     /// Makes the lists, which are read from the last position on. Responses for earlier ones are ignored.
@@ -167,7 +174,8 @@ impl ListWalk {
         self.requests.clear();
 
         // A backup of a consistent keyspace compares each read with the object that the pinned replicas have shown.
-        let needs_copies = self.plan.has_index() || (selection.pinned.is_some() && selection.has_votes());
+        let needs_copies =
+            self.plan.has_index() || (selection.pinned.is_some() && selection.has_votes());
         if !needs_copies && selection.query.reads_fields() {
             self.query = codec::encode(&selection.query).freeze();
         }
@@ -208,7 +216,11 @@ impl ListWalk {
         let progress = &mut self.progress;
         let (count, bytes, next) = if let Some((last, run)) = list.comparison.decided.pop_front() {
             progress.unmerged_bytes -= run.shown_bytes();
-            (run.rows_count(), run.bytes as usize, Next::Run { position, before: progress.passed.replace(last), run })
+            (
+                run.rows_count(),
+                run.bytes as usize,
+                Next::Run { position, before: progress.passed.replace(last), run },
+            )
         } else {
             let before = progress.passed.replace(position.clone());
             let copies = RowCopies { shown: list.take(&position), position, before };
@@ -244,19 +256,31 @@ impl ListWalk {
             }
             let gap_end = comparison.gap().and_then(|gap| gap.last.as_ref());
             for (node, feed) in list.feeds.iter() {
-                let covers_gap = gap_end.zip(feed.rows.back()).is_some_and(|(end, (last, _))| last >= end);
+                let covers_gap =
+                    gap_end.zip(feed.rows.back()).is_some_and(|(end, (last, _))| last >= end);
                 if covers_gap || !feed.is_low(reads_ahead) || !cx.cluster.alive.contains(node) {
                     continue;
                 }
                 // Digests can be equal only if all replicas begin at one position, whenever each is asked.
                 let passed = self.progress.passed.as_ref().filter(|_| comparison.gap().is_some());
-                let after = feed.rows.back().map(|(position, _)| position).or(passed.max(comparison.after.as_ref()));
+                let after = feed
+                    .rows
+                    .back()
+                    .map(|(position, _)| position)
+                    .or(passed.max(comparison.after.as_ref()));
                 let portion = Portion {
-                    detail: self.detail(selection, list, list.evaluator(cx.cluster.me) == Some(*node)),
+                    detail: self.detail(
+                        selection,
+                        list,
+                        list.evaluator(cx.cluster.me) == Some(*node),
+                    ),
                     is_local: *node == cx.cluster.me,
                     ..self.portion(cx, selection, list, wanted)
                 };
-                by_node.entry(*node).or_default().push((at, self.plan.request(selection, &list.list, after, portion)));
+                by_node
+                    .entry(*node)
+                    .or_default()
+                    .push((at, self.plan.request(selection, &list.list, after, portion)));
             }
         }
 
@@ -276,7 +300,13 @@ impl ListWalk {
     }
 
     /// Sends the requests for some lists as one.
-    fn send(&mut self, cx: &mut OpContext<'_>, selection: &Selection, node: NodeId, batch: Vec<(usize, ListRequest)>) {
+    fn send(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        selection: &Selection,
+        node: NodeId,
+        batch: Vec<(usize, ListRequest)>,
+    ) {
         let (asked, mut lists): (Vec<usize>, Vec<ListRequest>) = batch.into_iter().unzip();
         for at in &asked {
             if let Some(feed) = self.lists[*at].feeds.get_mut(&node) {
@@ -288,20 +318,32 @@ impl ListWalk {
         let keyspace = selection.scan.keyspace;
         cx.send_request(
             node,
-            if is_single { lists.remove(0).into() } else { ReplicaRequest::Batch { keyspace, lists } },
+            if is_single {
+                lists.remove(0).into()
+            } else {
+                ReplicaRequest::Batch { keyspace, lists }
+            },
         );
     }
 
     fn detail(&self, selection: &Selection, list: &Feeds, is_evaluator: bool) -> Detail {
         match list.comparison.gap() {
             Some(_) => Detail::Rows,
-            None if is_evaluator => Detail::Matches { query: self.query.clone(), values: selection.scan.values },
+            None if is_evaluator => {
+                Detail::Matches { query: self.query.clone(), values: selection.scan.values }
+            }
             None => Detail::Ranges,
         }
     }
 
     /// Returns a list's even share of the page, and more in proportion to what it has given so far.
-    fn portion(&self, cx: &OpContext<'_>, selection: &Selection, list: &Feeds, wanted: usize) -> Portion {
+    fn portion(
+        &self,
+        cx: &OpContext<'_>,
+        selection: &Selection,
+        list: &Feeds,
+        wanted: usize,
+    ) -> Portion {
         let rows = 1 + (2 * wanted).div_ceil(self.lists.len()) + 3 * list.taken_count;
         let rows = list.comparison.gap().map_or(rows, |gap| gap.rows_max.min(rows));
         let pool = cx.response_bytes_max as u64 / 2;
@@ -329,14 +371,22 @@ impl ListWalk {
         response: PeerResponse,
     ) -> Vec<Position> {
         let Some((asked, node)) = self.requests.remove(&id) else { return Vec::new() };
-        let refusal = if let PeerResponse::Refused(refusal) = &response { refusal.clone() } else { Refusal::Malformed };
-        let responses = if let PeerResponse::Batch(responses) = response { responses } else { vec![response] };
-        let responses = responses.into_iter().chain(std::iter::repeat(PeerResponse::Refused(refusal)));
+        let refusal = if let PeerResponse::Refused(refusal) = &response {
+            refusal.clone()
+        } else {
+            Refusal::Malformed
+        };
+        let responses =
+            if let PeerResponse::Batch(responses) = response { responses } else { vec![response] };
+        let responses =
+            responses.into_iter().chain(std::iter::repeat(PeerResponse::Refused(refusal)));
 
         let mut wild = Vec::new();
         for (at, mut response) in asked.into_iter().zip(responses) {
             let list = &mut self.lists[at];
-            let Some(feed) = list.feeds.get_mut(&node).filter(|feed| feed.state == FeedState::Waiting(id)) else {
+            let Some(feed) =
+                list.feeds.get_mut(&node).filter(|feed| feed.state == FeedState::Waiting(id))
+            else {
                 continue;
             };
             self.agenda.changed.push(at);
@@ -357,12 +407,16 @@ impl ListWalk {
                 self.progress.unmerged_bytes += list.receive(selection, node, response);
             }
         }
-        wild.into_iter().map(|(collection, key)| selection.position(Bytes::new(), collection, key)).collect()
+        wild.into_iter()
+            .map(|(collection, key)| selection.position(Bytes::new(), collection, key))
+            .collect()
     }
 
     /// Gives up the feeds that wait for `node`.
     pub(super) fn lost(&mut self, node: NodeId) {
-        for at in self.requests.extract_if(.., |_, (_, to)| *to == node).flat_map(|(_, (asked, _))| asked) {
+        for at in
+            self.requests.extract_if(.., |_, (_, to)| *to == node).flat_map(|(_, (asked, _))| asked)
+        {
             self.lists[at].feeds.remove(&node);
             self.agenda.changed.push(at);
         }
@@ -388,7 +442,8 @@ impl ListWalk {
 
     /// Adds the quorums of newly active layouts. After a new horizon, rows that are not merged yet are read again.
     pub(super) fn view_changed(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
-        let is_outdated = std::mem::replace(&mut self.horizon, cluster.calendar.horizon) != self.horizon;
+        let is_outdated =
+            std::mem::replace(&mut self.horizon, cluster.calendar.horizon) != self.horizon;
         // The partitions of a list may no longer have the same replicas.
         if self.lists.iter().any(|list| !list.list.further.is_empty()) {
             return self.begin(cluster, selection);
@@ -430,9 +485,16 @@ impl ListWalk {
 
     /// Returns the error that describes the list that has too few replicas or the fewest responses, or else a read without any.
     pub(super) fn unavailable(&self, cluster: ClusterView<'_>) -> RequestError {
-        let lacking = self.lists.iter().filter(|list| !list.comparison.has_head() && list.is_short(Feed::is_ready));
+        let lacking = self
+            .lists
+            .iter()
+            .filter(|list| !list.comparison.has_head() && list.is_short(Feed::is_ready));
         let slowest = lacking.min_by_key(|list| list.reach(Feed::is_ready));
-        let error = self.progress.shortage.clone().or_else(|| Some(slowest?.unavailable(cluster, Feed::is_ready)));
+        let error = self
+            .progress
+            .shortage
+            .clone()
+            .or_else(|| Some(slowest?.unavailable(cluster, Feed::is_ready)));
         error.unwrap_or(RequestError::Unavailable { replied: 0, needed: 1, region: None })
     }
 

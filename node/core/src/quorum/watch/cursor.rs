@@ -63,8 +63,15 @@ struct Cursor {
 impl WatchCursor {
     pub(super) fn encode(self, place_hash: u64) -> Bytes {
         let marks = self.marks.into_iter().collect();
-        let marks = codec::encode(&Cursor { version: CURSOR_VERSION, place_hash, marks, horizon: self.horizon });
-        let Some(WatchReceipt { poll, after, through }) = self.receipt else { return marks.freeze() };
+        let marks = codec::encode(&Cursor {
+            version: CURSOR_VERSION,
+            place_hash,
+            marks,
+            horizon: self.horizon,
+        });
+        let Some(WatchReceipt { poll, after, through }) = self.receipt else {
+            return marks.freeze();
+        };
         let mut bytes = Vec::with_capacity(RECEIPT_BYTES + marks.len());
         bytes.put_u8(RECEIPT_TAG);
         for number in [poll.0, after, through] {
@@ -78,10 +85,17 @@ impl WatchCursor {
         let rest = without_receipt(bytes);
         let receipt = (rest.len() < bytes.len()).then(|| {
             let mut numbers = &bytes[1..];
-            WatchReceipt { poll: SharedPollId(numbers.get_u64()), after: numbers.get_u64(), through: numbers.get_u64() }
+            WatchReceipt {
+                poll: SharedPollId(numbers.get_u64()),
+                after: numbers.get_u64(),
+                through: numbers.get_u64(),
+            }
         });
-        let reason = match (rest.len() <= CURSOR_BYTES_MAX).then(|| codec::decode::<Cursor>(&rest)) {
-            Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks, horizon })) if found == place_hash => {
+        let reason = match (rest.len() <= CURSOR_BYTES_MAX).then(|| codec::decode::<Cursor>(&rest))
+        {
+            Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks, horizon }))
+                if found == place_hash =>
+            {
                 return Ok(Self { marks: marks.into_iter().collect(), receipt, horizon });
             }
             Some(Ok(_)) => "the cursor belongs to another watch or version; start again without it",
@@ -128,7 +142,8 @@ mod tests {
 
     #[test]
     fn a_change_that_a_peer_reports_at_lsn_0_moves_the_mark_to_the_start() {
-        let mut progress = ReplicaProgress { through: Mark { store: Actor(1), lsn: Lsn(5) }, is_whole: true };
+        let mut progress =
+            ReplicaProgress { through: Mark { store: Actor(1), lsn: Lsn(5) }, is_whole: true };
         progress.stop_before(Lsn(0));
         assert_eq!(progress.through.lsn, Lsn(0));
     }

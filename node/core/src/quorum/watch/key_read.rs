@@ -50,7 +50,10 @@ impl KeyRead {
     ) -> Self {
         // All replicas that reported the key must respond, because the others may not have the change yet.
         if !reporters.is_empty() {
-            tally.add_quorums(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
+            tally.add_quorums(Tally::new(vec![(
+                reporters.keys().copied().collect(),
+                saturating_u8(reporters.len()),
+            )]));
         }
         let source = owners.contains(&cx.cluster.me).then_some(cx.cluster.me);
         let (objects, missing) = Default::default();
@@ -62,7 +65,13 @@ impl KeyRead {
     }
 
     /// Takes the response of a replica. `known` is an earlier object of the key, which need not be fetched again.
-    pub(super) fn shown(&mut self, cx: &mut OpContext<'_>, from: NodeId, row: ShownRow, known: Option<Bytes>) {
+    pub(super) fn shown(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        row: ShownRow,
+        known: Option<Bytes>,
+    ) {
         let ShownRow { object, digest, bytes, at, .. } = row;
         self.source.take_if(|source| *source == from);
         if self.reporters.get(&from).is_some_and(|reported| at.lsn < *reported) {
@@ -72,13 +81,17 @@ impl KeyRead {
 
         if !self.objects.contains_key(&digest) {
             let is_same = |known: &Bytes| {
-                known.len() == bytes as usize && Digest::of_encoded(cx.cluster.digest_key, &self.place, known) == digest
+                known.len() == bytes as usize
+                    && Digest::of_encoded(cx.cluster.digest_key, &self.place, known) == digest
             };
-            self.objects.extend(object.or_else(|| known.filter(is_same)).map(|object| (digest, object)));
+            self.objects
+                .extend(object.or_else(|| known.filter(is_same)).map(|object| (digest, object)));
         }
         self.object_bytes = self.object_bytes.max(bytes as usize);
         self.missing.insert(from, (digest, bytes));
-        for (node, _) in self.missing.extract_if(.., |_, (digest, _)| self.objects.contains_key(digest)) {
+        for (node, _) in
+            self.missing.extract_if(.., |_, (digest, _)| self.objects.contains_key(digest))
+        {
             self.tally.count_response(node);
         }
     }
@@ -92,8 +105,11 @@ impl KeyRead {
 
     /// Fetches a missing object in any case. That of a reporter comes first, because the read needs it.
     pub(super) fn hedge(&mut self, cx: &mut OpContext<'_>) {
-        self.source = self.missing.keys().copied().max_by_key(|node| self.reporters.contains_key(node));
-        if let Some((node, (_, bytes))) = self.source.and_then(|node| self.missing.remove_entry(&node)) {
+        self.source =
+            self.missing.keys().copied().max_by_key(|node| self.reporters.contains_key(node));
+        if let Some((node, (_, bytes))) =
+            self.source.and_then(|node| self.missing.remove_entry(&node))
+        {
             self.ask(cx, node, bytes_max_for(bytes));
         }
     }
@@ -110,7 +126,11 @@ impl KeyRead {
     }
 
     /// Returns the merged row.
-    pub(super) fn into_row(self, keys: &ContextKeys, conflict: Conflict) -> Result<Row, DecodeError> {
+    pub(super) fn into_row(
+        self,
+        keys: &ContextKeys,
+        conflict: Conflict,
+    ) -> Result<Row, DecodeError> {
         let object = match self.objects.values().next() {
             // The row may stay in memory, and must not keep the whole buffer in which it has arrived.
             Some(only) if self.objects.len() == 1 => Bytes::copy_from_slice(only),

@@ -104,7 +104,12 @@ impl ChangePoll {
 
     /// Forgets all that replicas have said.
     pub(super) fn reset(&mut self) {
-        *self = Self::new(self.watched.clone(), self.kind, std::mem::take(&mut self.seen), self.horizon);
+        *self = Self::new(
+            self.watched.clone(),
+            self.kind,
+            std::mem::take(&mut self.seen),
+            self.horizon,
+        );
     }
 
     pub(super) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
@@ -112,7 +117,9 @@ impl ChangePoll {
             PollStage::Unstarted => return self.start(cx),
             PollStage::Gathering => return self.read(cx),
             PollStage::Reading => return self.hedge(cx),
-            PollStage::Probing if self.needs(cx.cluster, |node| self.probed.contains(node)).is_ok() => {
+            PollStage::Probing
+                if self.needs(cx.cluster, |node| self.probed.contains(node)).is_ok() =>
+            {
                 self.stage = PollStage::Probed;
             }
             PollStage::Probing | PollStage::Probed | PollStage::Waiting => {}
@@ -130,11 +137,14 @@ impl ChangePoll {
         if id < self.first_request {
             return Step::Pending;
         }
-        let PeerResponse::Watch(response) = response else { return self.refused(cx, from, response) };
+        let PeerResponse::Watch(response) = response else {
+            return self.refused(cx, from, response);
+        };
         match response {
             WatchResponse::Shown(row) => self.shown(cx, from, *row),
             WatchResponse::Changed { keys, through, is_gap, has_more, collections } => {
-                let Some(&request) = self.waiting.get(&from).filter(|request| request.id == id) else {
+                let Some(&request) = self.waiting.get(&from).filter(|request| request.id == id)
+                else {
                     return Step::Pending;
                 };
                 self.waiting.remove(&from);
@@ -145,7 +155,8 @@ impl ChangePoll {
 
                 let mut collections = collections.into_iter();
                 for (position, (key, lsn)) in keys.into_iter().enumerate() {
-                    let place = self.watched.place_of(&collections.next().unwrap_or_default(), &key);
+                    let place =
+                        self.watched.place_of(&collections.next().unwrap_or_default(), &key);
                     self.reading.queue(position, place.clone());
                     self.changed.entry(place).or_default().insert(from, lsn);
                 }
@@ -174,15 +185,21 @@ impl ChangePoll {
 
     /// Responds with the rows read so far. Fails if keys have changed, and none could be read.
     pub(super) fn expired(&mut self, cx: &OpContext<'_>) -> Step {
-        let is_told = |node: &NodeId| self.kind != PollKind::Beginning || self.told.contains_key(node);
-        match self.needs(cx.cluster, is_told).and_then(|()| self.reading.check_progress(cx, self.watched.partition)) {
+        let is_told =
+            |node: &NodeId| self.kind != PollKind::Beginning || self.told.contains_key(node);
+        match self
+            .needs(cx.cluster, is_told)
+            .and_then(|()| self.reading.check_progress(cx, self.watched.partition))
+        {
             Ok(()) => self.finish(cx),
             Err(error) => Step::Respond(Err(error)),
         }
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        size_of::<Self>() + MARK_BYTES * (self.seen.len() + self.told.len()) + self.reading.held_bytes()
+        size_of::<Self>()
+            + MARK_BYTES * (self.seen.len() + self.told.len())
+            + self.reading.held_bytes()
     }
 
     pub(super) fn is_probed(&self) -> bool {
@@ -191,7 +208,11 @@ impl ChangePoll {
 
     /// Returns the marks that replicas have given the probe. No client can have forged them.
     pub(super) fn present_marks(&self) -> Marks {
-        self.told.iter().filter(|(node, _)| self.probed.contains(node)).map(|(node, seen)| (*node, *seen)).collect()
+        self.told
+            .iter()
+            .filter(|(node, _)| self.probed.contains(node))
+            .map(|(node, seen)| (*node, *seen))
+            .collect()
     }
 
     /// Returns marks that pass none of the changes that the probe has found.
@@ -231,7 +252,8 @@ impl ChangePoll {
             return cursor_is_lost();
         }
         self.first_request = cx.next_request_id();
-        self.stage = if self.kind == PollKind::Own { PollStage::Probing } else { PollStage::Waiting };
+        self.stage =
+            if self.kind == PollKind::Own { PollStage::Probing } else { PollStage::Waiting };
         for node in owners {
             self.ask(cx, node);
         }
@@ -244,13 +266,16 @@ impl ChangePoll {
         let wait = cx.deadline.since(cx.cluster.now.instant).saturating_sub(reserve);
         let id = cx.next_request_id();
         let is_probe = self.is_probing();
-        let wait_ms = if is_probe { 0 } else { u32::try_from(wait.as_millis()).unwrap_or(u32::MAX) };
+        let wait_ms =
+            if is_probe { 0 } else { u32::try_from(wait.as_millis()).unwrap_or(u32::MAX) };
 
         let after = self.told.get(&node).map(|seen| seen.through);
         let place = self.watched.place.clone();
         let watch_number = id.0;
         let request = match self.watched.whole_partition() {
-            Some(partition) => WatchRequest::PartitionChanges { place, partition, after, wait_ms, watch_number },
+            Some(partition) => {
+                WatchRequest::PartitionChanges { place, partition, after, wait_ms, watch_number }
+            }
             None => WatchRequest::Changes { place, after, wait_ms, watch_number },
         };
         self.waiting.insert(node, ChangesRequest { id, is_probe });
@@ -275,15 +300,21 @@ impl ChangePoll {
 
     /// Takes the mark of a replica that had none, or has lost the changes after it.
     fn meet(&mut self, cx: &mut OpContext<'_>, from: NodeId, through: Mark) -> Step {
-        let earlier = self.told.insert(from, ReplicaProgress { through, is_whole: self.kind == PollKind::Beginning });
+        let earlier = self
+            .told
+            .insert(from, ReplicaProgress { through, is_whole: self.kind == PollKind::Beginning });
         match self.kind {
             PollKind::Beginning => {}
             PollKind::Round if earlier.is_some() => return cursor_is_lost(),
             PollKind::Round => self.gather(cx, GATHER),
             // A change may be missing, because too few replicas are left that were followed without a gap.
-            PollKind::Own if !self.watched.leads_on(cx.cluster, &self.told) => return cursor_is_lost(),
+            PollKind::Own if !self.watched.leads_on(cx.cluster, &self.told) => {
+                return cursor_is_lost();
+            }
             // A replica is asked again after its first gap only: a damaged feed would report gaps for ever.
-            PollKind::Own if earlier.is_some_and(|seen| !seen.is_whole) => return self.go_alone(cx),
+            PollKind::Own if earlier.is_some_and(|seen| !seen.is_whole) => {
+                return self.go_alone(cx);
+            }
             PollKind::Own => self.ask(cx, from),
         }
         self.advance(cx)
@@ -295,9 +326,10 @@ impl ChangePoll {
             cx.exchange_metadata(from);
         }
         match (self.go_without(cx, from), response) {
-            (Step::Respond(Err(_)), PeerResponse::Refused(Refusal::Overloaded { resource, retry_after_ms })) => {
-                Step::Respond(Err(RequestError::Overloaded { resource, retry_after_ms }))
-            }
+            (
+                Step::Respond(Err(_)),
+                PeerResponse::Refused(Refusal::Overloaded { resource, retry_after_ms }),
+            ) => Step::Respond(Err(RequestError::Overloaded { resource, retry_after_ms })),
             (step, _) => step,
         }
     }
@@ -349,10 +381,18 @@ impl ChangePoll {
     }
 
     /// Checks that the replicas that satisfy `counts` are a quorum.
-    fn needs(&self, cluster: ClusterView<'_>, counts: impl Fn(&NodeId) -> bool) -> Result<(), RequestError> {
+    fn needs(
+        &self,
+        cluster: ClusterView<'_>,
+        counts: impl Fn(&NodeId) -> bool,
+    ) -> Result<(), RequestError> {
         let tally = self.watched.quorum(cluster, self.kind == PollKind::Beginning);
         let (replied, needed) = tally.reach(&counts);
-        if replied < needed { Err(cluster.unavailable(self.watched.partition, &tally, counts)) } else { Ok(()) }
+        if replied < needed {
+            Err(cluster.unavailable(self.watched.partition, &tally, counts))
+        } else {
+            Ok(())
+        }
     }
 }
 

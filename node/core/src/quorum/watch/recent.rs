@@ -58,7 +58,8 @@ impl RecentChanges {
 
     /// Returns the approximate memory.
     pub(super) fn bytes(&self) -> usize {
-        self.rows_bytes + self.rounds.len() * (2 * size_of::<RoundResult>() + self.marks().len() * MARK_BYTES)
+        self.rows_bytes
+            + self.rounds.len() * (2 * size_of::<RoundResult>() + self.marks().len() * MARK_BYTES)
     }
 
     pub(super) fn object(&self, place: &Place) -> Option<Bytes> {
@@ -80,10 +81,15 @@ impl RecentChanges {
         let number = self.first + self.rounds.len() as u64;
         let mut round = RoundResult { ended: now, marks, rows: Vec::with_capacity(rows.len()) };
         for row in rows {
-            let found = self.index.insert((row.collection.clone(), row.key.clone()), (number, round.rows.len()));
-            let earlier = found.and_then(|(round, at)| self.rounds[(round - self.first) as usize].rows[at].take());
+            let found = self
+                .index
+                .insert((row.collection.clone(), row.key.clone()), (number, round.rows.len()));
+            let earlier = found
+                .and_then(|(round, at)| self.rounds[(round - self.first) as usize].rows[at].take());
             self.rows_bytes -= earlier.as_ref().map_or(0, |earlier| earlier.bytes());
-            let since = earlier.filter(|earlier| earlier.row.object == row.object).map_or(number, |same| same.since);
+            let since = earlier
+                .filter(|earlier| earlier.row.object == row.object)
+                .map_or(number, |same| same.since);
             round.rows.push(Some(Box::new(RecentRow { row, horizon, since })));
         }
         self.rows_bytes += round.rows_bytes();
@@ -117,7 +123,11 @@ impl RecentChanges {
 
     /// Moves a cursor to the latest round, and returns the rows in between with their horizon. Returns `None` if the rounds
     /// do not go back to the cursor.
-    pub(super) fn advance(&self, cluster: ClusterView<'_>, cursor: &mut WatchCursor) -> Option<(Vec<Row>, Day)> {
+    pub(super) fn advance(
+        &self,
+        cluster: ClusterView<'_>,
+        cursor: &mut WatchCursor,
+    ) -> Option<(Vec<Row>, Day)> {
         let at = self.last_reached(cluster, &cursor.marks)?;
         let reached = self.first + at as u64;
         let latest = self.first + self.rounds.len() as u64 - 1;
@@ -137,7 +147,11 @@ impl RecentChanges {
 
         // A mark that is ahead goes back, because these rows can be older than the changes that it has passed.
         for ((node, from), to) in self.rounds[at].marks.iter().zip(self.marks().values()) {
-            let mut own = cursor.marks.get(node).copied().unwrap_or(ReplicaProgress { is_whole: false, ..*from });
+            let mut own = cursor
+                .marks
+                .get(node)
+                .copied()
+                .unwrap_or(ReplicaProgress { is_whole: false, ..*from });
             if reached < latest && own.has_reached(from) {
                 own.through = to.through;
             }
@@ -150,26 +164,43 @@ impl RecentChanges {
     fn last_reached(&self, cluster: ClusterView<'_>, marks: &Marks) -> Option<usize> {
         let readable = cluster.readable_replicas(self.partition);
         let has_reached = |round: &RoundResult, node: &NodeId| {
-            marks.get(node).zip(round.marks.get(node)).is_none_or(|(own, other)| own.has_reached(other))
+            marks
+                .get(node)
+                .zip(round.marks.get(node))
+                .is_none_or(|(own, other)| own.has_reached(other))
         };
-        self.rounds.partition_point(|round| readable.iter().all(|node| has_reached(round, node))).checked_sub(1)
+        self.rounds
+            .partition_point(|round| readable.iter().all(|node| has_reached(round, node)))
+            .checked_sub(1)
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
-        ensure_count("bytes of recent rows", self.rows_bytes, self.rounds.iter().map(RoundResult::rows_bytes).sum())?;
+        ensure_count(
+            "bytes of recent rows",
+            self.rows_bytes,
+            self.rounds.iter().map(RoundResult::rows_bytes).sum(),
+        )?;
         let rows = self.rounds.iter().flat_map(|round| &round.rows).flatten();
         ensure_count("recent rows", self.index.len(), rows.count())?;
         let follows = |(earlier, later): (&RoundResult, &RoundResult)| {
             earlier.marks.keys().eq(later.marks.keys())
-                && later.marks.values().zip(earlier.marks.values()).all(|(later, earlier)| later.has_reached(earlier))
+                && later
+                    .marks
+                    .values()
+                    .zip(earlier.marks.values())
+                    .all(|(later, earlier)| later.has_reached(earlier))
         };
-        ensure("the marks of rounds ascend", self.rounds.iter().zip(self.rounds.range(1..)).all(follows))
+        ensure(
+            "the marks of rounds ascend",
+            self.rounds.iter().zip(self.rounds.range(1..)).all(follows),
+        )
     }
 }
 
 impl RoundResult {
     fn rows_bytes(&self) -> usize {
-        size_of_val(&self.rows[..]) + self.rows.iter().flatten().map(|kept| kept.bytes()).sum::<usize>()
+        size_of_val(&self.rows[..])
+            + self.rows.iter().flatten().map(|kept| kept.bytes()).sum::<usize>()
     }
 }
 

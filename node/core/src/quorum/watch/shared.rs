@@ -67,7 +67,15 @@ impl SharedPolls {
     /// `first_id` is random.
     pub(crate) fn new(first_id: u64, budget: Budget) -> Self {
         let (polls, by_place, timers) = Default::default();
-        Self { polls, by_place, timers, last_id: first_id, salt: first_id | 1, budget, rounds_count: 0 }
+        Self {
+            polls,
+            by_place,
+            timers,
+            last_id: first_id,
+            salt: first_id | 1,
+            budget,
+            rounds_count: 0,
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -170,7 +178,9 @@ impl SharedPolls {
     }
 
     fn tend_at(&mut self, at: Instant, id: SharedPollId) {
-        if let Some(poll) = self.polls.get_mut(&id).filter(|poll| poll.timer.is_none_or(|timer| at < timer)) {
+        if let Some(poll) =
+            self.polls.get_mut(&id).filter(|poll| poll.timer.is_none_or(|timer| at < timer))
+        {
             if let Some(later) = poll.timer.replace(at) {
                 self.timers.remove(&(later, id));
             }
@@ -184,7 +194,10 @@ impl SharedPolls {
         }
     }
 
-    pub(crate) fn check_invariants(&self, is_running: impl Fn(&OpId) -> bool) -> Result<(), Violation> {
+    pub(crate) fn check_invariants(
+        &self,
+        is_running: impl Fn(&OpId) -> bool,
+    ) -> Result<(), Violation> {
         for poll in self.polls.values() {
             poll.recent.check_invariants()?;
             ensure_count("bytes of a shared poll", poll.reservation.bytes(), poll.bytes())?;
@@ -192,7 +205,10 @@ impl SharedPolls {
             let is_at_work = poll.has_round && !poll.waiting.is_empty();
             ensure("a shared poll is at work or has a timer", is_at_work || poll.timer.is_some())?;
         }
-        ensure("a place names a shared poll", self.by_place.values().all(|id| self.polls.contains_key(id)))
+        ensure(
+            "a place names a shared poll",
+            self.by_place.values().all(|id| self.polls.contains_key(id)),
+        )
     }
 }
 
@@ -210,7 +226,8 @@ impl SharedPoll {
             let (ended, is_latest) = self.recent.oldest()?;
             let bytes = self.recent.bytes();
             let bytes_max = budget.response_bytes_max();
-            let has_capacity = self.reservation.account().has_capacity(bytes_max + HEADROOM_FACTOR * bytes);
+            let has_capacity =
+                self.reservation.account().has_capacity(bytes_max + HEADROOM_FACTOR * bytes);
             let until = match (has_capacity && bytes <= bytes_max, is_latest) {
                 (true, _) => ended + KEPT_FOR,
                 (false, true) => ended + TRANSIT,
@@ -230,7 +247,8 @@ type PollOutcome<T> = Result<T, Option<RequestError>>;
 impl SharedPolls {
     /// Returns a poll whose timer is due, and its runner.
     pub(crate) fn pop_timer(&mut self, now: Instant) -> Option<(SharedPollId, Option<OpId>)> {
-        let (_, id) = self.next_deadline().filter(|at| *at <= now).and_then(|_| self.timers.pop_first())?;
+        let (_, id) =
+            self.next_deadline().filter(|at| *at <= now).and_then(|_| self.timers.pop_first())?;
         let poll = self.polls.get_mut(&id)?;
         poll.timer = None;
         Some((id, poll.runner))
@@ -249,10 +267,14 @@ impl SharedPolls {
         result: Result<ClientResponse, RequestError>,
     ) -> PollOutcome<(BTreeSet<OpId>, usize)> {
         let Some(poll) = self.polls.get_mut(&id) else { return Err(None) };
-        let Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon, .. })) = result else {
+        let Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon, .. })) =
+            result
+        else {
             return Err(result.err());
         };
-        let Ok(WatchCursor { marks, .. }) = WatchCursor::decode(&cursor, poll.watched.hash) else { return Err(None) };
+        let Ok(WatchCursor { marks, .. }) = WatchCursor::decode(&cursor, poll.watched.hash) else {
+            return Err(None);
+        };
 
         let is_idle = rows.is_empty() && !has_aged(lsns_sum(poll.recent.marks()), &marks);
         poll.has_round = false;
@@ -272,7 +294,9 @@ impl SharedPolls {
         id: SharedPollId,
         runner: OpId,
     ) -> PollOutcome<Option<(Watch, Instant)>> {
-        let (Some(poll), now) = (self.polls.get_mut(&id), cluster.now.instant) else { return Err(None) };
+        let (Some(poll), now) = (self.polls.get_mut(&id), cluster.now.instant) else {
+            return Err(None);
+        };
         let ends_at = poll.waiting.is_empty().then_some(poll.used_at + KEPT_FOR);
         let gone = validate::keyspace(cluster, poll.watched.place.keyspace).err();
         let is_replaced = self.by_place.get(&key_of(&poll.watched, poll.tenants[0])) != Some(&id);
@@ -282,7 +306,12 @@ impl SharedPolls {
 
         poll.runner = Some(runner);
         let round = (!std::mem::replace(&mut poll.has_round, true)).then(|| {
-            let round = Watch::polling(cluster, poll.watched.clone(), PollKind::Round, poll.recent.marks().clone());
+            let round = Watch::polling(
+                cluster,
+                poll.watched.clone(),
+                PollKind::Round,
+                poll.recent.marks().clone(),
+            );
             (round, now + poll.wait + READ_WITHIN)
         });
         if let Some(at) = poll.trim(now, &self.budget).into_iter().chain(ends_at).min() {
@@ -316,7 +345,11 @@ const fn rank(tenant: Tenant, salt: u64) -> (u64, u64) {
 /// Returns the tenant that pays for a poll: its only user, or else a further subject of the credential. All polls of the same
 /// users have the same one, so that many polls get no larger share.
 fn payer([first, last]: [Tenant; 2]) -> Tenant {
-    if first == last { first } else { Tenant { subject: first.subject.rotate_left(1) ^ !last.subject, ..first } }
+    if first == last {
+        first
+    } else {
+        Tenant { subject: first.subject.rotate_left(1) ^ !last.subject, ..first }
+    }
 }
 
 /// Memory of a round beside its `held_bytes`: the operation, and the entries for it and its requests in tables and timers.

@@ -28,7 +28,11 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    pub(super) fn new(cluster: ClusterView<'_>, place: Place, partition: Option<u16>) -> Result<Self, RequestError> {
+    pub(super) fn new(
+        cluster: ClusterView<'_>,
+        place: Place,
+        partition: Option<u16>,
+    ) -> Result<Self, RequestError> {
         let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         let info = validate::keyspace(cluster, place.keyspace)?;
         validate::names(&place.collection, &place.key)?;
@@ -38,7 +42,9 @@ impl Watched {
         if is_subtree && info.spec.layout == KeyspaceLayout::Key {
             return bad("a keyspace with layout key has no collections to watch");
         }
-        let hash = place.row_hash() ^ u64::from(partition.unwrap_or(0)) ^ (u64::from(is_subtree) << u16::BITS);
+        let hash = place.row_hash()
+            ^ u64::from(partition.unwrap_or(0))
+            ^ (u64::from(is_subtree) << u16::BITS);
         let partition = if let Some(index) = partition {
             if index >= PARTITIONS_COUNT || !place.key.is_empty() {
                 return bad("a watch of a partition needs a valid partition number, and no key");
@@ -57,7 +63,14 @@ impl Watched {
         let key = Bytes::copy_from_slice(&place.key);
         let conflict = info.spec.conflict();
         let has_votes = info.spec.kind.has_votes();
-        Ok(Self { place: Place { collection, key, ..place }, spans_collections, partition, conflict, has_votes, hash })
+        Ok(Self {
+            place: Place { collection, key, ..place },
+            spans_collections,
+            partition,
+            conflict,
+            has_votes,
+            hash,
+        })
     }
 
     /// Returns the horizon for a cursor that is up to date.
@@ -72,8 +85,11 @@ impl Watched {
 
     /// Returns the place of a key that a replica names. Its collection counts only if several are watched.
     pub(super) fn place_of(&self, named: &[u8], key: &[u8]) -> Place {
-        let collection =
-            if self.spans_collections { Bytes::copy_from_slice(named) } else { self.place.collection.clone() };
+        let collection = if self.spans_collections {
+            Bytes::copy_from_slice(named)
+        } else {
+            self.place.collection.clone()
+        };
         Place { keyspace: self.place.keyspace, collection, key: Bytes::copy_from_slice(key) }
     }
 
@@ -90,9 +106,16 @@ impl Watched {
     /// Returns whether, in some layout, enough replicas were followed without a gap to report every
     /// acknowledged write.
     pub(super) fn leads_on(&self, cluster: ClusterView<'_>, marks: &Marks) -> bool {
-        cluster.rings.iter().filter_map(|ring| Scope::LOCAL.own_set(cluster, ring, self.partition)).any(|set| {
-            let followed = set.primaries.iter().filter(|node| marks.get(*node).is_some_and(|seen| seen.is_whole));
-            followed.count() >= set.numbers.pulls()
-        })
+        cluster
+            .rings
+            .iter()
+            .filter_map(|ring| Scope::LOCAL.own_set(cluster, ring, self.partition))
+            .any(|set| {
+                let followed = set
+                    .primaries
+                    .iter()
+                    .filter(|node| marks.get(*node).is_some_and(|seen| seen.is_whole));
+                followed.count() >= set.numbers.pulls()
+            })
     }
 }

@@ -45,7 +45,11 @@ impl WriteAcks {
     }
 
     /// Returns whether `node` has sent an ack, and no later store generation of it is known.
-    pub(crate) fn counts(&self, node: NodeId, replaced: &BTreeMap<NodeId, StoreGeneration>) -> bool {
+    pub(crate) fn counts(
+        &self,
+        node: NodeId,
+        replaced: &BTreeMap<NodeId, StoreGeneration>,
+    ) -> bool {
         let Some((store, _)) = self.given.get(&node) else { return false };
         let told = self.told.iter().any(|(of, later)| *of == node && later > store);
         !told && replaced.get(&node).is_none_or(|later| later <= store)
@@ -78,7 +82,10 @@ mod tests {
         let second = NodeId(2);
         let third = NodeId(3);
         let mut acks = WriteAcks::default();
-        acks.take(first, Applied { store: store_generation(0, 9, 0), cell: 0, lsn: Lsn(1), known: Vec::new() });
+        acks.take(
+            first,
+            Applied { store: store_generation(0, 9, 0), cell: 0, lsn: Lsn(1), known: Vec::new() },
+        );
         assert_eq!(void(&acks, &[]), []);
 
         acks.take(
@@ -109,7 +116,10 @@ mod tests {
         let first = NodeId(1);
         let second = NodeId(2);
         let mut acks = WriteAcks::default();
-        acks.take(first, Applied { store: store_generation(2, 4, 1), cell: 0, lsn: Lsn(1), known: Vec::new() });
+        acks.take(
+            first,
+            Applied { store: store_generation(2, 4, 1), cell: 0, lsn: Lsn(1), known: Vec::new() },
+        );
         acks.take(
             second,
             Applied {

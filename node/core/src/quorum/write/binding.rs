@@ -10,7 +10,8 @@
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
 use shoal_protocol::client::{
-    ClientResponse, Get, KeyspaceInfo, OfflineTerms, Operate, OperateOnCopy, check_contexts, decode_seen,
+    ClientResponse, Get, KeyspaceInfo, OfflineTerms, Operate, OperateOnCopy, check_contexts,
+    decode_seen,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
@@ -27,13 +28,19 @@ impl Write {
     /// Creates a write from an operation that no session has bound.
     pub(crate) fn minted(cluster: ClusterView<'_>, operate: Operate) -> Result<Self, RequestError> {
         let info = validate::keyspace(cluster, operate.place.keyspace)?;
-        let observed = operate.context.as_ref().map(|context| validate::open(cluster, &operate.place, context));
+        let observed = operate
+            .context
+            .as_ref()
+            .map(|context| validate::open(cluster, &operate.place, context));
         let observed = observed.transpose()?;
         Self::unbound(cluster, info, operate, observed, None)
     }
 
     /// Does the same for a client that keeps a copy of the object.
-    pub(crate) fn minted_for_copy(cluster: ClusterView<'_>, request: OperateOnCopy) -> Result<Self, RequestError> {
+    pub(crate) fn minted_for_copy(
+        cluster: ClusterView<'_>,
+        request: OperateOnCopy,
+    ) -> Result<Self, RequestError> {
         let OperateOnCopy { place, operation, seen, contexts, offline, level } = request;
         let info = validate::keyspace(cluster, place.keyspace)?;
         check_contexts(&contexts)?;
@@ -41,15 +48,21 @@ impl Write {
         let proven = validate::open_all(cluster, &place, &contexts)?.without_gaps();
         let observed = seen.map(|seen| proven.minus(&proven.minus(&seen)));
         if let Some(terms) = &offline {
-            let removal = Object::decode_delta(&terms.removal)
-                .map_err(|error| RequestError::BadRequest { reason: format!("cannot decode the removal: {error}") })?;
-            removal.check_removal(&proven, cluster.calendar.horizon).map_err(|_| RequestError::ForgedContext)?;
+            let removal = Object::decode_delta(&terms.removal).map_err(|error| {
+                RequestError::BadRequest { reason: format!("cannot decode the removal: {error}") }
+            })?;
+            removal
+                .check_removal(&proven, cluster.calendar.horizon)
+                .map_err(|_| RequestError::ForgedContext)?;
         }
         // In an expiring keyspace, a row has one value and no removals.
         let offline = offline.filter(|_| info.spec.ttl_max_s().is_none());
 
         let operate = Operate { place, operation, context: None, w: None, quorum: None, level };
-        Ok(Self { returns_delta: true, ..Self::unbound(cluster, info, operate, observed, offline)? })
+        Ok(Self {
+            returns_delta: true,
+            ..Self::unbound(cluster, info, operate, observed, offline)?
+        })
     }
 
     /// Creates the write of an operation whose client has proven that it `observed` these events.
@@ -65,9 +78,11 @@ impl Write {
         validate::time_known(cluster, info, || {
             operate.operation.values().iter().map(|value| value.expires_at.is_some()).max()
         })?;
-        let expires_at = operate.operation.values().iter().map(|value| value.expires_at).min().flatten();
+        let expires_at =
+            operate.operation.values().iter().map(|value| value.expires_at).min().flatten();
         // A put is dated now, so it replaces all values, seen or not.
-        let observed = observed.filter(|_| !info.spec.conflict().is_lww() || !operate.operation.is_blind_put());
+        let observed = observed
+            .filter(|_| !info.spec.conflict().is_lww() || !operate.operation.is_blind_put());
         let payload = Payload::Unbound {
             operation: Box::new(operate.operation),
             is_blind: observed.is_none(),
@@ -76,7 +91,11 @@ impl Write {
             dated_after: Hlc::default(),
             offline,
         };
-        let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum, scope: Scope::of(info, operate.level) };
+        let wanted = validate::Wanted {
+            w: operate.w,
+            quorum: operate.quorum,
+            scope: Scope::of(info, operate.level),
+        };
         Self::new(cluster, info, operate.place, wanted, payload)
     }
 
@@ -88,13 +107,20 @@ impl Write {
             Payload::Unbound { offline: Some(_), .. } | Payload::Sent => false,
             Payload::Unbound { operation, observed, .. } => {
                 let conflict = self.conflict(cluster);
-                let is_dated = || operation.is_blind_put() || matches!(**operation, Operation::Patch(_));
-                observed.is_none() && (operation.needs_read(conflict) || operation.needs_document(conflict))
+                let is_dated =
+                    || operation.is_blind_put() || matches!(**operation, Operation::Patch(_));
+                observed.is_none()
+                    && (operation.needs_read(conflict) || operation.needs_document(conflict))
                     || cluster.clocks_differ && is_dated()
             }
             Payload::Bound { must_win, .. } => cluster.clocks_differ && must_win.is_some(),
         };
-        is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None, level: Some(self.scope.level()) })
+        is_needed.then(|| Get {
+            place: self.place.clone(),
+            r: None,
+            min_ctx: None,
+            level: Some(self.scope.level()),
+        })
     }
 
     /// Returns the part of the object that its `read_before` must show; `None` for all of it.
@@ -119,14 +145,18 @@ impl Write {
         let conflict = self.conflict(cluster);
         let wall = cluster.now.wall;
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
-            return self.superseded_in(read, wall).map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
+            return self
+                .superseded_in(read, wall)
+                .map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
         let mut needs_context = observed.is_none() && operation.needs_read(conflict);
         let is_patch = matches!(**operation, Operation::Patch(_));
         let needs_read = needs_context || is_patch && operation.needs_document(conflict);
         let got = match read {
             Ok(ClientResponse::Got(got)) => got,
-            Err(error @ RequestError::Overloaded { .. }) if needs_context && operation.removes_seen(conflict) => {
+            Err(error @ RequestError::Overloaded { .. })
+                if needs_context && operation.removes_seen(conflict) =>
+            {
                 return Err(error);
             }
             Err(error) if needs_read && !self.is_relaxed => return Err(error),
@@ -148,12 +178,21 @@ impl Write {
     }
 
     fn conflict(&self, cluster: ClusterView<'_>) -> Conflict {
-        cluster.keyspaces.get(&self.place.keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict())
+        cluster
+            .keyspaces
+            .get(&self.place.keyspace)
+            .map_or(Conflict::Siblings, |info| info.spec.conflict())
     }
 
     /// Returns the date of an older value in a read that would hide this bound write.
-    fn superseded_in(&self, read: Result<ClientResponse, RequestError>, wall: WallTime) -> Option<Hlc> {
-        let (Ok(ClientResponse::Got(got)), Payload::Bound { delta, must_win, .. }) = (read, &self.payload) else {
+    fn superseded_in(
+        &self,
+        read: Result<ClientResponse, RequestError>,
+        wall: WallTime,
+    ) -> Option<Hlc> {
+        let (Ok(ClientResponse::Got(got)), Payload::Bound { delta, must_win, .. }) =
+            (read, &self.payload)
+        else {
             return None;
         };
         let found = Object::decode_shared(&got.object).ok()?;
@@ -166,7 +205,9 @@ impl Write {
     pub(crate) fn held_bytes(&self) -> usize {
         let context = match &self.payload {
             Payload::Unbound { observed, .. } => observed.as_ref(),
-            Payload::Bound { .. } | Payload::Sent => self.bound.as_ref().map(|(context, _)| context),
+            Payload::Bound { .. } | Payload::Sent => {
+                self.bound.as_ref().map(|(context, _)| context)
+            }
         };
         context.map_or(0, |context| 2 * context.weight())
     }
@@ -181,12 +222,16 @@ impl Write {
     }
 
     /// Binds the operation without a primary, unless it needs the key's content.
-    pub(super) fn bind_for_fallbacks(&mut self, cx: &mut OpContext<'_>) -> Result<(), RequestError> {
+    pub(super) fn bind_for_fallbacks(
+        &mut self,
+        cx: &mut OpContext<'_>,
+    ) -> Result<(), RequestError> {
         if !self.may_apply()
             && let Payload::Unbound { operation, observed, offline: None, .. } = &self.payload
             && !operation.has_removal()
         {
-            let (delta, author) = cx.hint_authors.bind(cx.cluster, &self.place, operation, observed.as_ref())?;
+            let (delta, author) =
+                cx.hint_authors.bind(cx.cluster, &self.place, operation, observed.as_ref())?;
             self.author = Some(Box::new(author));
             self.take_delta(&delta, delta.encode());
         }
@@ -205,7 +250,12 @@ impl Write {
     /// Handles the late response of a replica that was asked to bind the operation, after another one has bound
     /// or refused it. The late delta is not used. But `node` binds nothing more for this key under the same
     /// actor before it knows that (`PeerResponse::Bound`), so it is told. Then it gets the write, like all others.
-    pub(super) fn bound_late(&mut self, cx: &mut OpContext<'_>, node: NodeId, response: &PeerResponse) -> Step {
+    pub(super) fn bound_late(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        node: NodeId,
+        response: &PeerResponse,
+    ) -> Step {
         if let PeerResponse::Bound { delta, author } = response
             && let Ok(unused) = Object::decode(delta)
         {

@@ -36,7 +36,14 @@ pub(super) struct HintAuthor {
 impl HintAuthors {
     /// `seed` must differ from that of the node's other coordinators, also in earlier processes.
     pub(crate) fn new(seed: u64, limits: Limits) -> Self {
-        Self { seed, limits, created_count: 0, hlc: Hlc::default(), idle: BTreeMap::new(), idle_bytes: 0 }
+        Self {
+            seed,
+            limits,
+            created_count: 0,
+            hlc: Hlc::default(),
+            idle: BTreeMap::new(),
+            idle_bytes: 0,
+        }
     }
 
     /// Returns the delta of an operation whose client has `observed` these events, and its author.
@@ -52,7 +59,11 @@ impl HintAuthors {
         let known = author.written.context();
         let seen = match observed {
             None => known.clone(),
-            Some(seen) if matches!(operation, Operation::Put { .. } | Operation::Replace { .. }) => seen.clone(),
+            Some(seen)
+                if matches!(operation, Operation::Put { .. } | Operation::Replace { .. }) =>
+            {
+                seen.clone()
+            }
             // Only a value can be replaced by its context alone.
             Some(seen) => known.minus(&known.minus(seen)),
         };
@@ -64,11 +75,18 @@ impl HintAuthors {
         let prev = known.max(author.actor);
         let dot = Dot { actor: author.actor, n: prev + operation.dots_count() };
         let hlc = self.hlc.max(author.written.hlc_before(operation).next_write(wall));
-        let delta = bind_seen(operation, &Mint { dot, prev, hlc, total: None }, &author.written, &seen)?;
-        validate_concurrent(&author.written, &delta, &self.limits, wall, matches!(operation, Operation::Patch(_)))?;
+        let delta =
+            bind_seen(operation, &Mint { dot, prev, hlc, total: None }, &author.written, &seen)?;
+        validate_concurrent(
+            &author.written,
+            &delta,
+            &self.limits,
+            wall,
+            matches!(operation, Operation::Patch(_)),
+        )?;
         // A copy, because the values of a request share the buffer of its frame.
-        let copy =
-            Object::decode(&delta.encode()).map_err(|error| RequestError::BadRequest { reason: error.to_string() })?;
+        let copy = Object::decode(&delta.encode())
+            .map_err(|error| RequestError::BadRequest { reason: error.to_string() })?;
         author.written.merge_into(&copy);
         Ok((delta, author))
     }
@@ -81,7 +99,11 @@ impl HintAuthors {
         }
         self.idle_bytes += author.weight(place);
         // The names of a request share the buffer of its frame.
-        let place = Place { collection: place.collection.to_vec().into(), key: place.key.to_vec().into(), ..*place };
+        let place = Place {
+            collection: place.collection.to_vec().into(),
+            key: place.key.to_vec().into(),
+            ..*place
+        };
         self.idle.entry(place).or_default().push(author);
     }
 
@@ -99,9 +121,16 @@ impl HintAuthors {
             }
         }
         self.created_count += 1;
-        let hash = blake3::hash(&[cluster.me.0, self.seed, self.created_count].map(u64::to_be_bytes).concat());
-        let random = u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"));
-        HintAuthor { actor: Actor::incarnation(random).until(last_day), last_day, written: Object::default() }
+        let hash = blake3::hash(
+            &[cluster.me.0, self.seed, self.created_count].map(u64::to_be_bytes).concat(),
+        );
+        let random =
+            u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"));
+        HintAuthor {
+            actor: Actor::incarnation(random).until(last_day),
+            last_day,
+            written: Object::default(),
+        }
     }
 }
 

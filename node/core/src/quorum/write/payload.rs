@@ -48,7 +48,9 @@ impl Payload {
             Self::Bound { delta, .. } => delta.len(),
             Self::Unbound { operation, observed, offline, .. } => {
                 let removal_bytes = offline.as_ref().map_or(0, |terms| terms.removal.len());
-                operation.bytes_count() + removal_bytes + observed.as_ref().map_or(0, Context::weight)
+                operation.bytes_count()
+                    + removal_bytes
+                    + observed.as_ref().map_or(0, Context::weight)
             }
             Self::Sent => 0,
         }
@@ -69,7 +71,9 @@ impl Payload {
                         has_read: *has_read,
                     },
                     WriteRole::Apply(cause) => ReplicaRequest::Apply { place, delta, cause },
-                    WriteRole::StoreHint { target } => ReplicaRequest::StoreHint { target, place, delta },
+                    WriteRole::StoreHint { target } => {
+                        ReplicaRequest::StoreHint { target, place, delta }
+                    }
                 })
             }
             Self::Unbound { operation, observed, expires_at, dated_after, is_blind, offline } => {
@@ -80,11 +84,25 @@ impl Payload {
                 let is_blind = *is_blind;
                 let observed = observed.clone().map(Box::new);
                 Some(match role {
-                    WriteRole::Bind => {
-                        ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline }
-                    }
+                    WriteRole::Bind => ReplicaRequest::Bind {
+                        place,
+                        operation,
+                        expires_at,
+                        observed,
+                        dated_after,
+                        is_blind,
+                        offline,
+                    },
                     WriteRole::Validate | WriteRole::Apply(_) | WriteRole::StoreHint { .. } => {
-                        ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind, offline }
+                        ReplicaRequest::Mint {
+                            place,
+                            operation,
+                            expires_at,
+                            observed,
+                            dated_after,
+                            is_blind,
+                            offline,
+                        }
                     }
                 })
             }

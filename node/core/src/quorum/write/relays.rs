@@ -83,10 +83,16 @@ impl Relays {
     }
 
     /// Returns one owner of each region in which none `has` the write. In the others, the relay notes the handoffs.
-    pub(super) fn handoff_targets(&self, cluster: ClusterView<'_>, has: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+    pub(super) fn handoff_targets(
+        &self,
+        cluster: ClusterView<'_>,
+        has: impl Fn(&NodeId) -> bool,
+    ) -> Vec<NodeId> {
         let missed = self.regions.iter().filter(|region| !region.owners.iter().any(&has));
         missed
-            .filter_map(|region| region.owners.iter().copied().min_by_key(|node| !cluster.alive.contains(node)))
+            .filter_map(|region| {
+                region.owners.iter().copied().min_by_key(|node| !cluster.alive.contains(node))
+            })
             .collect()
     }
 }
@@ -94,27 +100,41 @@ impl Relays {
 impl FarRegion {
     /// Returns the owner to ask next. The order differs between partitions, which spreads the load.
     fn candidate(&self, cluster: ClusterView<'_>) -> Option<NodeId> {
-        let left =
-            self.owners.iter().copied().filter(|node| cluster.alive.contains(node) && !self.asked.contains(node));
-        left.min_by_key(|node| (cluster.suspects.contains(node), cluster.replaced.contains_key(node)))
+        let left = self
+            .owners
+            .iter()
+            .copied()
+            .filter(|node| cluster.alive.contains(node) && !self.asked.contains(node));
+        left.min_by_key(|node| {
+            (cluster.suspects.contains(node), cluster.replaced.contains_key(node))
+        })
     }
 }
 
 impl Write {
     /// Creates the write that serves a `Relay` request.
-    pub(crate) fn relayed(cluster: ClusterView<'_>, request: ReplicaRequest) -> Result<Self, RequestError> {
+    pub(crate) fn relayed(
+        cluster: ClusterView<'_>,
+        request: ReplicaRequest,
+    ) -> Result<Self, RequestError> {
         let ReplicaRequest::Relay { place, delta, cause, w, quorum } = request else {
             return Err(RequestError::Unsupported);
         };
         let info = Scope::Relay.keyspace(cluster, place.keyspace)?;
         let wanted = validate::Wanted { w, quorum: Some(quorum), scope: Scope::Relay };
         let payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
-        Ok(Self { cause, relayed_acks: Some(Vec::new()), ..Self::new(cluster, info, place, wanted, payload)? })
+        Ok(Self {
+            cause,
+            relayed_acks: Some(Vec::new()),
+            ..Self::new(cluster, info, place, wanted, payload)?
+        })
     }
 
     /// Returns the response to the `Relay` request that this write serves.
     pub(crate) fn relay_response(&mut self) -> PeerResponse {
-        self.relayed_acks.take().map_or(PeerResponse::Refused(Refusal::UnknownView), PeerResponse::Relayed)
+        self.relayed_acks
+            .take()
+            .map_or(PeerResponse::Refused(Refusal::UnknownView), PeerResponse::Relayed)
     }
 
     /// Returns whether `node` was asked to relay the write, and has not responded.
@@ -124,7 +144,9 @@ impl Write {
 
     /// Asks the relays that are due, and stops counting on the regions that have none left.
     pub(super) fn send_to_relays(&mut self, cx: &mut OpContext<'_>) {
-        let (Payload::Bound { delta, .. }, true) = (&self.payload, self.relays.may_send) else { return };
+        let (Payload::Bound { delta, .. }, true) = (&self.payload, self.relays.may_send) else {
+            return;
+        };
         let now = cx.cluster.now.instant;
         let is_running = !self.has_responded();
         let mut wake: Option<Instant> = None;
@@ -143,7 +165,13 @@ impl Write {
                     let delta = delta.clone();
                     cx.send_request(
                         node,
-                        ReplicaRequest::Relay { place, delta, cause: self.cause, w: self.w, quorum: self.mode },
+                        ReplicaRequest::Relay {
+                            place,
+                            delta,
+                            cause: self.cause,
+                            w: self.w,
+                            quorum: self.mode,
+                        },
                     );
                 }
                 None if region.waiting.is_empty() => {
@@ -158,7 +186,10 @@ impl Write {
 
         // An operation has only one timer.
         if let Some(at) = wake {
-            let others = [self.hedge_at.filter(|at| *at > now), (!self.behind.is_empty()).then_some(now + VIEW_RETRY)];
+            let others = [
+                self.hedge_at.filter(|at| *at > now),
+                (!self.behind.is_empty()).then_some(now + VIEW_RETRY),
+            ];
             cx.wake_at(others.into_iter().flatten().fold(at, Ord::min));
         }
     }
@@ -171,7 +202,9 @@ impl Write {
         response: Option<PeerResponse>,
     ) -> Step {
         let now = cx.cluster.now.instant;
-        if let Some(region) = self.relays.regions.iter_mut().find(|region| region.waiting.contains(&from)) {
+        if let Some(region) =
+            self.relays.regions.iter_mut().find(|region| region.waiting.contains(&from))
+        {
             region.waiting.retain(|node| *node != from);
             if matches!(response, Some(PeerResponse::Refused(Refusal::UnknownView))) {
                 cx.exchange_metadata(from);
@@ -185,10 +218,13 @@ impl Write {
         if let Some(PeerResponse::Relayed(acks)) = response {
             for RelayedAck { node, kept_for, applied } in acks {
                 // Two relays can give one node different roles. Its disk must count only once.
-                let is_free = self.fallbacks.primary_of(node).is_none() && !self.primaries.contains(&node);
+                let is_free =
+                    self.fallbacks.primary_of(node).is_none() && !self.primaries.contains(&node);
                 match kept_for {
                     None if is_free => {}
-                    Some(primary) if is_free && !self.relays.lists(node) && self.relays.lists(primary) => {
+                    Some(primary)
+                        if is_free && !self.relays.lists(node) && self.relays.lists(primary) =>
+                    {
                         self.fallbacks.assign(node, primary);
                     }
                     Some(_) | None => continue,

@@ -49,10 +49,19 @@ impl Write {
         // The trial of the next write must see this one.
         if restrictions != [Restriction::Delete] {
             let scope = Scope::Client(self.scope.level().max(info.spec.level));
-            let wanted = validate::Wanted { w: self.w.filter(|_| !self.weak), quorum: Some(QuorumMode::Strict), scope };
+            let wanted = validate::Wanted {
+                w: self.w.filter(|_| !self.weak),
+                quorum: Some(QuorumMode::Strict),
+                scope,
+            };
             let payload = std::mem::replace(&mut self.payload, Payload::Sent);
             let strict = Self::new(cluster, info, self.place.clone(), wanted, payload)?;
-            *self = Self { bound: self.bound.take(), returns_delta: self.returns_delta, is_relaxed: false, ..strict };
+            *self = Self {
+                bound: self.bound.take(),
+                returns_delta: self.returns_delta,
+                is_relaxed: false,
+                ..strict
+            };
         }
 
         let reach = reach.unwrap_or_default();
@@ -89,11 +98,19 @@ impl Write {
         let lacks_events = read.is_err();
         let delta = self.pin_to(&found, wall)?;
         let trial = TrialWrite::new(&found, &delta, spec, wall);
-        Restriction::check_any(&pending.restrictions, |restriction| match restriction.check(&trial) {
-            Err(WriteRefusal::Exists) if Rule::CreatesNeedAbsentKeys.is_broken() => Ok(()),
-            Err(WriteRefusal::ChangesUnlisted { .. }) if Rule::UnlistedFieldsStay.is_broken() => Ok(()),
-            Ok(()) if lacks_events && *restriction != Restriction::Delete => Err(WriteRefusal::UnknownEvents),
-            verdict => verdict,
+        Restriction::check_any(&pending.restrictions, |restriction| {
+            match restriction.check(&trial) {
+                Err(WriteRefusal::Exists) if Rule::CreatesNeedAbsentKeys.is_broken() => Ok(()),
+                Err(WriteRefusal::ChangesUnlisted { .. })
+                    if Rule::UnlistedFieldsStay.is_broken() =>
+                {
+                    Ok(())
+                }
+                Ok(()) if lacks_events && *restriction != Restriction::Delete => {
+                    Err(WriteRefusal::UnknownEvents)
+                }
+                verdict => verdict,
+            }
         })?;
 
         if let Payload::Bound { delta: sent, .. } = &mut self.payload
@@ -112,10 +129,14 @@ impl Write {
                 *is_blind = false;
                 let seen = observed.get_or_insert_with(|| found.context().clone());
 
-                let date = offline.as_ref().map(|terms| terms.date).filter(|date| !date.is_implausible(wall));
+                let date = offline
+                    .as_ref()
+                    .map(|terms| terms.date)
+                    .filter(|date| !date.is_implausible(wall));
                 let hlc = date.unwrap_or_else(|| found.hlc_before(operation).next_write(wall));
                 let prev = found.context().max(TRIAL_ACTOR);
-                let dot = Dot { actor: TRIAL_ACTOR, n: prev.saturating_add(operation.dots_count()) };
+                let dot =
+                    Dot { actor: TRIAL_ACTOR, n: prev.saturating_add(operation.dots_count()) };
                 let mint = Mint { dot, prev, hlc, total: None };
                 Ok(match offline {
                     Some(terms) => bind_offline(operation, &mint, found, &decode(&terms.removal)?)?,

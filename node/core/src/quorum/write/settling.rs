@@ -35,13 +35,22 @@ impl Write {
         let far = self.relays.handoff_targets(cx.cluster, has);
         // If coordinators chose different nodes, `target` would get each missed object several times.
         let can_give = |node: &NodeId| has(node) && cx.cluster.alive.contains(node);
-        let by = self.primaries.iter().copied().find(can_give).or_else(|| self.primaries.iter().copied().find(has));
+        let by = self
+            .primaries
+            .iter()
+            .copied()
+            .find(can_give)
+            .or_else(|| self.primaries.iter().copied().find(has));
         let Some((by, lsn)) = by.and_then(|by| Some((by, self.acks.lsn(by)?))) else {
             return self.request_anti_entropy(cx, &far);
         };
 
         let lsn = Some(lsn);
-        let near = self.primaries.iter().copied().filter(|node| !has(node) && !self.fallbacks.has_hint_for(*node));
+        let near = self
+            .primaries
+            .iter()
+            .copied()
+            .filter(|node| !has(node) && !self.fallbacks.has_hint_for(*node));
         for target in near.chain(far) {
             cx.note_pending_handoff(PendingHandoff { target, partition: self.partition, by, lsn });
         }

@@ -42,12 +42,18 @@ impl Fallbacks {
         match mode {
             QuorumMode::Strict => Self::default(),
             QuorumMode::Sloppy => {
-                let is_available =
-                    |node: &NodeId| cluster.alive.contains(node) && !cluster.rings.is_owner(*node, partition);
+                let is_available = |node: &NodeId| {
+                    cluster.alive.contains(node) && !cluster.rings.is_owner(*node, partition)
+                };
                 let target = cluster.rings.target();
                 let own = target.own_set(partition, cluster.region);
                 if Rule::FallbacksStayInRegion.is_broken() {
-                    let nodes = target.layout().intent().nodes.iter().filter(|(_, role)| role.region != own.region);
+                    let nodes = target
+                        .layout()
+                        .intent()
+                        .nodes
+                        .iter()
+                        .filter(|(_, role)| role.region != own.region);
                     return Self::new(nodes.map(|(node, _)| *node).filter(is_available));
                 }
                 Self::new(own.fallbacks.iter().copied().filter(is_available))
@@ -67,7 +73,11 @@ impl Fallbacks {
 
     /// Chooses a fallback to stand in for `primary`. Returns `None` if `primary` has a fallback already, or
     /// if no fallback is left.
-    pub(crate) fn choose(&mut self, primary: NodeId, is_available: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub(crate) fn choose(
+        &mut self,
+        primary: NodeId,
+        is_available: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         if self.covers(primary) {
             return None;
         }
@@ -134,7 +144,8 @@ impl Fallbacks {
 impl Write {
     /// Returns the number of acks that came from fallbacks.
     pub(super) fn fallbacks_count(&self) -> u8 {
-        let covered = |node: &&NodeId| self.fallbacks.has_hint_for(**node) && !self.acks.has(**node);
+        let covered =
+            |node: &&NodeId| self.fallbacks.has_hint_for(**node) && !self.acks.has(**node);
         let far = self.relays.owners().filter(|node| self.tally.lists(**node));
         saturating_u8(self.primaries.iter().chain(far).filter(covered).count())
     }
@@ -150,15 +161,19 @@ impl Write {
         let region = cx.cluster.rings.target().own_set(self.partition, cx.cluster.region).region;
         for primary in self.primaries.clone() {
             let verdict = self.tally.verdict();
-            let missing = usize::from(self.tally.needed().saturating_sub(self.tally.responses_count()));
-            let is_slow = !is_before_hedge && self.waiting.contains(&primary) && self.fallbacks.open_count() < missing;
+            let missing =
+                usize::from(self.tally.needed().saturating_sub(self.tally.responses_count()));
+            let is_slow = !is_before_hedge
+                && self.waiting.contains(&primary)
+                && self.fallbacks.open_count() < missing;
             let is_needed = match verdict {
                 QuorumVerdict::Reached => false,
                 QuorumVerdict::Impossible => !self.waiting.contains(&primary) || is_slow,
                 QuorumVerdict::Pending => is_slow,
             };
             // While an area changes, the own sets of two layouts can be in different regions.
-            let can_help = || self.tally.awaits(primary) && cx.cluster.rings.region_of(primary) == region;
+            let can_help =
+                || self.tally.awaits(primary) && cx.cluster.rings.region_of(primary) == region;
             if !is_needed || self.acks.has(primary) || !can_help() {
                 continue;
             }
@@ -183,9 +198,16 @@ mod tests {
         assert_eq!(fallbacks.choose(NodeId(1), can), Some(NodeId(8)));
         assert_eq!(fallbacks.choose(NodeId(1), can), None, "node 8 is its fallback");
         assert_eq!(fallbacks.choose(NodeId(2), can), Some(NodeId(9)));
-        assert_eq!((fallbacks.note_stored(NodeId(9)), fallbacks.note_stored(NodeId(7))), (Some(NodeId(2)), None));
+        assert_eq!(
+            (fallbacks.note_stored(NodeId(9)), fallbacks.note_stored(NodeId(7))),
+            (Some(NodeId(2)), None)
+        );
         assert!(fallbacks.has_hint_for(NodeId(2)) && !fallbacks.has_hint_for(NodeId(1)));
         assert_eq!(fallbacks.lose(NodeId(8)), Some(NodeId(1)));
-        assert_eq!((fallbacks.choose(NodeId(1), can), fallbacks.open_count()), (None, 0), "no fallback is left");
+        assert_eq!(
+            (fallbacks.choose(NodeId(1), can), fallbacks.open_count()),
+            (None, 0),
+            "no fallback is left"
+        );
     }
 }

@@ -47,7 +47,11 @@ impl Write {
                     .admit_unread(now, &self.place, delta.len(), brings_content(delta))
                     .and_then(|()| quotas.throttle_new_row(now, &self.place, delta.len()))
             {
-                return self.respond(Err(if self.may_apply() { self.outcome_unknown() } else { error }));
+                return self.respond(Err(if self.may_apply() {
+                    self.outcome_unknown()
+                } else {
+                    error
+                }));
             }
             for primary in std::mem::take(&mut self.others) {
                 self.tally.lose(primary);
@@ -88,7 +92,12 @@ impl Write {
         }
     }
 
-    pub(super) fn refused(&mut self, cx: &mut OpContext<'_>, from: NodeId, refusal: Refusal) -> Step {
+    pub(super) fn refused(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        refusal: Refusal,
+    ) -> Step {
         if refusal == Refusal::UnknownView {
             cx.exchange_metadata(from);
             self.behind.insert(from);
@@ -102,8 +111,10 @@ impl Write {
             cx.full_replicas.note(from, cx.cluster.now.instant);
             self.is_unfit = true;
         }
-        self.is_unfit |=
-            matches!(refusal, Refusal::Behind | Refusal::Malformed | Refusal::Request(_) | Refusal::Overloaded { .. });
+        self.is_unfit |= matches!(
+            refusal,
+            Refusal::Behind | Refusal::Malformed | Refusal::Request(_) | Refusal::Overloaded { .. }
+        );
         if self.validators.close(from) {
             return Step::Pending;
         }
@@ -114,7 +125,9 @@ impl Write {
                     self.others.remove(&from);
                     self.tally.lose(from);
                     self.is_full = true;
-                    if self.tally.verdict() == QuorumVerdict::Impossible && self.fallbacks.left() == 0 {
+                    if self.tally.verdict() == QuorumVerdict::Impossible
+                        && self.fallbacks.left() == 0
+                    {
                         return self.respond(Err(self.outcome_unknown()));
                     }
                     self.send_to_next_validator(cx)

@@ -55,8 +55,15 @@ impl Validators {
 
     /// Keeps only the candidates with full disks, if they are most of the `primaries_count`. Repair would bring them
     /// whatever another replica validates, so they must decide which writes get their last space.
-    pub(crate) fn leave_to_full(&mut self, full: &FullReplicas, primaries_count: usize, now: Instant) {
-        if self.candidates.iter().filter(|node| full.contains(**node, now)).count() > primaries_count / 2 {
+    pub(crate) fn leave_to_full(
+        &mut self,
+        full: &FullReplicas,
+        primaries_count: usize,
+        now: Instant,
+    ) {
+        if self.candidates.iter().filter(|node| full.contains(**node, now)).count()
+            > primaries_count / 2
+        {
             self.candidates.retain(|node| full.contains(*node, now));
         }
     }
@@ -79,7 +86,8 @@ impl Validators {
         }
         // This node's own replica has no time limit: it cannot die alone, only be as slow as its disk.
         let other = self.at.filter(|node| *node != cluster.me);
-        self.until = other.map(|node| cluster.now.instant + cluster.crossing(node) + VALIDATE_TIMEOUT);
+        self.until =
+            other.map(|node| cluster.now.instant + cluster.crossing(node) + VALIDATE_TIMEOUT);
         self.at
     }
 

@@ -33,7 +33,8 @@ impl Repair {
         let has_room = |is_far: bool| {
             let is_meant = |node: NodeId| self.regions.map.is_far(node) == is_far;
             let count = self.exchanges.keys().filter(|node| is_meant(**node)).count();
-            count < EXCHANGES_MAX || count < EXCHANGES_MAX + self.calls.long_waits_count(self.now, is_meant)
+            count < EXCHANGES_MAX
+                || count < EXCHANGES_MAX + self.calls.long_waits_count(self.now, is_meant)
         };
         let room = [has_room(false), !self.regions.map.far.is_empty() && has_room(true)];
         room.contains(&true).then_some(room)
@@ -41,18 +42,21 @@ impl Repair {
 
     pub(in crate::repair) fn next_exchange_at(&self) -> Option<Instant> {
         let room = self.capacity()?;
-        self.schedule
-            .next_at(|node| self.exchanges.contains_key(&node) || !room[usize::from(self.regions.map.is_far(node))])
+        self.schedule.next_at(|node| {
+            self.exchanges.contains_key(&node) || !room[usize::from(self.regions.map.is_far(node))]
+        })
     }
 
     /// Begins the exchanges that are due, and continues those that have begun.
     pub(in crate::repair) fn advance_exchanges(&mut self, out: &mut Vec<RepairEffect>) {
         let now = self.now;
-        let is_walked = |partition| self.exchanges.values().flat_map(Exchange::walks).any(|of| of == partition);
+        let is_walked =
+            |partition| self.exchanges.values().flat_map(Exchange::walks).any(|of| of == partition);
         self.schedule.resume(now, is_walked);
         while let Some(room) = self.capacity()
             && let Some((node, partitions)) = self.schedule.take(now, |node| {
-                self.exchanges.contains_key(&node) || !room[usize::from(self.regions.map.is_far(node))]
+                self.exchanges.contains_key(&node)
+                    || !room[usize::from(self.regions.map.is_far(node))]
             })
         {
             self.exchanges_count += 1;
@@ -82,10 +86,15 @@ impl Repair {
         let (with, side, tag) = match call.purpose {
             CallPurpose::Exchange { with, side, tag } => (with, side, tag),
             CallPurpose::Ingest { with, tag } => (with, ExchangeSide::Here, tag),
-            CallPurpose::Fetch(_) | CallPurpose::List(_) | CallPurpose::Heal(_) | CallPurpose::Sizes => return,
+            CallPurpose::Fetch(_)
+            | CallPurpose::List(_)
+            | CallPurpose::Heal(_)
+            | CallPurpose::Sizes => return,
         };
         // Objects are merged many at a time, so their durations say little.
-        if response.is_some() && (matches!(tag, Tag::Page(_)) || matches!(call.purpose, CallPurpose::Ingest { .. })) {
+        if response.is_some()
+            && (matches!(tag, Tag::Page(_)) || matches!(call.purpose, CallPurpose::Ingest { .. }))
+        {
             self.yielding.stepped(self.now, call.to, self.now.since(call.began));
         }
         self.yielding.ended(self.now, call);
@@ -93,7 +102,9 @@ impl Repair {
             self.count_overhead(overhead_bytes(response));
         }
 
-        let Some(exchange) = self.exchanges.get_mut(&with.peer).filter(|open| open.number == with.number) else {
+        let Some(exchange) =
+            self.exchanges.get_mut(&with.peer).filter(|open| open.number == with.number)
+        else {
             if let Some(PeerResponse::Repair(RepairResponse::Roots(roots))) = response {
                 self.release(call.to, roots.cut, out);
             }
@@ -123,7 +134,11 @@ impl Repair {
     }
 
     /// Ends the exchanges with some peers.
-    pub(in crate::repair) fn give_up_exchanges(&mut self, with: impl Fn(NodeId) -> bool, out: &mut Vec<RepairEffect>) {
+    pub(in crate::repair) fn give_up_exchanges(
+        &mut self,
+        with: impl Fn(NodeId) -> bool,
+        out: &mut Vec<RepairEffect>,
+    ) {
         for peer in self.exchanges.keys().copied().filter(|peer| with(*peer)).collect::<Vec<_>>() {
             if let Some(exchange) = self.exchanges.get_mut(&peer) {
                 exchange.give_up(&WalkFailure::Interrupted);
@@ -140,7 +155,11 @@ impl Repair {
     }
 
     fn advance_exchange(&mut self, peer: NodeId, out: &mut Vec<RepairEffect>) {
-        self.states.busy = self.walks().filter(|(_, with)| *with != peer).map(|(partition, ..)| partition).collect();
+        self.states.busy = self
+            .walks()
+            .filter(|(_, with)| *with != peer)
+            .map(|(partition, ..)| partition)
+            .collect();
         self.states.stride = self.yielding.stride(self.now, peer);
         self.states.stride.bytes_max = self.states.stride.bytes_max.min(self.states.page_bytes_max);
 
@@ -170,7 +189,12 @@ impl Repair {
                 // This needs no deadline: the rows become durable or are refused, or the store fails.
                 let deadline = NEVER;
                 let purpose = CallPurpose::Ingest { with, tag };
-                let request_id = self.calls.begin(RepairCall { to: self.me, began: self.now, deadline, purpose });
+                let request_id = self.calls.begin(RepairCall {
+                    to: self.me,
+                    began: self.now,
+                    deadline,
+                    purpose,
+                });
                 out.push(RepairEffect::Ingest { request_id, partition, rows });
             }
         }
@@ -195,7 +219,9 @@ impl Repair {
                 out.push(RepairEffect::Equal { partition, with: peer });
             } else if verdict == PartitionVerdict::HandedOver {
                 out.push(RepairEffect::HandedOver { partition, with: peer });
-            } else if let PartitionVerdict::Failed(failure) | PartitionVerdict::OnlyPulled(failure) = &verdict {
+            } else if let PartitionVerdict::Failed(failure)
+            | PartitionVerdict::OnlyPulled(failure) = &verdict
+            {
                 tracing::debug!(?partition, %peer, ?failure, "anti-entropy of a partition failed");
             }
             let has_failed = !verdict.is_pulled() && verdict != PartitionVerdict::AwaitsGateway;
@@ -217,7 +243,12 @@ impl Repair {
         if to == self.me || self.alive.contains(&to) {
             let request_id = self.calls.fresh_id();
             let request = PeerRequest::Repair(RepairRequest::Release(cut));
-            out.push(RepairEffect::Request { to, request_id, deadline: self.now + CALL_MAX, request });
+            out.push(RepairEffect::Request {
+                to,
+                request_id,
+                deadline: self.now + CALL_MAX,
+                request,
+            });
         }
     }
 

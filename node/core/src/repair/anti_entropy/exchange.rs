@@ -16,7 +16,10 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Day;
 
 use super::objects::Merging;
-use super::step::{ExchangeAction, ExchangeSide, ObjectTraffic, PageId, PartitionVerdict, StepEnd, Tag, WalkFailure};
+use super::step::{
+    ExchangeAction, ExchangeSide, ObjectTraffic, PageId, PartitionVerdict, StepEnd, Tag,
+    WalkFailure,
+};
 use super::walk::{SharedCut, Walk};
 use super::yielding::Stride;
 
@@ -102,11 +105,18 @@ impl Exchange {
         }
 
         let free = self.plan.todo.extract_if(.., |partition| !states.busy.contains(partition));
-        let partitions: Vec<Partition> = self.walks.keys().copied().chain(free).take(ROOTS_MAX).collect();
+        let partitions: Vec<Partition> =
+            self.walks.keys().copied().chain(free).take(ROOTS_MAX).collect();
         if !partitions.is_empty() {
             let request = RepairRequest::Roots { partitions: partitions.clone() };
-            steps.extend(ExchangeSide::BOTH.map(|side| ExchangeAction::ask(side, Tag::Roots, request.clone())));
-            self.stage = ExchangeStage::Cutting { partitions: partitions.into_iter().map(Some).collect(), first: None };
+            steps.extend(
+                ExchangeSide::BOTH
+                    .map(|side| ExchangeAction::ask(side, Tag::Roots, request.clone())),
+            );
+            self.stage = ExchangeStage::Cutting {
+                partitions: partitions.into_iter().map(Some).collect(),
+                first: None,
+            };
             self.outdated.clear();
         }
         steps
@@ -114,7 +124,11 @@ impl Exchange {
 
     /// Ends an exchange that `advance` has left idle. Returns its partitions, which other exchanges are walking.
     pub(super) fn take_deferred(&mut self) -> Vec<Partition> {
-        if matches!(self.stage, ExchangeStage::Idle) { std::mem::take(&mut self.plan.todo) } else { Vec::new() }
+        if matches!(self.stage, ExchangeStage::Idle) {
+            std::mem::take(&mut self.plan.todo)
+        } else {
+            Vec::new()
+        }
     }
 
     fn next_of_walks(&mut self, states: &PartitionStates) -> Option<ExchangeAction> {
@@ -127,7 +141,10 @@ impl Exchange {
 
         self.pages_count += 1;
         loop {
-            let step = self.walks.values_mut().find_map(|walk| walk.begin_page(self.pages_count, cut, states.stride));
+            let step = self
+                .walks
+                .values_mut()
+                .find_map(|walk| walk.begin_page(self.pages_count, cut, states.stride));
             if step.is_some() || cut.ranges_left == 0 {
                 return step;
             }
@@ -142,8 +159,14 @@ impl Exchange {
                 continue;
             }
             let only_gives = self.plan.leftovers.contains(&partition);
-            let only_takes = !only_gives && self.plan.is_far && roots.iter().any(|root| root.is_behind);
-            let merging = Merging { horizon: states.horizon, only_gives, only_takes, is_transfer: roots[0].rows == 0 };
+            let only_takes =
+                !only_gives && self.plan.is_far && roots.iter().any(|root| root.is_behind);
+            let merging = Merging {
+                horizon: states.horizon,
+                only_gives,
+                only_takes,
+                is_transfer: roots[0].rows == 0,
+            };
             self.walks.insert(partition, Walk::new(partition, cut, roots[1], merging));
         }
     }
@@ -205,7 +228,9 @@ impl Exchange {
         match &self.stage {
             ExchangeStage::Idle => {}
             ExchangeStage::Cutting { partitions, .. } => all.extend(partitions.iter().flatten()),
-            ExchangeStage::Walking { differing, .. } => all.extend(differing.iter().map(|(partition, _)| partition)),
+            ExchangeStage::Walking { differing, .. } => {
+                all.extend(differing.iter().map(|(partition, _)| partition))
+            }
         }
         all
     }
@@ -220,7 +245,9 @@ impl Exchange {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.plan.todo.is_empty() && self.walks.is_empty() && matches!(self.stage, ExchangeStage::Idle)
+        self.plan.todo.is_empty()
+            && self.walks.is_empty()
+            && matches!(self.stage, ExchangeStage::Idle)
     }
 
     fn pages_in_flight(&self) -> usize {
@@ -229,14 +256,24 @@ impl Exchange {
 
     /// Removes partitions from the walks and the present cut, and returns them.
     fn take_out(&mut self, which: impl Fn(Partition) -> bool) -> BTreeSet<Partition> {
-        let mut taken: BTreeSet<_> = self.walks.take_if(|of, _| which(*of)).into_iter().map(|(of, _)| of).collect();
+        let mut taken: BTreeSet<_> =
+            self.walks.take_if(|of, _| which(*of)).into_iter().map(|(of, _)| of).collect();
         match &mut self.stage {
             ExchangeStage::Idle => {}
             ExchangeStage::Cutting { partitions, .. } => {
-                taken.extend(partitions.iter_mut().filter_map(|slot| slot.take_if(|partition| which(*partition))));
+                taken.extend(
+                    partitions
+                        .iter_mut()
+                        .filter_map(|slot| slot.take_if(|partition| which(*partition))),
+                );
             }
             ExchangeStage::Walking { differing, .. } => {
-                taken.extend(differing.iter().map(|(partition, _)| *partition).filter(|partition| which(*partition)));
+                taken.extend(
+                    differing
+                        .iter()
+                        .map(|(partition, _)| *partition)
+                        .filter(|partition| which(*partition)),
+                );
                 differing.retain(|(partition, _)| !taken.contains(partition));
             }
         }
@@ -246,7 +283,9 @@ impl Exchange {
     fn end_cut(&mut self) {
         match std::mem::take(&mut self.stage) {
             ExchangeStage::Idle => {}
-            ExchangeStage::Cutting { first, .. } => self.released.extend(first.map(|(side, roots)| (side, roots.cut))),
+            ExchangeStage::Cutting { first, .. } => {
+                self.released.extend(first.map(|(side, roots)| (side, roots.cut)))
+            }
             ExchangeStage::Walking { cut, differing } => {
                 self.released.extend(ExchangeSide::BOTH.into_iter().zip(cut.ids));
                 self.plan.todo.splice(..0, differing.into_iter().map(|(partition, _)| partition));
@@ -254,9 +293,15 @@ impl Exchange {
         }
     }
 
-    fn on_roots(&mut self, StepEnd { side, result, .. }: StepEnd, states: &PartitionStates) -> Result<(), WalkFailure> {
+    fn on_roots(
+        &mut self,
+        StepEnd { side, result, .. }: StepEnd,
+        states: &PartitionStates,
+    ) -> Result<(), WalkFailure> {
         let ExchangeStage::Cutting { partitions, first } = &mut self.stage else { return Ok(()) };
-        let PeerResponse::Repair(RepairResponse::Roots(roots)) = result? else { return Err(WalkFailure::Unmergeable) };
+        let PeerResponse::Repair(RepairResponse::Roots(roots)) = result? else {
+            return Err(WalkFailure::Unmergeable);
+        };
         if roots.roots.len() != partitions.len() {
             return Err(WalkFailure::Unmergeable);
         }
@@ -276,7 +321,10 @@ impl Exchange {
         {
             let Some(partition) = partition else { continue };
             self.behind_there.extend(theirs.filter(|root| root.is_behind).map(|_| partition));
-            match (self.compare(partition, [ours, theirs], is_purging, states), self.walks.get_mut(&partition)) {
+            match (
+                self.compare(partition, [ours, theirs], is_purging, states),
+                self.walks.get_mut(&partition),
+            ) {
                 (Ok(_), Some(walk)) => walk.resume(),
                 (Ok(roots), None) => differing.push_back((partition, roots)),
                 (Err(verdict), _) => {
@@ -285,7 +333,8 @@ impl Exchange {
                 }
             }
         }
-        let cut = SharedCut { ids: [here.cut, there.cut], ranges_left: states.cut_ranges_max.max(1) };
+        let cut =
+            SharedCut { ids: [here.cut, there.cut], ranges_left: states.cut_ranges_max.max(1) };
         self.stage = ExchangeStage::Walking { cut, differing };
         Ok(())
     }
@@ -309,10 +358,17 @@ impl Exchange {
         } else if may_wait && is_purging && self.plan.optional.contains(&partition) {
             Err(PartitionVerdict::Postponed)
         } else if may_wait && self.plan.is_far && here.is_behind {
-            if states.fetching.contains(&partition) { Ok([here, there]) } else { Err(PartitionVerdict::AwaitsGateway) }
+            if states.fetching.contains(&partition) {
+                Ok([here, there])
+            } else {
+                Err(PartitionVerdict::AwaitsGateway)
+            }
         } else if may_leave_to_peer && (is_filling || self.plan.is_far && there.is_behind) {
             Err(PartitionVerdict::Fills)
-        } else if may_leave_to_peer && !self.plan.overdue.contains(&partition) && backs_off(&here, &there) {
+        } else if may_leave_to_peer
+            && !self.plan.overdue.contains(&partition)
+            && backs_off(&here, &there)
+        {
             Err(PartitionVerdict::BackedOff)
         } else {
             Ok([here, there])
@@ -323,7 +379,8 @@ impl Exchange {
 /// Whether `one` lacks most rows of `other`, or lacks many and is already fetching them. Sending it objects one by one
 /// would cost many times as much, and it would get them twice.
 const fn fills_itself(one: &Root, other: &Root) -> bool {
-    other.rows.saturating_sub(one.rows) >= FILLED_MIN && (one.rows < other.rows / 2 || one.is_walking)
+    other.rows.saturating_sub(one.rows) >= FILLED_MIN
+        && (one.rows < other.rows / 2 || one.is_walking)
 }
 
 /// Whether to wait for the peer's walk. If the requests for roots have crossed, both sides back off, for random times.

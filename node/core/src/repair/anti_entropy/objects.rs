@@ -78,7 +78,15 @@ impl Objects {
         merging: Merging,
     ) -> Self {
         let (cases, steps) = Default::default();
-        let mut objects = Self { page, todo: differing.into(), cases, steps, cases_count: 0, light_count: 0, merging };
+        let mut objects = Self {
+            page,
+            todo: differing.into(),
+            cases,
+            steps,
+            cases_count: 0,
+            light_count: 0,
+            merging,
+        };
         if new.len() >= if merging.is_transfer { 1 } else { INGESTED_ROWS_MIN } {
             let tag = Tag::Object(page, 0);
             let partition = page.partition;
@@ -102,7 +110,9 @@ impl Objects {
                 FoundOn::Here => self.read_own(key, None),
                 FoundOn::Both(theirs) => self.read_own(key, Some(theirs)),
                 FoundOn::There(theirs) => {
-                    self.note_weight(Object::decode_shared(&theirs).map_or(0, |object| object.weight()));
+                    self.note_weight(
+                        Object::decode_shared(&theirs).map_or(0, |object| object.weight()),
+                    );
                     self.apply(self.cases_count, &key, vec![(Here, theirs)]);
                 }
             }
@@ -111,7 +121,13 @@ impl Objects {
     }
 
     /// Continues the case with this number.
-    pub(super) fn on_end(&mut self, number: u32, end: StepEnd, omissions: &mut Omissions, traffic: &mut ObjectTraffic) {
+    pub(super) fn on_end(
+        &mut self,
+        number: u32,
+        end: StepEnd,
+        omissions: &mut Omissions,
+        traffic: &mut ObjectTraffic,
+    ) {
         let Some(case) = self.cases.remove(&number) else { return };
         if let Case::Joining { left: left @ 2.. } = case {
             self.cases.insert(number, Case::Joining { left: left - 1 });
@@ -128,7 +144,9 @@ impl Objects {
                 let Some(mut lacks) = self.lacks(&key, &object, theirs.as_ref()) else {
                     return omissions.note(Here, WalkFailure::Unmergeable);
                 };
-                if let Some(theirs) = theirs.filter(|_| lacks.iter().all(|(side, _)| *side == There)) {
+                if let Some(theirs) =
+                    theirs.filter(|_| lacks.iter().all(|(side, _)| *side == There))
+                {
                     traffic.redundant.add(size(&key, &theirs));
                 }
                 if let Some((_, delta)) = lacks.pop_if(|(side, _)| *side == There) {
@@ -144,13 +162,17 @@ impl Objects {
                 self.apply(number, &key, lacks);
             }
             // The keyspace was deleted in the meantime, so the object is no longer needed.
-            (_, Err(WalkFailure::Refused(_, Refusal::Request(RequestError::KeyspaceGone { .. })))) => {}
+            (
+                _,
+                Err(WalkFailure::Refused(_, Refusal::Request(RequestError::KeyspaceGone { .. }))),
+            ) => {}
             // This node's own row is damaged and will be restored (`heal`). The peer's object is merged nevertheless.
             (Case::Reading { key, theirs }, Err(WalkFailure::Refused(_, Refusal::NotSynced))) => {
                 omissions.note(There, WalkFailure::Damaged(Here));
                 self.apply(number, &key, theirs.map(|theirs| (Here, theirs)).into_iter().collect());
             }
-            (Case::Joining { .. }, _) if end.side == There && Rule::PushesAreSynced.is_broken() => {}
+            (Case::Joining { .. }, _) if end.side == There && Rule::PushesAreSynced.is_broken() => {
+            }
             (Case::Reading { .. } | Case::Joining { .. }, result) => {
                 omissions.note(end.side, result.err().unwrap_or(WalkFailure::Unmergeable));
             }
@@ -166,13 +188,23 @@ impl Objects {
         self.ask(
             Here,
             self.cases_count,
-            ReplicaRequest::Get { place: key.place(), have: None, bytes_max: None, footprint: None },
+            ReplicaRequest::Get {
+                place: key.place(),
+                have: None,
+                bytes_max: None,
+                footprint: None,
+            },
         );
         self.cases.insert(self.cases_count, Case::Reading { key, theirs });
     }
 
     /// Returns the delta for each side that lacks something, the peer's last; `None` if an object is malformed.
-    fn lacks(&mut self, key: &RowKey, ours: &Bytes, theirs: Option<&Bytes>) -> Option<Vec<(ExchangeSide, Bytes)>> {
+    fn lacks(
+        &mut self,
+        key: &RowKey,
+        ours: &Bytes,
+        theirs: Option<&Bytes>,
+    ) -> Option<Vec<(ExchangeSide, Bytes)>> {
         let ours = Object::decode_shared(ours).ok()?;
         let theirs = theirs.map(Object::decode_shared).transpose().ok()?.unwrap_or_default();
         self.note_weight(ours.weight().max(theirs.weight()));
@@ -198,7 +230,11 @@ impl Objects {
             self.cases.insert(number, Case::Joining { left: lacks.len() });
         }
         for (side, delta) in lacks {
-            self.ask(side, number, ReplicaRequest::Apply { place: key.place(), delta, cause: ApplyCause::AntiEntropy });
+            self.ask(
+                side,
+                number,
+                ReplicaRequest::Apply { place: key.place(), delta, cause: ApplyCause::AntiEntropy },
+            );
         }
     }
 
@@ -233,14 +269,24 @@ mod tests {
 
     /// Returns how many of ten objects of this size are merged at once.
     fn open_count(value_bytes: usize) -> usize {
-        let mint = Mint { dot: Dot { actor: Actor::incarnation(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let mint = Mint {
+            dot: Dot { actor: Actor::incarnation(1), n: 1 },
+            prev: 0,
+            hlc: Hlc(1),
+            total: None,
+        };
         let put = Operation::Put { value: Value::json("1".repeat(value_bytes)) };
         let object = bind(&put, &mint, &Object::default()).unwrap().encode();
-        let place = |n: u8| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![n].into() };
+        let place = |n: u8| Place {
+            keyspace: KeyspaceId(1),
+            collection: Bytes::new(),
+            key: vec![n].into(),
+        };
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index: 0 };
         let new = (0..10).map(|n| (RowKey::new(partition, &place(n)), object.clone())).collect();
 
-        let mut objects = Objects::new(PageId { partition, number: 0 }, Vec::new(), new, Merging::default());
+        let mut objects =
+            Objects::new(PageId { partition, number: 0 }, Vec::new(), new, Merging::default());
         std::iter::from_fn(|| objects.next()).count()
     }
 

@@ -67,7 +67,8 @@ impl WalkPage {
     pub(super) fn split_off(&mut self, next: Option<Bytes>) -> Option<Vec<OpenSpan>> {
         let Some(next) = next else { return Some(Vec::new()) };
         let within = |part: KeySpan| -> Vec<OpenSpan> {
-            let clip = |open: &OpenSpan| Some(OpenSpan { span: open.span.intersection(&part)?, ..*open });
+            let clip =
+                |open: &OpenSpan| Some(OpenSpan { span: open.span.intersection(&part)?, ..*open });
             self.spans.iter().filter_map(clip).collect()
         };
         let rest = within(KeySpan { from: next.clone(), to: None });
@@ -81,15 +82,25 @@ impl WalkPage {
     }
 
     /// Pairs the peer's rows with this node's that it has not matched. Returns `None` if the response is malformed.
-    pub(super) fn differences(&self, packed: &[u8], matched: &[u8], cx: &mut RowsContext<'_>) -> Option<Objects> {
+    pub(super) fn differences(
+        &self,
+        packed: &[u8],
+        matched: &[u8],
+        cx: &mut RowsContext<'_>,
+    ) -> Option<Objects> {
         let partition = self.id.partition;
         let rows = unpack_rows(packed)?;
-        if matched.len() != self.positions.len().div_ceil(8) || !rows.is_sorted_by(|a, b| a.0 < b.0) {
+        if matched.len() != self.positions.len().div_ceil(8) || !rows.is_sorted_by(|a, b| a.0 < b.0)
+        {
             return None;
         }
-        let unmatched =
-            self.positions.iter().enumerate().filter(|(index, _)| matched[index / 8] >> (index % 8) & 1 == 0);
-        let mut ours: BTreeSet<&Bytes> = unmatched.map(|(_, position)| position).filter(|at| self.covers(at)).collect();
+        let unmatched = self
+            .positions
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| matched[index / 8] >> (index % 8) & 1 == 0);
+        let mut ours: BTreeSet<&Bytes> =
+            unmatched.map(|(_, position)| position).filter(|at| self.covers(at)).collect();
 
         let mut differing = Vec::new();
         let mut new = Vec::new();
@@ -119,7 +130,9 @@ impl WalkPage {
                 differing.push((key, FoundOn::Both(object)));
                 continue;
             }
-            match Object::decode_shared(&object).map(|decoded| decoded.is_gone_at(key.keyspace(), cx.merging.horizon)) {
+            match Object::decode_shared(&object)
+                .map(|decoded| decoded.is_gone_at(key.keyspace(), cx.merging.horizon))
+            {
                 Ok(true) => cx.traffic.redundant.add(size(&key, &object)),
                 Ok(false) if cx.keyspaces.is_some_and(|known| known.contains(&key.keyspace())) => {
                     new.push((key, object))

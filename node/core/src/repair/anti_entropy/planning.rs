@@ -22,7 +22,10 @@ impl Repair {
         }
         // A walk from before a partition was given away can lack its last writes.
         let was_left = |partition| self.held.get(partition).is_some_and(|held| held.is_leftover);
-        let left = held.partitions.iter().filter(|(partition, held)| held.is_leftover && !was_left(*partition));
+        let left = held
+            .partitions
+            .iter()
+            .filter(|(partition, held)| held.is_leftover && !was_left(*partition));
         let left: BTreeSet<Partition> = left.map(|(partition, _)| *partition).collect();
         self.schedule.forget(&left);
 
@@ -30,7 +33,9 @@ impl Repair {
         let index = self.rng.next_u32() as usize % held.partitions.len().max(1);
         self.scrub.begin(self.now, held.partitions.keys().nth(index).copied());
         self.let_damage_go(&held);
-        self.interrupt_walks(|partition| left.contains(&partition) && !Rule::HandsOverByLaterWalks.is_broken());
+        self.interrupt_walks(|partition| {
+            left.contains(&partition) && !Rule::HandsOverByLaterWalks.is_broken()
+        });
 
         self.states.keyspaces = held.keyspaces;
         let new: Vec<Partition> =
@@ -58,8 +63,10 @@ impl Repair {
     pub(crate) fn plan(&mut self, node: NodeId, mut partitions: Vec<Partition>) -> Plan {
         partitions.retain(|partition| self.is_needed(*partition, node));
         let is_mutual = |partition: &Partition| {
-            let is_shared =
-                self.held.get(partition).is_some_and(|held| !held.is_leftover && held.others.contains(&node));
+            let is_shared = self
+                .held
+                .get(partition)
+                .is_some_and(|held| !held.is_leftover && held.others.contains(&node));
             is_shared && !self.schedule.is_wanted(*partition, node)
         };
         let mutual = partitions.iter().copied().filter(is_mutual).collect();

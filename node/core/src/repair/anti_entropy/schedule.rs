@@ -95,7 +95,9 @@ impl Schedule {
         }
         for (node, partitions) in shared {
             let due_at = now + self.soonish();
-            let peer = self.peers.or_insert_with(*node, || PeerSchedule { due_at, ..PeerSchedule::default() });
+            let peer = self
+                .peers
+                .or_insert_with(*node, || PeerSchedule { due_at, ..PeerSchedule::default() });
             for partition in partitions {
                 if !peer.shared.contains_key(partition) {
                     peer.shared.insert(*partition, Clean { since: now, at: None });
@@ -128,7 +130,12 @@ impl Schedule {
     }
 
     /// Plans an exchange of some partitions with a peer for now.
-    pub(crate) fn hurry(&mut self, now: Instant, node: NodeId, partitions: impl IntoIterator<Item = Partition>) {
+    pub(crate) fn hurry(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        partitions: impl IntoIterator<Item = Partition>,
+    ) {
         let peer = self.peers.or_default(&node);
         peer.soon.extend(partitions);
         peer.soon_at = now;
@@ -151,7 +158,12 @@ impl Schedule {
 
     /// Plans an exchange of partitions in which the peer may lack writes. Clients can cause that at will, by short deadlines. So
     /// the exchange waits for a multiple of the time that the last one has taken.
-    pub(crate) fn suspect(&mut self, now: Instant, node: NodeId, partitions: impl IntoIterator<Item = Partition>) {
+    pub(crate) fn suspect(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        partitions: impl IntoIterator<Item = Partition>,
+    ) {
         let peer = self.peers.or_default(&node);
         peer.suspected.extend(partitions);
         peer.rests_until = peer.rests_until.max(now);
@@ -204,26 +216,39 @@ impl Schedule {
 
     /// Returns when the next exchange with a peer that is not busy is due.
     pub(crate) fn next_at(&self, is_busy: impl Fn(NodeId) -> bool) -> Option<Instant> {
-        let free = self.peers.iter().filter(|(node, _)| !is_busy(**node) && !self.given_to.contains(node));
+        let free =
+            self.peers.iter().filter(|(node, _)| !is_busy(**node) && !self.given_to.contains(node));
         free.filter_map(|(_, peer)| peer.next_at()).min()
     }
 
     /// Returns the peer with the most overdue exchange, without busy peers, and the partitions to compare
     /// with it, wanted pulls first. Returns `None` if no exchange is due.
-    pub(crate) fn take(&mut self, now: Instant, is_busy: impl Fn(NodeId) -> bool) -> Option<(NodeId, Vec<Partition>)> {
-        let due = self.peers.iter().filter(|(node, _)| !is_busy(**node) && !self.given_to.contains(node));
-        let due = due.filter_map(|(node, peer)| Some((peer.next_at().filter(|at| *at <= now)?, *node)));
+    pub(crate) fn take(
+        &mut self,
+        now: Instant,
+        is_busy: impl Fn(NodeId) -> bool,
+    ) -> Option<(NodeId, Vec<Partition>)> {
+        let due =
+            self.peers.iter().filter(|(node, _)| !is_busy(**node) && !self.given_to.contains(node));
+        let due =
+            due.filter_map(|(node, peer)| Some((peer.next_at().filter(|at| *at <= now)?, *node)));
         let (_, node) = due.min()?;
         let again_at = now + self.jittered(self.period);
         let peer = self.peers.get_mut(&node)?;
         peer.soon.append(&mut peer.suspected);
         let mut partitions: Vec<Partition> = std::mem::take(&mut peer.soon).into_iter().collect();
         if peer.due_at <= now {
-            let routine: Vec<_> =
-                peer.shared.iter().filter(|(partition, _)| partitions.binary_search(partition).is_err()).collect();
+            let routine: Vec<_> = peer
+                .shared
+                .iter()
+                .filter(|(partition, _)| partitions.binary_search(partition).is_err())
+                .collect();
             let is_recent = |at: Instant| at >= peer.returned_at && now.since(at) < POSTPONED_MAX;
-            peer.optional =
-                routine.iter().filter(|(_, clean)| clean.at.is_some_and(is_recent)).map(|(of, _)| **of).collect();
+            peer.optional = routine
+                .iter()
+                .filter(|(_, clean)| clean.at.is_some_and(is_recent))
+                .map(|(of, _)| **of)
+                .collect();
             partitions.extend(routine.into_iter().map(|(partition, _)| *partition));
             peer.due_at = again_at;
         }
@@ -240,7 +265,10 @@ impl Schedule {
     /// Returns the partitions that no longer wait for the walks of a peer, which may never stop.
     pub(crate) fn overdue(&self, node: NodeId) -> BTreeSet<Partition> {
         let backoffs = self.peers.get(&node).into_iter().flat_map(|peer| &peer.backoffs);
-        backoffs.filter(|(_, count)| **count >= BACKOFFS_MAX).map(|(partition, _)| *partition).collect()
+        backoffs
+            .filter(|(_, count)| **count >= BACKOFFS_MAX)
+            .map(|(partition, _)| *partition)
+            .collect()
     }
 
     /// Handles the verdict on a partition. Returns whether a pull is done by it.
@@ -270,7 +298,9 @@ impl Schedule {
                 }
                 false
             }
-            PartitionVerdict::CleanButTooLarge | PartitionVerdict::Postponed | PartitionVerdict::AwaitsGateway => false,
+            PartitionVerdict::CleanButTooLarge
+            | PartitionVerdict::Postponed
+            | PartitionVerdict::AwaitsGateway => false,
             PartitionVerdict::Absent if !is_wanted => {
                 // The peer will have caught up long before the next routine exchange.
                 if peer.shared.get(&partition).is_some_and(|clean| clean.at.is_none()) {
@@ -280,7 +310,9 @@ impl Schedule {
                 false
             }
             PartitionVerdict::Absent | PartitionVerdict::HandedOver => is_wanted,
-            PartitionVerdict::Failed(_) | PartitionVerdict::OnlyPulled(_) | PartitionVerdict::Fills => true,
+            PartitionVerdict::Failed(_)
+            | PartitionVerdict::OnlyPulled(_)
+            | PartitionVerdict::Fills => true,
         };
 
         if is_again {
@@ -297,7 +329,10 @@ impl Schedule {
             return false;
         }
         match self.wanted.get_mut(&(partition, node)) {
-            Some(pull) if !pull.is_done && (number > pull.after || Rule::PullsByLaterWalks.is_broken()) => {
+            Some(pull)
+                if !pull.is_done
+                    && (number > pull.after || Rule::PullsByLaterWalks.is_broken()) =>
+            {
                 pull.is_done = true;
                 true
             }
@@ -313,7 +348,10 @@ impl Schedule {
     pub(crate) fn clean(&self) -> impl Iterator<Item = (Partition, NodeId, Clean)> {
         let of = |(node, peer): (&NodeId, &'_ PeerSchedule)| {
             let node = *node;
-            peer.shared.iter().map(move |(partition, clean)| (*partition, node, *clean)).collect::<Vec<_>>()
+            peer.shared
+                .iter()
+                .map(move |(partition, clean)| (*partition, node, *clean))
+                .collect::<Vec<_>>()
         };
         self.peers.iter().flat_map(of)
     }
@@ -373,8 +411,10 @@ mod tests {
 
     fn schedule() -> Schedule {
         let mut schedule = Schedule::new(PERIOD, [1; 32]);
-        let shared =
-            BTreeMap::from([(A, BTreeSet::from([partition(1), partition(2)])), (B, BTreeSet::from([partition(2)]))]);
+        let shared = BTreeMap::from([
+            (A, BTreeSet::from([partition(1), partition(2)])),
+            (B, BTreeSet::from([partition(2)])),
+        ]);
         schedule.hold(Instant(0), &shared);
         schedule
     }
@@ -407,11 +447,19 @@ mod tests {
         schedule.peer_reachable(Instant(0), A);
         schedule.take(began, NOBODY).unwrap();
         schedule.suspect(began, A, [partition(1)]);
-        schedule.record_verdict(began + took, ExchangeId { peer: A, number: 1 }, partition(1), PartitionVerdict::Clean);
+        schedule.record_verdict(
+            began + took,
+            ExchangeId { peer: A, number: 1 },
+            partition(1),
+            PartitionVerdict::Clean,
+        );
         assert_eq!(schedule.next_at(NOBODY), Some(began + took + took * REST_FACTOR));
 
         schedule.hurry(began + took, A, [partition(2)]);
-        assert_eq!(schedule.take(began + took, NOBODY), Some((A, vec![partition(1), partition(2)])));
+        assert_eq!(
+            schedule.take(began + took, NOBODY),
+            Some((A, vec![partition(1), partition(2)]))
+        );
     }
 
     #[test]
@@ -448,7 +496,12 @@ mod tests {
         schedule.want(now, 7, &pulls);
 
         assert!(
-            !schedule.record_verdict(now, ExchangeId { peer: A, number: 7 }, partition(2), PartitionVerdict::Clean),
+            !schedule.record_verdict(
+                now,
+                ExchangeId { peer: A, number: 7 },
+                partition(2),
+                PartitionVerdict::Clean
+            ),
             "it began before"
         );
         assert_eq!(schedule.take(now, NOBODY), Some((A, vec![partition(2)])));
@@ -471,7 +524,12 @@ mod tests {
 
         schedule.want(later, 9, &pulls);
         assert!(
-            !schedule.record_verdict(later, ExchangeId { peer: A, number: 10 }, partition(2), PartitionVerdict::Clean),
+            !schedule.record_verdict(
+                later,
+                ExchangeId { peer: A, number: 10 },
+                partition(2),
+                PartitionVerdict::Clean
+            ),
             "it was done"
         );
         assert_eq!(schedule.open_pulls().count(), 0);
@@ -500,8 +558,12 @@ mod tests {
             now = next;
             assert_eq!(schedule.take(now, NOBODY), Some((A, vec![partition(1)])));
         }
-        assert!(waits[0] < Duration::from_secs(3) && waits[8] > Duration::from_secs(20), "{waits:?}");
-        let never = schedule.clean().filter(|(_, node, clean)| *node == A && clean.at.is_none()).count();
+        assert!(
+            waits[0] < Duration::from_secs(3) && waits[8] > Duration::from_secs(20),
+            "{waits:?}"
+        );
+        let never =
+            schedule.clean().filter(|(_, node, clean)| *node == A && clean.at.is_none()).count();
         assert_eq!(never, 2);
     }
 }

@@ -115,7 +115,10 @@ impl<T> RowServer<T> {
         }
         let cells = by_cell.keys().copied().collect();
         let ask_cells = |work: &dyn Fn(Vec<Partition>) -> TreeTask| {
-            by_cell.into_iter().map(|(cell, partitions)| ServeEffect::Store(cell, work(partitions))).collect()
+            by_cell
+                .into_iter()
+                .map(|(cell, partitions)| ServeEffect::Store(cell, work(partitions)))
+                .collect()
         };
 
         let about = match request {
@@ -126,13 +129,18 @@ impl<T> RowServer<T> {
                 out.push(ServeEffect::Respond { to: from, response: PeerResponse::Same });
                 return out;
             }
-            _ if self.queries.len() >= QUERIES_MAX => return vec![refuse(from, Refusal::overloaded(Resource::Disk))],
-            RepairRequest::Page(_) if shown.shown.is_empty() => return vec![refuse(from, Refusal::NotSynced)],
+            _ if self.queries.len() >= QUERIES_MAX => {
+                return vec![refuse(from, Refusal::overloaded(Resource::Disk))];
+            }
+            RepairRequest::Page(_) if shown.shown.is_empty() => {
+                return vec![refuse(from, Refusal::NotSynced)];
+            }
             RepairRequest::Page(request) => {
                 if let Some(held) = self.cuts.get_mut(&request.cut) {
                     held.ends_at = (now + CUT_IDLE_MAX).min(held.made_at + CUT_AGE_MAX);
                 }
-                out = ask_cells(&|_| TreeTask::Read(TreeRead::Page { id, request: request.clone() }));
+                out =
+                    ask_cells(&|_| TreeTask::Read(TreeRead::Page { id, request: request.clone() }));
                 About::Page { first_cut: request.first_cut }
             }
             RepairRequest::Roots { partitions } => {
@@ -144,16 +152,28 @@ impl<T> RowServer<T> {
                 About::Sizes
             }
             RepairRequest::Sizes { flushes: false } => {
-                out = ask_cells(&|partitions| TreeTask::Read(TreeRead::Roots { id, cut: None, partitions }));
+                out = ask_cells(&|partitions| {
+                    TreeTask::Read(TreeRead::Roots { id, cut: None, partitions })
+                });
                 About::Sizes
             }
         };
-        out.extend(self.collect(now, id, OpenQuery { from, about, shown, cells, roots: SortedMap::new() }));
+        out.extend(self.collect(
+            now,
+            id,
+            OpenQuery { from, about, shown, cells, roots: SortedMap::new() },
+        ));
         out
     }
 
     /// Handles `RepairEvent::Tree`. Returns the response, if it is complete now.
-    pub fn on_read(&mut self, now: Instant, cell: CellId, id: u64, result: TreeResult) -> Option<ServeEffect<T>> {
+    pub fn on_read(
+        &mut self,
+        now: Instant,
+        cell: CellId,
+        id: u64,
+        result: TreeResult,
+    ) -> Option<ServeEffect<T>> {
         let mut query = self.queries.remove(&id)?;
         match (result, &query.about) {
             (TreeResult::Roots(roots), _) => {
@@ -207,12 +227,16 @@ impl<T> RowServer<T> {
     }
 
     fn release(&self, cut: CutId, out: &mut Vec<ServeEffect<T>>) {
-        out.extend((0..self.cells_count).map(|cell| ServeEffect::Store(CellId(cell), TreeTask::Release(cut))));
+        out.extend(
+            (0..self.cells_count)
+                .map(|cell| ServeEffect::Store(CellId(cell), TreeTask::Release(cut))),
+        );
     }
 
     fn is_intact_since(&self, CutId(number): CutId, partition: Partition) -> bool {
         let opened_at = self.opened_at[usize::from(CellPlace::of(partition, self.cells_count).0)];
-        let is_own = opened_at < number && number <= self.last || Rule::WalksBelongToStores.is_broken();
+        let is_own =
+            opened_at < number && number <= self.last || Rule::WalksBelongToStores.is_broken();
         is_own && self.lost_at.get(&partition).is_none_or(|at| *at < number)
     }
 
@@ -231,7 +255,12 @@ impl<T> RowServer<T> {
                 let root = roots.get(partition)?;
                 let is_walking = shown.walking.contains(partition);
                 let hash = root.hash.filter(|_| self.is_intact_since(cut, *partition));
-                Some(Root { hash, is_walking, is_behind: shown.behind.contains(partition), ..*root })
+                Some(Root {
+                    hash,
+                    is_walking,
+                    is_behind: shown.behind.contains(partition),
+                    ..*root
+                })
             };
             let roots = partitions.iter().map(root).collect();
             RepairResponse::Roots(CutRoots { cut, roots, is_purging: shown.is_purging })
@@ -240,7 +269,9 @@ impl<T> RowServer<T> {
             self.cuts.insert(CutId(id), HeldCut { made_at: now, ends_at: now });
             let filled = roots.into_iter().filter(|(_, root)| root.rows > 0);
             RepairResponse::Sizes(
-                filled.map(|(of, root)| (of, Amount { keys: root.rows, bytes: root.bytes })).collect(),
+                filled
+                    .map(|(of, root)| (of, Amount { keys: root.rows, bytes: root.bytes }))
+                    .collect(),
             )
         };
         Some(ServeEffect::Respond { to: from, response: PeerResponse::Repair(response) })
@@ -253,7 +284,10 @@ fn is_well_formed(request: &RepairRequest) -> bool {
         RepairRequest::Page(request) => {
             let precedes = |a: &KeySpan, b: &KeySpan| a.to.as_ref().is_some_and(|to| *to <= b.from);
             request.bytes_max <= TREE_PAGE_BYTES_MAX
-                && request.have.as_ref().is_none_or(|have| have.len() <= TREE_PAGE_BYTES_MAX as usize)
+                && request
+                    .have
+                    .as_ref()
+                    .is_none_or(|have| have.len() <= TREE_PAGE_BYTES_MAX as usize)
                 && request.spans.iter().all(|span| span.contains(&span.from))
                 && request.spans.is_sorted_by(precedes)
         }
@@ -287,15 +321,21 @@ mod tests {
     }
 
     fn ask(server: &mut RowServer<()>, request: RepairRequest) -> Vec<ServeEffect<()>> {
-        let shown = Shown { shown: request.partitions().iter().copied().collect(), ..Shown::default() };
+        let shown =
+            Shown { shown: request.partitions().iter().copied().collect(), ..Shown::default() };
         server.handle_request(NOW, (), request, shown)
     }
 
     #[test]
     fn roots_wait_for_all_their_cells_and_an_unused_cut_ends_by_itself() {
         let mut server = RowServer::new(2, 0);
-        assert_eq!(ask(&mut server, RepairRequest::Roots { partitions: vec![partition(0), partition(1)] }).len(), 2);
-        let responds = |cell| server.on_read(NOW, CellId(cell), 1, TreeResult::Roots(Vec::new())).is_some();
+        assert_eq!(
+            ask(&mut server, RepairRequest::Roots { partitions: vec![partition(0), partition(1)] })
+                .len(),
+            2
+        );
+        let responds =
+            |cell| server.on_read(NOW, CellId(cell), 1, TreeResult::Roots(Vec::new())).is_some();
         assert_eq!([1, 0].map(responds), [false, true]);
 
         let ended = server.expire(server.next_deadline().unwrap());
@@ -305,18 +345,36 @@ mod tests {
 
     #[test]
     fn requests_that_are_too_large_or_not_in_order_are_refused() {
-        let is_refused = |request| matches!(ask(&mut RowServer::new(1, 0), request)[..], [ServeEffect::Respond { .. }]);
+        let is_refused = |request| {
+            matches!(ask(&mut RowServer::new(1, 0), request)[..], [ServeEffect::Respond { .. }])
+        };
         let page = |spans: &[[&'static str; 2]], bytes_max| {
-            let spans =
-                spans.iter().map(|[from, to]| KeySpan { from: (*from).into(), to: Some((*to).into()) }).collect();
+            let spans = spans
+                .iter()
+                .map(|[from, to]| KeySpan { from: (*from).into(), to: Some((*to).into()) })
+                .collect();
             let partition = partition(1);
             let cut = CutId(0);
             RepairRequest::Page(
-                PageRequest { partition, cut, first_cut: cut, level: 0, spans, have: None, bytes_max }.into(),
+                PageRequest {
+                    partition,
+                    cut,
+                    first_cut: cut,
+                    level: 0,
+                    spans,
+                    have: None,
+                    bytes_max,
+                }
+                .into(),
             )
         };
         assert!(is_refused(RepairRequest::Roots { partitions: vec![partition(1); ROOTS_MAX + 1] }));
-        assert!(is_refused(page(&[["b", "a"]], 1)) && is_refused(page(&[["a", "c"], ["b", "d"]], 1)));
-        assert!(is_refused(page(&[["a", "b"]], u32::MAX)) && !is_refused(page(&[["a", "b"], ["b", "c"]], 1)));
+        assert!(
+            is_refused(page(&[["b", "a"]], 1)) && is_refused(page(&[["a", "c"], ["b", "d"]], 1))
+        );
+        assert!(
+            is_refused(page(&[["a", "b"]], u32::MAX))
+                && !is_refused(page(&[["a", "b"], ["b", "c"]], 1))
+        );
     }
 }

@@ -151,7 +151,9 @@ impl Omissions {
         match self.lacks.clone() {
             [Some(failure), _] => PartitionVerdict::Failed(failure),
             [None, Some(failure)] if only_gives => PartitionVerdict::Failed(failure),
-            [None, None] if only_gives && self.has_too_large => PartitionVerdict::Failed(WalkFailure::Unmergeable),
+            [None, None] if only_gives && self.has_too_large => {
+                PartitionVerdict::Failed(WalkFailure::Unmergeable)
+            }
             [None, None] if only_gives => PartitionVerdict::HandedOver,
             [None, Some(failure)] => PartitionVerdict::OnlyPulled(failure),
             [None, None] if self.has_too_large => PartitionVerdict::CleanButTooLarge,

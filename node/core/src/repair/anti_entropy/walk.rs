@@ -22,7 +22,9 @@ use super::exchange::PartitionStates;
 use super::objects::{Merging, Objects};
 use super::page::{OpenSpan, RowsContext, WalkPage};
 use super::step::ExchangeSide::{Here, There};
-use super::step::{ExchangeAction, ObjectTraffic, Omissions, PageId, PartitionVerdict, StepEnd, Tag, WalkFailure};
+use super::step::{
+    ExchangeAction, ObjectTraffic, Omissions, PageId, PartitionVerdict, StepEnd, Tag, WalkFailure,
+};
 use super::yielding::Stride;
 
 #[derive(Debug)]
@@ -51,9 +53,17 @@ pub(super) struct SharedCut {
 
 impl Walk {
     /// Begins a walk below the peer's root.
-    pub(super) fn new(partition: Partition, cut: &SharedCut, there: Root, merging: Merging) -> Self {
-        let all =
-            OpenSpan { span: KeySpan::ALL, size: Amount { keys: there.rows, bytes: there.bytes }, timeouts_count: 0 };
+    pub(super) fn new(
+        partition: Partition,
+        cut: &SharedCut,
+        there: Root,
+        merging: Merging,
+    ) -> Self {
+        let all = OpenSpan {
+            span: KeySpan::ALL,
+            size: Amount { keys: there.rows, bytes: there.bytes },
+            timeouts_count: 0,
+        };
         Self {
             partition,
             first_cuts: cut.ids,
@@ -91,17 +101,28 @@ impl Walk {
 
     /// Begins a page. The descent comes first, because it gains most from the snapshots. Returns `None` if no span may be
     /// compared under this cut.
-    pub(super) fn begin_page(&mut self, number: u64, cut: &SharedCut, stride: Stride) -> Option<ExchangeAction> {
+    pub(super) fn begin_page(
+        &mut self,
+        number: u64,
+        cut: &SharedCut,
+        stride: Stride,
+    ) -> Option<ExchangeAction> {
         let upper = self.open.range((1, Bytes::new())..).next().filter(|_| cut.ranges_left > 0);
         let level = upper.map_or(0, |((level, _), _)| *level);
 
         let mut spans = Vec::new();
         let mut taken = Amount::default();
-        for (_, open) in self.open.range((level, Bytes::new())..).take_while(|((of, _), _)| *of == level) {
+        for (_, open) in
+            self.open.range((level, Bytes::new())..).take_while(|((of, _), _)| *of == level)
+        {
             let size = if level == 0 { open.size } else { UPPER_SPAN_SIZE };
-            taken =
-                Amount { keys: taken.keys.saturating_add(size.keys), bytes: taken.bytes.saturating_add(size.bytes) };
-            if !spans.is_empty() && (taken.keys > stride.rows_max.into() || taken.bytes > stride.bytes_max.into()) {
+            taken = Amount {
+                keys: taken.keys.saturating_add(size.keys),
+                bytes: taken.bytes.saturating_add(size.bytes),
+            };
+            if !spans.is_empty()
+                && (taken.keys > stride.rows_max.into() || taken.bytes > stride.bytes_max.into())
+            {
                 break;
             }
             spans.push(open.clone());
@@ -159,10 +180,14 @@ impl Walk {
         states: &PartitionStates,
         traffic: &mut ObjectTraffic,
     ) -> Result<(), WalkFailure> {
-        let Some(mut page) = tag.page().and_then(|id| self.pages.remove(&id.number)) else { return Ok(()) };
+        let Some(mut page) = tag.page().and_then(|id| self.pages.remove(&id.number)) else {
+            return Ok(());
+        };
         let read = match result {
             Ok(PeerResponse::Repair(RepairResponse::Page(read))) => *read,
-            Err(WalkFailure::NoResponse(_)) if page.spans.iter().all(|open| open.timeouts_count < REPEATS_MAX) => {
+            Err(WalkFailure::NoResponse(_))
+                if page.spans.iter().all(|open| open.timeouts_count < REPEATS_MAX) =>
+            {
                 for open in page.spans.iter_mut() {
                     open.timeouts_count += 1;
                 }
@@ -191,25 +216,43 @@ impl Walk {
         }
 
         match (read.content, side, page.level) {
-            (PageContent::Hashes { hashes, .. }, Here, 0) if hashes.is_empty() && self.merging.only_gives => {}
+            (PageContent::Hashes { hashes, .. }, Here, 0)
+                if hashes.is_empty() && self.merging.only_gives => {}
             (PageContent::Hashes { hashes, positions }, Here, _) => {
-                self.pages.insert(page.id.number, WalkPage { have: Some(hashes), positions, ..page });
+                self.pages
+                    .insert(page.id.number, WalkPage { have: Some(hashes), positions, ..page });
             }
-            (PageContent::Ranges(ranges), There, 1..) if ranges.iter().all(|(span, _)| page.covers(&span.from)) => {
+            (PageContent::Ranges(ranges), There, 1..)
+                if ranges.iter().all(|(span, _)| page.covers(&span.from)) =>
+            {
                 if page.level == 1 {
                     let weight = if page.is_of_cut { 1 } else { UNCUT_RANGE_WEIGHT };
                     cut.ranges_left = cut.ranges_left.saturating_sub(weight * ranges.len());
                 }
-                let spans = ranges.into_iter().map(|(span, size)| OpenSpan { span, size, timeouts_count: 0 });
+                let spans = ranges.into_iter().map(|(span, size)| OpenSpan {
+                    span,
+                    size,
+                    timeouts_count: 0,
+                });
                 self.reopen(page.level - 1, spans);
             }
             (PageContent::Rows { packed, matched }, There, 0) => {
                 let keyspaces = states.keyspaces.get(&self.partition.class);
-                let mut cx = RowsContext { merging: self.merging, keyspaces, omissions: &mut self.omissions, traffic };
-                let objects = page.differences(&packed, &matched, &mut cx).ok_or(WalkFailure::Unmergeable)?;
+                let mut cx = RowsContext {
+                    merging: self.merging,
+                    keyspaces,
+                    omissions: &mut self.omissions,
+                    traffic,
+                };
+                let objects =
+                    page.differences(&packed, &matched, &mut cx).ok_or(WalkFailure::Unmergeable)?;
                 self.merges.insert(page.id.number, objects);
             }
-            (PageContent::Hashes { .. } | PageContent::Ranges(_) | PageContent::Rows { .. }, _, _) => {
+            (
+                PageContent::Hashes { .. } | PageContent::Ranges(_) | PageContent::Rows { .. },
+                _,
+                _,
+            ) => {
                 return Err(WalkFailure::Unmergeable);
             }
         }

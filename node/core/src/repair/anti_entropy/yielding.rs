@@ -65,8 +65,9 @@ impl Yielding {
     }
 
     pub(crate) fn set_rate(&mut self, bytes_per_s: usize) {
-        self.window_bytes_max =
-            u32::try_from(bytes_per_s).unwrap_or(u32::MAX).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+        self.window_bytes_max = u32::try_from(bytes_per_s)
+            .unwrap_or(u32::MAX)
+            .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
 
     /// Notes that a call was served or given up.
@@ -92,7 +93,8 @@ impl Yielding {
         if !purpose.waits_for_flush() {
             return CALL_MAX;
         }
-        let expected = CALL_MAX + Duration::from_secs((self.memtables_bytes / SLOW_FLUSH_BYTES_PER_S) as u64);
+        let expected =
+            CALL_MAX + Duration::from_secs((self.memtables_bytes / SLOW_FLUSH_BYTES_PER_S) as u64);
         let waited = self.flush_waits.get(&node).copied().unwrap_or_default();
         (waited * PATIENCE_FACTOR).max(expected).min(PATIENCE_MAX)
     }
@@ -121,7 +123,8 @@ impl Yielding {
         let (began, count_before) = self.span;
         let lasted = now.since(began);
         if lasted >= SPAN {
-            self.has_clients = (count - count_before) as f64 >= REQUESTS_PER_S_MIN * lasted.as_secs_f64();
+            self.has_clients =
+                (count - count_before) as f64 >= REQUESTS_PER_S_MIN * lasted.as_secs_f64();
             self.span = (now, count);
         }
     }
@@ -156,7 +159,8 @@ impl Yielding {
         if !self.has_clients {
             return stride;
         }
-        let trips_count = self.trips.get(&peer).map_or(0, |trip| trip.div_duration_f32(TRIP_PER_PAGE) as usize);
+        let trips_count =
+            self.trips.get(&peer).map_or(0, |trip| trip.div_duration_f32(TRIP_PER_PAGE) as usize);
         Stride {
             pages_max: (BUSY_PAGES_MIN + trips_count).min(stride.pages_max),
             rows_max: SMALL_PAGE_ROWS_MAX,
@@ -245,10 +249,18 @@ mod tests {
         let began = Instant::default();
         let send = |flush_s| {
             let patience = yielding.patience(PEER, &purpose(Tag::Roots));
-            let call = RepairCall { to: PEER, began, deadline: began + patience, purpose: purpose(Tag::Roots) };
+            let call = RepairCall {
+                to: PEER,
+                began,
+                deadline: began + patience,
+                purpose: purpose(Tag::Roots),
+            };
             yielding.ended(began + patience.min(Duration::from_secs(flush_s)), &call);
             assert_eq!(
-                yielding.patience(PEER, &purpose(Tag::Page(PageId { partition: PARTITION, number: 0 }))),
+                yielding.patience(
+                    PEER,
+                    &purpose(Tag::Page(PageId { partition: PARTITION, number: 0 }))
+                ),
                 CALL_MAX
             );
             patience.as_secs()
@@ -272,7 +284,10 @@ mod tests {
 
     #[test]
     fn the_way_to_a_far_peer_is_no_work() {
-        assert_eq!(after(1_000, [80, 85]), (ms(5), Stride { rows_max: SMALL_PAGE_ROWS_MAX, ..Stride::FULL }));
+        assert_eq!(
+            after(1_000, [80, 85]),
+            (ms(5), Stride { rows_max: SMALL_PAGE_ROWS_MAX, ..Stride::FULL })
+        );
     }
 
     #[test]
@@ -281,12 +296,16 @@ mod tests {
         let now = Instant(0);
         let mut page_on = |bytes_per_s: f64| {
             let Stride { pages_max, bytes_max, .. } = yielding.stride(now, PEER);
-            let took = Duration::from_secs_f64(pages_max as f64 * f64::from(bytes_max) / bytes_per_s);
+            let took =
+                Duration::from_secs_f64(pages_max as f64 * f64::from(bytes_max) / bytes_per_s);
             yielding.paged(now, PEER, took);
             took
         };
         let times: Vec<Duration> = (0..10).map(|_| page_on(125e3)).collect();
-        assert!(times[0] < 5 * PAGE_WITHIN && (PAGE_WITHIN / 2..=PAGE_WITHIN).contains(&times[9]), "{times:?}");
+        assert!(
+            times[0] < 5 * PAGE_WITHIN && (PAGE_WITHIN / 2..=PAGE_WITHIN).contains(&times[9]),
+            "{times:?}"
+        );
         for _ in 0..100 {
             _ = page_on(1e9);
         }
@@ -294,6 +313,9 @@ mod tests {
 
         let mut limited = Yielding::new(100_000);
         limited.paged(now, PEER, Duration::ZERO);
-        assert_eq!(limited.stride(now, PEER), Stride { pages_max: 1, bytes_max: 100_000, ..Stride::FULL });
+        assert_eq!(
+            limited.stride(now, PEER),
+            Stride { pages_max: 1, bytes_max: 100_000, ..Stride::FULL }
+        );
     }
 }

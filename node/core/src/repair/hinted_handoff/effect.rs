@@ -18,7 +18,11 @@ pub struct HandoffLimits {
 impl Default for HandoffLimits {
     fn default() -> Self {
         // Usually the disk is the limit. Far beyond this, the slots of `hints` would take new keys for full ones.
-        Self { hint_bytes_per_target_max: 128 << 30, hint_bytes_max: 128 << 30, bytes_per_s: 64 << 20 }
+        Self {
+            hint_bytes_per_target_max: 128 << 30,
+            hint_bytes_max: 128 << 30,
+            bytes_per_s: 64 << 20,
+        }
     }
 }
 

@@ -52,7 +52,13 @@ impl Hints {
     }
 
     /// Counts one more hint of `bytes` for `to`, if the limits allow it. Returns whether they do.
-    pub(crate) fn admit(&mut self, now: Instant, to: (NodeId, Partition), of: Option<Tenant>, bytes: usize) -> bool {
+    pub(crate) fn admit(
+        &mut self,
+        now: Instant,
+        to: (NodeId, Partition),
+        of: Option<Tenant>,
+        bytes: usize,
+    ) -> bool {
         let has_capacity = |max: usize, taken: u64, own: Held| {
             bytes <= max && own.admits(max, usize::try_from(taken).unwrap_or(usize::MAX), bytes)
         };
@@ -139,7 +145,10 @@ impl Hints {
 
     /// Returns how many hints wait, without those being delivered, and since when the oldest one does.
     pub(crate) fn pending(&self) -> (u64, Option<Instant>) {
-        (self.held.values().map(|held| held.count).sum(), self.held.values().map(|held| held.oldest).min())
+        (
+            self.held.values().map(|held| held.count).sum(),
+            self.held.values().map(|held| held.oldest).min(),
+        )
     }
 
     /// Returns the hints that wait, without those being delivered, with their targets.
@@ -194,16 +203,25 @@ mod tests {
 
     #[test]
     fn hints_are_limited_per_target_and_in_total_and_delivered_ones_free_their_space() {
-        let limits = HandoffLimits { hint_bytes_per_target_max: 100, hint_bytes_max: 150, ..HandoffLimits::default() };
+        let limits = HandoffLimits {
+            hint_bytes_per_target_max: 100,
+            hint_bytes_max: 150,
+            ..HandoffLimits::default()
+        };
         let mut hints = Hints::new(limits);
-        let at = |target| (NodeId(target), Partition { class: ReplicationClass::new(0x83, 0, 0), index: 1 });
+        let at = |target| {
+            (NodeId(target), Partition { class: ReplicationClass::new(0x83, 0, 0), index: 1 })
+        };
         let now = Instant(1);
         assert!(
             hints.admit(now, at(1), None, 60)
                 && !hints.admit(now, at(1), None, 60)
                 && hints.admit(now, at(1), None, 40)
         );
-        assert!(!hints.admit(now, at(2), None, 60) && hints.admit(now, at(2), None, 50), "in total");
+        assert!(
+            !hints.admit(now, at(2), None, 60) && hints.admit(now, at(2), None, 50),
+            "in total"
+        );
         let held = hints.take(at(1)).unwrap();
         assert!(!hints.admit(now, at(1), None, 10), "it is still here");
         hints.put_back(now, at(1), held);
@@ -215,9 +233,13 @@ mod tests {
 
     #[test]
     fn a_principal_that_has_filled_the_hints_leaves_a_reserve_to_others() {
-        let mut hints = Hints::new(HandoffLimits { hint_bytes_per_target_max: 3_200, ..HandoffLimits::default() });
+        let mut hints = Hints::new(HandoffLimits {
+            hint_bytes_per_target_max: 3_200,
+            ..HandoffLimits::default()
+        });
         let to = (NodeId(1), Partition { class: ReplicationClass::new(0x83, 0, 0), index: 1 });
-        let mut admit = |tenant, bytes| hints.admit(Instant(1), to, Some(Tenant::of(tenant)), bytes);
+        let mut admit =
+            |tenant, bytes| hints.admit(Instant(1), to, Some(Tenant::of(tenant)), bytes);
         assert!(admit(1, 3_200) && !admit(1, 1));
         assert!(admit(2, 100) && !admit(2, 1) && admit(3, 100));
     }

@@ -50,8 +50,18 @@ impl Notices {
     }
 
     /// Takes the response to a request, if that request was a notice.
-    pub(crate) fn on_response(&mut self, now: Instant, from: NodeId, request: RequestId, is_confirmed: bool) {
-        let Some(&(notice, after)) = self.sent.get(&request).filter(|(notice, _)| notice.by == from) else { return };
+    pub(crate) fn on_response(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        request: RequestId,
+        is_confirmed: bool,
+    ) {
+        let Some(&(notice, after)) =
+            self.sent.get(&request).filter(|(notice, _)| notice.by == from)
+        else {
+            return;
+        };
         self.sent.remove(&request);
         if !is_confirmed {
             self.queue(now + SEND_AGAIN_AFTER, notice, after);
@@ -68,7 +78,9 @@ impl Notices {
 
     /// Drops the notices that name a node which no longer holds the partition. A removed node would never confirm.
     pub(crate) fn retain(&mut self, holds: impl Fn(NodeId, Partition) -> bool) {
-        let is_needed = |&HandoffNotice { by, target, partition }: &_| holds(by, partition) && holds(target, partition);
+        let is_needed = |&HandoffNotice { by, target, partition }: &_| {
+            holds(by, partition) && holds(target, partition)
+        };
         self.unsent.retain(|notice, _| is_needed(notice));
         self.sent.retain(|_, (notice, _)| is_needed(notice));
     }

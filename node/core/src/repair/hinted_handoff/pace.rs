@@ -44,8 +44,10 @@ impl Pace {
         }
         let least = self.least[0].min(self.least[1]);
         let is_slow = after > least.max(DELAY_MIN) * 2;
-        let window_max = WINDOW_MAX * (1 + least.div_duration_f32(TRIP_PER_WINDOW) as usize).min(WINDOWS_MAX);
-        self.window = if is_slow { (self.window / 2).max(1) } else { (self.window + 1).min(window_max) };
+        let window_max =
+            WINDOW_MAX * (1 + least.div_duration_f32(TRIP_PER_WINDOW) as usize).min(WINDOWS_MAX);
+        self.window =
+            if is_slow { (self.window / 2).max(1) } else { (self.window + 1).min(window_max) };
         self.responses_count = 0;
     }
 }

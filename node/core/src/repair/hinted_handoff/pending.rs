@@ -62,7 +62,12 @@ pub(crate) enum FeedProgress {
 
 impl PendingHandoffs {
     /// Notes that `target` may have missed changes after `after`.
-    pub(crate) fn note_pending_handoff(&mut self, target: NodeId, partition: Partition, after: Lsn) {
+    pub(crate) fn note_pending_handoff(
+        &mut self,
+        target: NodeId,
+        partition: Partition,
+        after: Lsn,
+    ) {
         let cursor = self.cursors.entry((target, partition)).or_insert(FeedCursor {
             after,
             reading: self.readings_count,
@@ -75,7 +80,8 @@ impl PendingHandoffs {
     /// Begins to read a page of what `target` has missed. Returns the partition that has waited longest, and the lsn to read from.
     pub(crate) fn begin(&mut self, target: NodeId) -> Option<(Partition, Lsn)> {
         let first = Partition { class: ReplicationClass::new(0, 0, 0), index: 0 };
-        let cursors = self.cursors.range_mut((target, first)..).take_while(|((of, _), _)| *of == target);
+        let cursors =
+            self.cursors.range_mut((target, first)..).take_while(|((of, _), _)| *of == target);
         let ((_, partition), cursor) = cursors.min_by_key(|(_, cursor)| cursor.reading)?;
         self.readings_count += 1;
         cursor.reading = self.readings_count;
@@ -84,7 +90,11 @@ impl PendingHandoffs {
     }
 
     /// Notes that the target has synced the changes of a page.
-    pub(crate) fn advance(&mut self, to: (NodeId, Partition), stretch: FeedStretch) -> FeedProgress {
+    pub(crate) fn advance(
+        &mut self,
+        to: (NodeId, Partition),
+        stretch: FeedStretch,
+    ) -> FeedProgress {
         let Some(cursor) = self.cursors.get_mut(&to) else { return FeedProgress::CaughtUp };
         if cursor.after >= stretch.from {
             cursor.after = cursor.after.max(stretch.through);
@@ -97,7 +107,8 @@ impl PendingHandoffs {
             cursor.laps_count = cursor.laps_count + 1;
         }
 
-        let progress = match (stretch.finished && !cursor.is_renewed, cursor.laps_count >= LAPS_MAX) {
+        let progress = match (stretch.finished && !cursor.is_renewed, cursor.laps_count >= LAPS_MAX)
+        {
             (true, _) => FeedProgress::CaughtUp,
             (false, true) => FeedProgress::GivenUp,
             (false, false) => return FeedProgress::Unfinished,
@@ -163,7 +174,12 @@ mod tests {
         pending_handoffs.note_pending_handoff(TARGET, PARTITION, Lsn(0));
         let deliver = |_| {
             let (_, from) = pending_handoffs.begin(TARGET)?;
-            let stretch = FeedStretch { from, through: Lsn(from.0 + 10), limit: Lsn(from.0 + 100), finished: false };
+            let stretch = FeedStretch {
+                from,
+                through: Lsn(from.0 + 10),
+                limit: Lsn(from.0 + 100),
+                finished: false,
+            };
             Some(pending_handoffs.advance((TARGET, PARTITION), stretch))
         };
         let pages: Vec<_> = (0..1_000).map_while(deliver).collect();
@@ -177,7 +193,8 @@ mod tests {
         for index in 0..3 {
             pending_handoffs.note_pending_handoff(TARGET, Partition { index, ..PARTITION }, Lsn(0));
         }
-        let order: Vec<_> = (0..5).map(|_| pending_handoffs.begin(TARGET).unwrap().0.index).collect();
+        let order: Vec<_> =
+            (0..5).map(|_| pending_handoffs.begin(TARGET).unwrap().0.index).collect();
         assert_eq!(order, [0, 1, 2, 0, 1]);
     }
 

@@ -43,8 +43,12 @@ impl Handoff {
     #[must_use]
     pub fn undelivered(&self, now: Instant) -> Vec<HandoffBacklog> {
         let mut report: SortedMap<NodeId, HandoffBacklog> = SortedMap::new();
-        let nothing =
-            |target| HandoffBacklog { target, hints: Amount::default(), hints_oldest_s: 0, partitions: Vec::new() };
+        let nothing = |target| HandoffBacklog {
+            target,
+            hints: Amount::default(),
+            hints_oldest_s: 0,
+            partitions: Vec::new(),
+        };
         let giving = self.jobs.values().filter_map(|job| match &job.source {
             JobSource::Hints { held, .. } => Some((job.target, held)),
             JobSource::Feed { .. } => None,
@@ -85,12 +89,20 @@ mod tests {
         let later = now + Duration::from_secs(9);
         let hints = Amount { keys: 2, bytes: 150 };
         let to_a = HandoffBacklog { target: a, hints, hints_oldest_s: 9, partitions: Vec::new() };
-        let to_b =
-            HandoffBacklog { target: b, hints: Amount::default(), hints_oldest_s: 0, partitions: vec![partition(3)] };
+        let to_b = HandoffBacklog {
+            target: b,
+            hints: Amount::default(),
+            hints_oldest_s: 0,
+            partitions: vec![partition(3)],
+        };
         assert_eq!(handoff.undelivered(later), [to_a.clone(), to_b.clone()]);
         handoff.reach(later, BTreeSet::from([a]));
         handoff.tick(later, &mut Vec::new());
-        assert_eq!(handoff.undelivered(later), [to_a, to_b], "a hint that is being delivered is still reported");
+        assert_eq!(
+            handoff.undelivered(later),
+            [to_a, to_b],
+            "a hint that is being delivered is still reported"
+        );
         handoff.retain_pending_handoffs(|_, _| false);
         assert_eq!(handoff.undelivered(later).len(), 1);
     }

@@ -36,8 +36,11 @@ impl Repair {
         self.yielding.expect_slow_flush(peer);
         for partition in self.regions.map.holders.keys().copied().collect::<Vec<_>>() {
             let holders = self.regions.map.holders_in(partition, &region);
-            let is_source = |node| self.regions.fetches.get(&partition).is_some_and(|one| one.sources.contains(&node));
-            let was_away = |node: &NodeId| *node == peer || !self.alive.contains(node) || is_source(*node);
+            let is_source = |node| {
+                self.regions.fetches.get(&partition).is_some_and(|one| one.sources.contains(&node))
+            };
+            let was_away =
+                |node: &NodeId| *node == peer || !self.alive.contains(node) || is_source(*node);
             if holders.contains(&peer) && holders.iter().all(was_away) {
                 self.fall_behind(partition, peer);
             }
@@ -89,7 +92,9 @@ impl Repair {
         let map = &self.regions.map;
         let Some(fetch) = self.regions.fetches.get_mut(&partition) else { return };
         let holds = |node: NodeId| map.holders_of(partition).any(|holder| holder == node);
-        fetch.sources.retain(|node| map.is_far(*node) && self.alive.contains(node) && holds(*node) && holds(self.me));
+        fetch.sources.retain(|node| {
+            map.is_far(*node) && self.alive.contains(node) && holds(*node) && holds(self.me)
+        });
 
         let is_done = fetch.sources.is_empty();
         if is_done || gateway == self.me {
@@ -98,7 +103,11 @@ impl Repair {
             }
         } else if !fetch.waiting.is_empty() {
             // Each walk needs a cut, so they become rarer during a long transfer.
-            self.schedule.plan_by(now + (now.since(fetch.since) / 32).clamp(GRACE, POLL_MAX), gateway, partition);
+            self.schedule.plan_by(
+                now + (now.since(fetch.since) / 32).clamp(GRACE, POLL_MAX),
+                gateway,
+                partition,
+            );
         }
 
         self.states.fetching.remove(&partition);
@@ -110,7 +119,8 @@ impl Repair {
     }
 
     fn gateway(&self, partition: Partition) -> NodeId {
-        let neighbors = self.regions.map.holders_of(partition).filter(|node| !self.regions.map.is_far(*node));
+        let neighbors =
+            self.regions.map.holders_of(partition).filter(|node| !self.regions.map.is_far(*node));
         let reachable = neighbors.filter(|node| *node == self.me || self.alive.contains(node));
         // If all are catching up, they show each other what they have.
         reachable.min_by_key(|node| self.heals.replaced.contains(node)).unwrap_or(self.me)

@@ -26,7 +26,8 @@ impl Repair {
     /// Returns whether a node holds a partition in the replica set of another region.
     #[must_use]
     pub fn is_in_other_set(&self, partition: Partition, node: NodeId) -> bool {
-        self.regions.map.is_far(node) && self.regions.map.holders_of(partition).any(|holder| holder == node)
+        self.regions.map.is_far(node)
+            && self.regions.map.holders_of(partition).any(|holder| holder == node)
     }
 
     /// Returns the number of pairs of a partition and a region that has missed writes of it.
@@ -38,7 +39,12 @@ impl Repair {
     /// Returns when a region missed the oldest write that it still may lack.
     #[must_use]
     pub fn oldest_backlog(&self, region: &str) -> Option<Instant> {
-        self.regions.backlogs.iter().filter(|((_, of), _)| of == region).map(|(_, backlog)| backlog.since).min()
+        self.regions
+            .backlogs
+            .iter()
+            .filter(|((_, of), _)| of == region)
+            .map(|(_, backlog)| backlog.since)
+            .min()
     }
 
     /// Returns the time within which each shared partition was found equal to some holder in a region; `None` if one never was.
@@ -84,13 +90,21 @@ impl Repair {
         let region = self.regions.map.far[&peer].clone();
         let after = self.exchanges_count;
         self.plan_backlog(partition, &region);
-        self.regions.backlogs.entry((partition, region)).or_insert(RegionBacklog { since: self.now, after }).after =
-            after;
+        self.regions
+            .backlogs
+            .entry((partition, region))
+            .or_insert(RegionBacklog { since: self.now, after })
+            .after = after;
     }
 
     /// Returns the partitions in which the region of a peer has a backlog.
     pub(in crate::repair) fn backlogs_of(&self, peer: NodeId) -> BTreeSet<Partition> {
-        self.regions.backlogs.keys().filter(|(_, region)| self.is_in(peer, region)).map(|(of, _)| *of).collect()
+        self.regions
+            .backlogs
+            .keys()
+            .filter(|(_, region)| self.is_in(peer, region))
+            .map(|(of, _)| *of)
+            .collect()
     }
 
     pub(super) fn plan_backlog(&mut self, partition: Partition, region: &str) {
@@ -122,24 +136,41 @@ impl Repair {
             if number > backlog.after {
                 self.regions.backlogs.remove(&key);
             }
-            let neighbors = self.regions.map.holders_in(partition, region).into_iter().filter(|node| *node != peer);
+            let neighbors = self
+                .regions
+                .map
+                .holders_in(partition, region)
+                .into_iter()
+                .filter(|node| *node != peer);
             out.extend(neighbors.map(|by| RepairEffect::PassOn { partition, by, target: peer }));
         } else if matches!(
             verdict,
-            PartitionVerdict::Absent | PartitionVerdict::Failed(_) | PartitionVerdict::OnlyPulled(_)
+            PartitionVerdict::Absent
+                | PartitionVerdict::Failed(_)
+                | PartitionVerdict::OnlyPulled(_)
         ) {
             let holders = self.reachable_in(partition, region);
-            if let Some(&next) = holders.iter().skip_while(|node| **node != peer).nth(1).or(holders.first()) {
+            if let Some(&next) =
+                holders.iter().skip_while(|node| **node != peer).nth(1).or(holders.first())
+            {
                 self.schedule.plan_by(self.now + RETRY, next, partition);
             }
         }
     }
 
     fn unsynced(&self, id: u64) -> Vec<(Partition, NodeId)> {
-        let after = self.regions.syncs.iter().find(|(known, _)| *known == id).map_or(u64::MAX, |(_, after)| *after);
-        let far =
-            self.clean().map(|(partition, node, _)| (partition, node)).filter(|pair| self.regions.map.is_far(pair.1));
-        far.filter(|pair| self.regions.given.get(pair).is_none_or(|number| *number <= after)).collect()
+        let after = self
+            .regions
+            .syncs
+            .iter()
+            .find(|(known, _)| *known == id)
+            .map_or(u64::MAX, |(_, after)| *after);
+        let far = self
+            .clean()
+            .map(|(partition, node, _)| (partition, node))
+            .filter(|pair| self.regions.map.is_far(pair.1));
+        far.filter(|pair| self.regions.given.get(pair).is_none_or(|number| *number <= after))
+            .collect()
     }
 
     fn is_in(&self, node: NodeId, region: &str) -> bool {
@@ -147,7 +178,12 @@ impl Repair {
     }
 
     fn reachable_in(&self, partition: Partition, region: &str) -> Vec<NodeId> {
-        self.regions.map.holders_in(partition, region).into_iter().filter(|node| self.alive.contains(node)).collect()
+        self.regions
+            .map
+            .holders_in(partition, region)
+            .into_iter()
+            .filter(|node| self.alive.contains(node))
+            .collect()
     }
 }
 

@@ -26,10 +26,17 @@ impl DeltaAmplification {
     ///
     /// # Errors
     /// `overloaded`: the delta must not be used.
-    pub(crate) fn add(&mut self, now: Instant, of: Option<Tenant>, bytes: usize) -> Result<(), Refusal> {
+    pub(crate) fn add(
+        &mut self,
+        now: Instant,
+        of: Option<Tenant>,
+        bytes: usize,
+    ) -> Result<(), Refusal> {
         // A small read can have such a response, too.
         if bytes > MEDIUM_BYTES as usize {
-            self.0.add(now, of.into(), Duration::from_micros(bytes as u64 / BYTES_PER_US)).map_err(Refusal::Request)?;
+            self.0
+                .add(now, of.into(), Duration::from_micros(bytes as u64 / BYTES_PER_US))
+                .map_err(Refusal::Request)?;
         }
         Ok(())
     }
@@ -47,8 +54,14 @@ mod tests {
     #[test]
     fn large_deltas_of_a_principal_wait_for_each_other_and_all_others_pass() {
         let mut limit = DeltaAmplification::default();
-        let mut passes = |ms: u64, of, bytes| limit.add(Instant(1_000 * ms), Some(Tenant::of(of)), bytes).is_ok();
+        let mut passes = |ms: u64, of, bytes| {
+            limit.add(Instant(1_000 * ms), Some(Tenant::of(of)), bytes).is_ok()
+        };
         assert!(passes(0, 1, 4 << 20) && !passes(100, 1, 64 << 10));
-        assert!(passes(100, 1, MEDIUM_BYTES as usize) && passes(100, 2, 4 << 20) && passes(1_000, 1, 4 << 20));
+        assert!(
+            passes(100, 1, MEDIUM_BYTES as usize)
+                && passes(100, 2, 4 << 20)
+                && passes(1_000, 1, 4 << 20)
+        );
     }
 }

@@ -61,7 +61,8 @@ impl WriteKind {
             Some(Self::Accepted)
         } else if matches!(
             request,
-            StoreHint { .. } | Vote { request: VoteRequest::Prepare { .. } | VoteRequest::Accept { .. }, .. }
+            StoreHint { .. }
+                | Vote { request: VoteRequest::Prepare { .. } | VoteRequest::Accept { .. }, .. }
         ) {
             Some(Self::Immediate)
         } else {
@@ -81,7 +82,10 @@ impl<T> WriteQueue<T> {
         let Some(kind) = WriteKind::of(&incoming.request) else { return Some(Passage::Free) };
         // It has waited for its row since. In the queue, it would be behind later writes of its key.
         // But it has taken no room meanwhile, so the whole queue may have been released with it.
-        if incoming.is_released && spares_reserve(store) && store.unsynced_bytes() < 2 * self.window.bytes() {
+        if incoming.is_released
+            && spares_reserve(store)
+            && store.unsynced_bytes() < 2 * self.window.bytes()
+        {
             return Some(Passage::Released);
         }
         let fills_wal = kind != WriteKind::Immediate && self.window.is_full(store);
@@ -111,18 +115,26 @@ impl<T> WriteQueue<T> {
         // Waiting writes take all room that a flush makes, so those that cannot wait get their share of it in advance.
         // Their debt shrinks by weight as the waiting ones are served.
         let (next, _) = self.waiting.peek().filter(|_| kind == WriteKind::Immediate)?;
-        let debt_max = store.reserve_bytes() as u64 / 2 * u64::from(tenant.weight) / u64::from(next.weight.max(1));
+        let debt_max = store.reserve_bytes() as u64 / 2 * u64::from(tenant.weight)
+            / u64::from(next.weight.max(1));
         let is_due = self.waiting.debt(tenant).saturating_add(bytes as u64) <= debt_max;
         (is_due && spares_reserve(store)).then_some(Passage::Advance)
     }
 
     /// Lets a write wait, if it can. Refuses writes of the tenant with the most while the queue is too large.
-    pub(crate) fn push(&mut self, now: Instant, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
+    pub(crate) fn push(
+        &mut self,
+        now: Instant,
+        incoming: IncomingRequest<T>,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) {
         let until = match WriteKind::of(&incoming.request) {
             // The client should hear that nothing was written.
             Some(WriteKind::New) => now + incoming.deadline.since(now) / 2,
             Some(WriteKind::Accepted) => incoming.deadline,
-            Some(WriteKind::Immediate) | None => return out.push(refuse(incoming.from, OVERLOADED)),
+            Some(WriteKind::Immediate) | None => {
+                return out.push(refuse(incoming.from, OVERLOADED));
+            }
         };
         if self.waiting.is_empty() {
             self.expiry_at = now + EXPIRY_PERIOD;
@@ -179,12 +191,22 @@ impl<T> WriteQueue<T> {
 
 impl<T: Clone> Replica<T> {
     /// Serves the writes of a tenant while they are next, the store has room, and the quantum lasts.
-    pub(crate) fn release_writes(&mut self, now: Now, tenant: Tenant, out: &mut Vec<ReplicaEffect<T>>) {
+    pub(crate) fn release_writes(
+        &mut self,
+        now: Now,
+        tenant: Tenant,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) {
         while self.quantum.has_time()
             && self.writes.ready(&self.store) == Some(tenant)
             && let Some((_, (_, incoming))) = self.writes.waiting.pop()
         {
-            self.serve_passed(now, IncomingRequest { is_released: true, ..incoming }, Passage::Released, out);
+            self.serve_passed(
+                now,
+                IncomingRequest { is_released: true, ..incoming },
+                Passage::Released,
+                out,
+            );
         }
         self.wake_writes(now, out);
     }
@@ -195,7 +217,9 @@ impl<T: Clone> Replica<T> {
         if !writes.waiting.is_empty() && writes.expiry_at <= now.instant {
             writes.expiry_at = now.instant + EXPIRY_PERIOD;
             let expired = writes.waiting.extract_if(|_, (until, _)| *until <= now.instant);
-            out.extend(expired.into_iter().map(|(_, (_, incoming))| refuse(incoming.from, OVERLOADED)));
+            out.extend(
+                expired.into_iter().map(|(_, (_, incoming))| refuse(incoming.from, OVERLOADED)),
+            );
         }
         let taken = writes.reserve.total() + writes.immediate.total();
         let is_repaid = writes.waiting.is_empty() || writes.released >= taken;

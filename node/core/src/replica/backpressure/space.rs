@@ -45,7 +45,12 @@ pub(crate) struct LastSpace {
 impl LastSpace {
     /// Checks that the disk has free space for a delta that no replica has validated yet. A removal must remove
     /// something as soon as space is scarce, because one of an absent key would add a row.
-    pub(crate) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
+    pub(crate) fn admit(
+        &mut self,
+        write: RowWrite<'_>,
+        current: &Object,
+        delta: &Object,
+    ) -> Result<(), Refusal> {
         let RowWrite { tenant, key, free_space, is_lww } = write;
         check_space(free_space, delta)?;
         if free_space < DiskSpace::Scarce {
@@ -76,7 +81,9 @@ impl LastSpace {
         after: usize,
     ) -> Result<(), Refusal> {
         // The names are in the row and in the feed.
-        let bytes = before.map_or(ROW_BYTES + 2 * key.as_bytes().len() + after, |before| after.saturating_sub(before));
+        let bytes = before.map_or(ROW_BYTES + 2 * key.as_bytes().len() + after, |before| {
+            after.saturating_sub(before)
+        });
         if bytes > 0 && self.is_stopped(tenant) {
             return Err(Refusal::Full);
         }
@@ -118,7 +125,8 @@ impl LastSpace {
         // The row's entry in the table of expiries can move to another page.
         let moved = if merged.expiring().is_empty() { 0 } else { 2 * key.as_bytes().len() };
         // Its entry for tombstone GC is paid first from what the removal frees.
-        let noted = if merged.purge_day() == current.purge_day() { 0 } else { key.as_bytes().len() };
+        let noted =
+            if merged.purge_day() == current.purge_day() { 0 } else { key.as_bytes().len() };
         self.grow(tenant, moved + (after + noted).saturating_sub(before))
     }
 
@@ -135,7 +143,11 @@ impl LastSpace {
 
 /// Checks that the disk has free space for a delta of this kind. A nearly full disk takes only small removals.
 pub(crate) fn check_space(free_space: DiskSpace, delta: &Object) -> Result<(), Refusal> {
-    if free_space < DiskSpace::Low || delta.is_small_removal() { Ok(()) } else { Err(Refusal::Full) }
+    if free_space < DiskSpace::Low || delta.is_small_removal() {
+        Ok(())
+    } else {
+        Err(Refusal::Full)
+    }
 }
 
 /// Bytes of disk that a delta takes in addition to its content. Guess: a row with its key and its entry in the feed.
@@ -170,7 +182,12 @@ mod tests {
 
     fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
         let total = Some(Totals { p: 1, n: 0 });
-        bind(operation, &Mint { dot: Dot { actor: Actor(n), n: 1 }, prev: 0, hlc: Hlc(n), total }, seen).unwrap()
+        bind(
+            operation,
+            &Mint { dot: Dot { actor: Actor(n), n: 1 }, prev: 0, hlc: Hlc(n), total },
+            seen,
+        )
+        .unwrap()
     }
 
     #[test]
@@ -184,11 +201,18 @@ mod tests {
                 let live = delta(1, &write, &nothing);
                 let delete = delta(2, &Operation::Delete, &live);
                 assert_eq!(admit(free_space, &live, &delete), Ok(()));
-                assert_eq!(admit(free_space, &merge(&live, &delete), &delete), Ok(()), "a repetition");
+                assert_eq!(
+                    admit(free_space, &merge(&live, &delete), &delete),
+                    Ok(()),
+                    "a repetition"
+                );
                 assert_eq!(admit(free_space, &nothing, &delete), Err(Refusal::Full));
             }
         }
-        assert_eq!(admit(DiskSpace::Enough, &nothing, &delta(1, &Operation::Delete, &nothing)), Ok(()));
+        assert_eq!(
+            admit(DiskSpace::Enough, &nothing, &delta(1, &Operation::Delete, &nothing)),
+            Ok(())
+        );
     }
 
     #[test]
@@ -196,24 +220,29 @@ mod tests {
         let live = delta(1, &Operation::Enable, &Object::default());
         let delete = delta(2, &Operation::Delete, &live);
         let mut space = LastSpace::default();
-        assert!(
-            (0..1_000).any(|_| {
-                space.admit(write_to(&key(), DiskSpace::Low, 1), &merge(&live, &delete), &delete).is_err()
-            })
-        );
+        assert!((0..1_000).any(|_| {
+            space
+                .admit(write_to(&key(), DiskSpace::Low, 1), &merge(&live, &delete), &delete)
+                .is_err()
+        }));
     }
 
     #[test]
     fn removals_that_move_the_expiry_of_a_row_are_limited() {
         let put = |n, field: &str| {
             let value = Value { expires_at: Some(WallTime(n)), ..Value::json("1".repeat(100)) };
-            let update = Operation::MapUpdate { field: field.into(), operation: Box::new(Operation::Put { value }) };
+            let update = Operation::MapUpdate {
+                field: field.into(),
+                operation: Box::new(Operation::Put { value }),
+            };
             delta(n, &update, &Object::default())
         };
         let map = merge(&put(1, "a"), &put(2, "b"));
         let mut space = LastSpace::default();
         let mut is_taken = |removal: &Operation| {
-            space.admit(write_to(&key(), DiskSpace::Scarce, 1), &map, &delta(3, removal, &map)).is_ok()
+            space
+                .admit(write_to(&key(), DiskSpace::Scarce, 1), &map, &delta(3, removal, &map))
+                .is_ok()
         };
         assert!((0..100_000).any(|_| !is_taken(&Operation::MapRemove { field: "a".into() })));
         assert!(is_taken(&Operation::Delete));
@@ -221,22 +250,39 @@ mod tests {
 
     #[test]
     fn removals_that_free_less_than_their_entry_for_tombstone_gc_are_limited() {
-        let key = RowKey::new(key().partition(), &Place { key: "k".repeat(500).into(), ..key().place() });
-        let live = delta(1, &Operation::Put { value: Value::json("1".repeat(100)) }, &Object::default());
+        let key =
+            RowKey::new(key().partition(), &Place { key: "k".repeat(500).into(), ..key().place() });
+        let live =
+            delta(1, &Operation::Put { value: Value::json("1".repeat(100)) }, &Object::default());
         let delete = delta(2, &Operation::Delete, &live);
         let mut space = LastSpace::default();
-        assert!((0..5_000).any(|_| space.admit(write_to(&key, DiskSpace::Scarce, 1), &live, &delete).is_err()));
+        assert!(
+            (0..5_000).any(|_| space
+                .admit(write_to(&key, DiskSpace::Scarce, 1), &live, &delete)
+                .is_err())
+        );
     }
 
     #[test]
     fn removals_that_make_rows_larger_are_limited_for_each_principal() {
         let counter = delta(1, &Operation::CounterAdd { by: 1 }, &Object::default());
-        let value = delta(1, &Operation::Put { value: Value::json("1".repeat(100)) }, &Object::default());
+        let value =
+            delta(1, &Operation::Put { value: Value::json("1".repeat(100)) }, &Object::default());
         let mut space = LastSpace::default();
         let mut deletes = |free_space, tenant, live: &Object| {
-            space.admit(write_to(&key(), free_space, tenant), live, &delta(2, &Operation::Delete, live)).is_ok()
+            space
+                .admit(
+                    write_to(&key(), free_space, tenant),
+                    live,
+                    &delta(2, &Operation::Delete, live),
+                )
+                .is_ok()
         };
-        assert!((0..=GROWN_BYTES_MAX / GROWTH_BYTES_MIN).any(|_| !deletes(DiskSpace::Scarce, 1, &counter)));
+        assert!((0..=GROWN_BYTES_MAX / GROWTH_BYTES_MIN).any(|_| !deletes(
+            DiskSpace::Scarce,
+            1,
+            &counter
+        )));
         assert!(deletes(DiskSpace::None, 1, &value), "this delete frees space");
         assert!(deletes(DiskSpace::None, 2, &counter));
         space.follow(DiskSpace::Enough);

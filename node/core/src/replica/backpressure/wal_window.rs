@@ -26,7 +26,13 @@ pub(crate) struct WalWindow {
 
 impl Default for WalWindow {
     fn default() -> Self {
-        Self { bytes: QUEUE_BYTES_MAX / 8, latency: Duration::ZERO, timed: None, slow_bits: 0, slow_until: Instant(0) }
+        Self {
+            bytes: QUEUE_BYTES_MAX / 8,
+            latency: Duration::ZERO,
+            timed: None,
+            slow_bits: 0,
+            slow_until: Instant(0),
+        }
     }
 }
 
@@ -51,7 +57,9 @@ impl WalWindow {
     /// Notes a sync of `bytes`.
     pub(crate) fn synced(&mut self, now: Instant, through: Lsn, bytes: usize) {
         self.timed = self.timed.map(|(lsn, since, sum)| (lsn, since, sum + bytes));
-        let Some((_, since, bytes)) = self.timed.take_if(|(lsn, ..)| *lsn <= through) else { return };
+        let Some((_, since, bytes)) = self.timed.take_if(|(lsn, ..)| *lsn <= through) else {
+            return;
+        };
         let delay = now.since(since);
         self.slow_bits = (self.slow_bits << 1) | u8::from(delay > SLOW_AFTER);
         if delay > SLOW_AFTER && self.slow_bits.count_ones() >= 4 {
@@ -67,8 +75,8 @@ impl WalWindow {
 
         // A small sync tells nothing about the rate, and a quick one only that it is at least so high.
         let target = DELAY_MIN.max(self.latency * 4);
-        let fitting =
-            (bytes as u128 * target.as_micros() / delay.as_micros().max(1)).min(QUEUE_BYTES_MAX as u128) as usize;
+        let fitting = (bytes as u128 * target.as_micros() / delay.as_micros().max(1))
+            .min(QUEUE_BYTES_MAX as u128) as usize;
         if bytes >= WINDOW_BYTES_MIN && (fitting > self.bytes || delay > target) {
             self.bytes = fitting.max(WINDOW_BYTES_MIN);
         }
@@ -106,7 +114,8 @@ mod tests {
     fn the_window_follows_the_rate_and_the_latency_of_the_disk() {
         let mut window = WalWindow::default();
         let mut now = Instant(0);
-        for (latency_us, bytes_per_us, wanted_ms) in [(1_000, 500, 24..26), (1_000, 8, 24..26), (60_000, 100, 120..300)]
+        for (latency_us, bytes_per_us, wanted_ms) in
+            [(1_000, 500, 24..26), (1_000, 8, 24..26), (60_000, 100, 120..300)]
         {
             let mut delay_us = 0;
             for lsn in (0..200).map(Lsn) {

@@ -11,9 +11,17 @@ fn a_session_falls_back_for_the_gaps_of_others_but_not_for_its_own() {
         let delta = Object::of_context(gaps(1, own_count).collect()).encode();
         bench.request(
             OTHER,
-            ReplicaRequest::Validate { place: place(1), delta, visitor, must_win: false, has_read: false },
+            ReplicaRequest::Validate {
+                place: place(1),
+                delta,
+                visitor,
+                must_win: false,
+                has_read: false,
+            },
         );
-        bench.complete(&Object::of_context((0..others_count).flat_map(|other| gaps(10 + other, 64)).collect()));
+        bench.complete(&Object::of_context(
+            (0..others_count).flat_map(|other| gaps(10 + other, 64)).collect(),
+        ));
         bench.responses(OTHER)[0].clone()
     };
     let refused = |error| PeerResponse::Refused(Refusal::Request(error));

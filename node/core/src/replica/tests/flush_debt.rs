@@ -13,7 +13,10 @@ impl Bench {
     }
 
     fn refusals_count(&self, tenant: u64) -> usize {
-        self.responses(tenant).iter().filter(|response| matches!(response, PeerResponse::Refused(_))).count()
+        self.responses(tenant)
+            .iter()
+            .filter(|response| matches!(response, PeerResponse::Refused(_)))
+            .count()
     }
 }
 
@@ -39,7 +42,10 @@ fn the_deltas_of_one_key_cannot_fill_a_memtable() {
     let mut bench = Bench::new();
     let mut is_taken = |tenant, key, n| {
         let delta = field(n, 1 << 20).encode();
-        bench.request(tenant, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Handoff });
+        bench.request(
+            tenant,
+            ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Handoff },
+        );
         bench.sync();
         bench.refusals_count(tenant) == 0
     };
@@ -55,7 +61,9 @@ fn an_object_counts_once_however_often_it_is_written() {
     for _ in 0..1_000 {
         bench.touch(HOG, 1, &large);
     }
-    assert!(bench.replica.store.flush_debt() <= large.weight() as u64 && bench.refusals_count(HOG) == 0);
+    assert!(
+        bench.replica.store.flush_debt() <= large.weight() as u64 && bench.refusals_count(HOG) == 0
+    );
 }
 
 #[test]
@@ -66,15 +74,29 @@ fn a_replica_that_reads_no_rows_flushes_heavy_objects_early_and_without_rest() {
     let weight = 1 << 20;
     let delta = field(1, 1).encode();
     for key in 1..=4 * (StoreBudget::default().bytes / weight) as u32 {
-        bench.request(HOG, ReplicaRequest::Apply { place: place(key), delta: delta.clone(), cause: ApplyCause::Write });
+        bench.request(
+            HOG,
+            ReplicaRequest::Apply {
+                place: place(key),
+                delta: delta.clone(),
+                cause: ApplyCause::Write,
+            },
+        );
         for effect in bench.replica.store_effects().collect::<Vec<_>>() {
             let done = match effect {
                 StoreEffect::Reads(ReadEffect::Weigh { rows_count, .. }) => {
                     StoreDone::Weighed { weight: rows_count * weight }
                 }
-                StoreEffect::Wal(WalEffect::Append(record)) => StoreDone::Synced { through: record.lsn, wal_end: 0 },
-                StoreEffect::Rows(RowsEffect::Flush(flush)) => return assert!(flush.is_urgent && key > 64),
-                StoreEffect::Reads(_) | StoreEffect::Wal(_) | StoreEffect::Rows(_) | StoreEffect::Reopen => continue,
+                StoreEffect::Wal(WalEffect::Append(record)) => {
+                    StoreDone::Synced { through: record.lsn, wal_end: 0 }
+                }
+                StoreEffect::Rows(RowsEffect::Flush(flush)) => {
+                    return assert!(flush.is_urgent && key > 64);
+                }
+                StoreEffect::Reads(_)
+                | StoreEffect::Wal(_)
+                | StoreEffect::Rows(_)
+                | StoreEffect::Reopen => continue,
             };
             bench.replica.stored(bench.now, done, &mut bench.out);
         }

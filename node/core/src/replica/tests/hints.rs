@@ -24,10 +24,17 @@ fn a_hint_that_is_handed_on_is_stored_and_reported_unless_its_actor_has_ended() 
         let dot = Dot { actor: Actor::incarnation(1).until(last_day), n: 1 };
         let delta = Object::of_context([dot].into_iter().collect()).encode();
         let request = ReplicaRequest::StoreHint { target: NodeId(2), place: place(0), delta };
-        let incoming = IncomingRequest::new(OTHER, bench.now.instant + PAST, hint_partition(PARTITION), None, request);
+        let incoming = IncomingRequest::new(
+            OTHER,
+            bench.now.instant + PAST,
+            hint_partition(PARTITION),
+            None,
+            request,
+        );
         bench.replica.handle_request(bench.now, incoming, &mut bench.out);
 
-        let is_stored = bench.out.iter().any(|effect| matches!(effect, ReplicaEffect::HintStored(_)));
+        let is_stored =
+            bench.out.iter().any(|effect| matches!(effect, ReplicaEffect::HintStored(_)));
         let is_refused = matches!(bench.responses(OTHER)[..], [PeerResponse::Refused(_)]);
         assert_eq!((is_stored, is_refused), (!has_ended, has_ended));
     }
@@ -41,10 +48,15 @@ fn check_share(operation: &Operation) {
     let mut is_refused = |from, key| {
         bench.out.clear();
         bench.now.instant = bench.now.instant + PAST;
-        let request = ReplicaRequest::StoreHint { target: NodeId(2), place: place(key), delta: delta.clone() };
+        let request = ReplicaRequest::StoreHint {
+            target: NodeId(2),
+            place: place(key),
+            delta: delta.clone(),
+        };
         let deadline = bench.now.instant + Duration::from_secs(60);
         let tenant = Some(Tenant::of(from));
-        let incoming = IncomingRequest::new(from, deadline, hint_partition(PARTITION), tenant, request);
+        let incoming =
+            IncomingRequest::new(from, deadline, hint_partition(PARTITION), tenant, request);
         bench.replica.handle_request(bench.now, incoming, &mut bench.out);
         bench.responses(from) == [&PeerResponse::Refused(Refusal::Full)]
     };

@@ -8,7 +8,9 @@ use super::*;
 fn a_loss_replaces_the_actor_of_its_partition_and_a_failure_those_of_all() {
     let mut bench = Bench::new();
     let partitions = [PARTITION, Partition { index: 1, ..PARTITION }];
-    let actors = |bench: &Bench| partitions.map(|partition| bench.replica.minter.next(partition, Day(5)).actor);
+    let actors = |bench: &Bench| {
+        partitions.map(|partition| bench.replica.minter.next(partition, Day(5)).actor)
+    };
 
     let first = actors(&bench);
     bench.replica.note_loss(PARTITION);

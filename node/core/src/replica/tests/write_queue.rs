@@ -6,7 +6,8 @@ use shoal_storage::{PRESSURE_CEILING, PRESSURE_FULL};
 use super::*;
 
 const SMALL: StoreBudget = StoreBudget { bytes: 8 << 20, wal_bytes: 1 << 30 };
-const OVERLOADED: PeerResponse = PeerResponse::Refused(Refusal::Request(RequestError::overloaded(Resource::Writes)));
+const OVERLOADED: PeerResponse =
+    PeerResponse::Refused(Refusal::Request(RequestError::overloaded(Resource::Writes)));
 
 impl Bench {
     /// Syncs the WAL. No flush begins and no ack leaves, because the store has no lease.
@@ -19,7 +20,12 @@ impl Bench {
     }
 
     /// Sends a write of a new key, and returns whether it has reached the WAL.
-    fn is_written(&mut self, tenant: u64, request: fn(Place, usize) -> ReplicaRequest, bytes: usize) -> bool {
+    fn is_written(
+        &mut self,
+        tenant: u64,
+        request: fn(Place, usize) -> ReplicaRequest,
+        bytes: usize,
+    ) -> bool {
         let before = self.replica.store.last_appended();
         self.dots_count += 1;
         self.request(tenant, request(place(self.dots_count as u32), bytes));
@@ -30,7 +36,13 @@ impl Bench {
 }
 
 fn new(place: Place, bytes: usize) -> ReplicaRequest {
-    ReplicaRequest::Validate { place, delta: field(1, bytes).encode(), visitor: None, must_win: false, has_read: false }
+    ReplicaRequest::Validate {
+        place,
+        delta: field(1, bytes).encode(),
+        visitor: None,
+        must_win: false,
+        has_read: false,
+    }
 }
 
 fn accepted(place: Place, bytes: usize) -> ReplicaRequest {
@@ -39,14 +51,18 @@ fn accepted(place: Place, bytes: usize) -> ReplicaRequest {
 
 fn conditional(place: Place, bytes: usize) -> ReplicaRequest {
     let value = Some(Value::json("1".repeat(bytes)));
-    let object = Versioned { ballot: Ballot(Epoch(1).start().0 + 1), value, ..Versioned::default() }.object().encode();
+    let object =
+        Versioned { ballot: Ballot(Epoch(1).start().0 + 1), value, ..Versioned::default() }
+            .object()
+            .encode();
     ReplicaRequest::Vote { place, request: VoteRequest::Accept { object } }
 }
 
 #[test]
 fn busy_writers_share_the_window_of_the_wal_and_a_small_write_passes_them() {
     let mut bench = Bench::new();
-    let written = [HOG, OTHER].map(|tenant| (0..15).filter(|_| bench.is_written(tenant, new, 1_000_000)).count());
+    let written = [HOG, OTHER]
+        .map(|tenant| (0..15).filter(|_| bench.is_written(tenant, new, 1_000_000)).count());
     assert_eq!(written, [7, 2]);
     assert!(bench.is_written(3, new, 1) && !bench.is_written(HOG, new, 1));
 
@@ -115,7 +131,8 @@ fn votes_get_room_by_weight_while_other_writes_wait_for_a_flush() {
             bench.sync();
         }
         bench.weight = weight;
-        let votes_count = (0..100).take_while(|_| bench.is_written(OTHER, conditional, 60_000)).count();
+        let votes_count =
+            (0..100).take_while(|_| bench.is_written(OTHER, conditional, 60_000)).count();
         let percent = 100 * votes_count * 60_000 / bench.replica.store.reserve_bytes();
         assert!(percents.contains(&percent), "{percent} % of the reserve for weight {weight}");
         assert!(bench.is_written(3, new, 1) && bench.is_written(3, conditional, 1));
@@ -139,7 +156,13 @@ fn a_released_write_that_waits_for_its_row_keeps_its_turn() {
     let before = bench.replica.store.last_appended();
     bench.complete(&Object::default());
     assert!(waiting_count > 0 && bench.replica.store.last_appended() > before);
-    assert!(bench.replica.writes.take_all().all(|write| matches!(write.request, ReplicaRequest::Apply { .. })));
+    assert!(
+        bench
+            .replica
+            .writes
+            .take_all()
+            .all(|write| matches!(write.request, ReplicaRequest::Apply { .. }))
+    );
 }
 
 #[test]
@@ -148,7 +171,8 @@ fn released_writes_whose_rows_were_evicted_leave_room_for_a_small_one() {
     let tenant = Tenant::of(HOG);
     let deadline = bench.now.instant + Duration::from_secs(60);
     for key in 100..200 {
-        let evicted = IncomingRequest::new(HOG, deadline, PARTITION, Some(tenant), new(place(key), 200_000));
+        let evicted =
+            IncomingRequest::new(HOG, deadline, PARTITION, Some(tenant), new(place(key), 200_000));
         bench.replica.writes.push(bench.now.instant, evicted, &mut bench.out);
     }
     bench.sync();

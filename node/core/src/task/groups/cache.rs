@@ -42,7 +42,8 @@ pub(crate) struct Validity {
 impl Validity {
     pub(crate) fn left(self, cluster: ClusterView<'_>) -> Duration {
         let ticked = cluster.now.instant.since(self.began.instant);
-        let dated = Duration::from_millis(cluster.own_time().wall.0.saturating_sub(self.began.wall.0));
+        let dated =
+            Duration::from_millis(cluster.own_time().wall.0.saturating_sub(self.began.wall.0));
         let ages = [(ticked, Rule::GroupsAgeByMonotonicClock), (dated, Rule::GroupsAgeByWallClock)];
         let age = ages.into_iter().filter(|(_, rule)| !rule.is_broken()).map(|(age, _)| age).max();
         self.lifetime.saturating_sub(age.unwrap_or_default())
@@ -66,7 +67,8 @@ impl GroupCache {
         }
         self.remove(id);
         while let Some((_, &oldest)) = self.order.first_key_value()
-            && (self.bytes + row.bytes() > BYTES_MAX || self.rows[&oldest].began.instant + KEPT_FOR < row.began.instant)
+            && (self.bytes + row.bytes() > BYTES_MAX
+                || self.rows[&oldest].began.instant + KEPT_FOR < row.began.instant)
         {
             self.remove(oldest);
         }
@@ -84,7 +86,11 @@ impl GroupCache {
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
         ensure_count("cached groups", self.order.len(), self.rows.len())?;
-        ensure_count("bytes of cached groups", self.bytes, self.rows.values().map(CachedGroup::bytes).sum())
+        ensure_count(
+            "bytes of cached groups",
+            self.bytes,
+            self.rows.values().map(CachedGroup::bytes).sum(),
+        )
     }
 }
 
@@ -108,7 +114,10 @@ mod tests {
         for number in 0..=count {
             cache.insert(id(number), CachedGroup { group: None, number, began: Now::default() });
         }
-        assert_eq!([0, 1, count].map(|number| cache.get(id(number)).is_some()), [false, true, true]);
+        assert_eq!(
+            [0, 1, count].map(|number| cache.get(id(number)).is_some()),
+            [false, true, true]
+        );
         assert_eq!(cache.check_invariants(), Ok(()));
     }
 }

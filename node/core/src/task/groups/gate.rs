@@ -100,7 +100,10 @@ impl GroupNeed {
 
     /// Returns the action that needs no further check.
     fn unrestricted(&self) -> Action<'_> {
-        Action { right: if self.right == Right::Read { Right::Read } else { Right::Write }, ..self.action() }
+        Action {
+            right: if self.right == Right::Read { Right::Read } else { Right::Write },
+            ..self.action()
+        }
     }
 
     fn standing<'a>(&self, row: &'a CachedGroup) -> Option<GroupStanding<'a>> {
@@ -112,7 +115,10 @@ impl GroupNeed {
     /// Returns when the row allows the action, if it does at all.
     fn validity(&self, row: &CachedGroup) -> Option<Validity> {
         let is_allowed = self.rights.allows_with(self.action(), self.standing(row)?);
-        is_allowed.then_some(Validity { began: row.began, lifetime: self.rights.policy().map(Policy::revoke_within)? })
+        is_allowed.then_some(Validity {
+            began: row.began,
+            lifetime: self.rights.policy().map(Policy::revoke_within)?,
+        })
     }
 }
 
@@ -148,7 +154,9 @@ impl GroupGate {
 
         let rights = need.rights.with_groups([(need.kind.as_str(), need.group, standing)]);
         need.permission = Some(rights.permission(request, need.unrestricted()));
-        !need.needs_later_read && row.is_none_or(|row| row.number < number) && !Rule::DenialsNeedLaterReads.is_broken()
+        !need.needs_later_read
+            && row.is_none_or(|row| row.number < number)
+            && !Rule::DenialsNeedLaterReads.is_broken()
     }
 
     /// Notes that a request has become a watch.
@@ -171,8 +179,11 @@ impl GroupGate {
         let id = need.group;
         let tenant = account.tenant();
         let deadline = *deadline;
-        let has_earlier = |queue: &GroupQueue| queue.waiting.range((tenant, 0)..(tenant, number)).next().is_some();
-        let is_behind = self.queues.get(&id).is_some_and(has_earlier) && !Rule::GatedRequestsKeepOrder.is_broken();
+        let has_earlier = |queue: &GroupQueue| {
+            queue.waiting.range((tenant, 0)..(tenant, number)).next().is_some()
+        };
+        let is_behind = self.queues.get(&id).is_some_and(has_earlier)
+            && !Rule::GatedRequestsKeepOrder.is_broken();
         let verdict = self.verdict(cluster, number).filter(|_| !is_behind);
         match &verdict {
             Some(Ok(validity)) if validity.left(cluster) <= validity.lifetime / 2 => {}
@@ -185,7 +196,8 @@ impl GroupGate {
             GroupQueue::default()
         });
         // A reader of a published group pays only if no member does.
-        let has_role = |group: &Group| need.rights.user().is_some_and(|user| group.role_of(user.id).is_some());
+        let has_role =
+            |group: &Group| need.rights.user().is_some_and(|user| group.role_of(user.id).is_some());
         if let Some(row) = self.cache.get(id).filter(|row| need.validity(row).is_some())
             && (queue.member.is_none() || row.group.as_ref().is_some_and(has_role))
         {
@@ -200,7 +212,12 @@ impl GroupGate {
     }
 
     /// Plans the next check of a watch that was just allowed.
-    pub(super) fn check_later(&mut self, cluster: ClusterView<'_>, number: u64, validity: Validity) {
+    pub(super) fn check_later(
+        &mut self,
+        cluster: ClusterView<'_>,
+        number: u64,
+        validity: Validity,
+    ) {
         let left = validity.left(cluster);
         let lifetime = validity.lifetime;
         let after = left.saturating_sub(lifetime / 2).max(lifetime / CHECKS_COUNT);
@@ -208,14 +225,28 @@ impl GroupGate {
     }
 
     pub(crate) fn pop_timer(&mut self, now: Instant) -> Option<GateTimer> {
-        self.next_deadline().filter(|at| *at <= now).and_then(|_| self.timers.pop_first()).map(|(_, timer)| timer)
+        self.next_deadline()
+            .filter(|at| *at <= now)
+            .and_then(|_| self.timers.pop_first())
+            .map(|(_, timer)| timer)
     }
 
     /// Notes the start of a read, and chooses its payer. Returns `None` if no caller needs the row any more.
-    pub(crate) fn begin_read(&mut self, cluster: ClusterView<'_>, id: GroupId, number: u64) -> Option<ReadPayer> {
+    pub(crate) fn begin_read(
+        &mut self,
+        cluster: ClusterView<'_>,
+        id: GroupId,
+        number: u64,
+    ) -> Option<ReadPayer> {
         let mut queue = self.queues.remove(&id)?;
-        let first = queue.waiting.keys().min_by_key(|(tenant, number)| (queue.failed == Some(*tenant), *number));
-        let member = queue.member.take().filter(|member| first.is_none() || queue.failed != Some(member.tenant()));
+        let first = queue
+            .waiting
+            .keys()
+            .min_by_key(|(tenant, number)| (queue.failed == Some(*tenant), *number));
+        let member = queue
+            .member
+            .take()
+            .filter(|member| first.is_none() || queue.failed != Some(member.tenant()));
         let is_member = member.is_some();
         let account = member.or_else(|| Some(self.requests.get(&first?.1)?.account.clone()))?;
 
@@ -233,18 +264,30 @@ impl GroupGate {
     ) -> Vec<(u64, GateVerdict)> {
         let Some(mut queue) = self.queues.remove(&id) else { return Vec::new() };
         let Some(read) = queue.read.take() else { return Vec::new() };
-        let began = if Rule::GroupsAgeFromStartOfRead.is_broken() { cluster.own_time() } else { read.began };
-        let result = if Rule::FailedReadsDenyNothing.is_broken() { result.or(Ok(None)) } else { result };
-        let error = result.map(|group| self.cache.insert(id, CachedGroup { group, number: read.number, began })).err();
+        let began = if Rule::GroupsAgeFromStartOfRead.is_broken() {
+            cluster.own_time()
+        } else {
+            read.began
+        };
+        let result =
+            if Rule::FailedReadsDenyNothing.is_broken() { result.or(Ok(None)) } else { result };
+        let error = result
+            .map(|group| self.cache.insert(id, CachedGroup { group, number: read.number, began }))
+            .err();
 
         let mut decided = Vec::new();
         let mut blocked = None;
         queue.waiting.retain(|&(tenant, number), _| {
             // The payer's own limits fail no other tenant.
             let fails = |error: &RequestError| {
-                if error.retry_after_ms().is_some() { tenant == read.payer } else { number < read.number }
+                if error.retry_after_ms().is_some() {
+                    tenant == read.payer
+                } else {
+                    number < read.number
+                }
             };
-            let verdict = self.verdict(cluster, number).or_else(|| error.clone().filter(fails).map(Err));
+            let verdict =
+                self.verdict(cluster, number).or_else(|| error.clone().filter(fails).map(Err));
             match verdict.filter(|_| blocked != Some(tenant)) {
                 Some(verdict) => decided.push((number, verdict)),
                 None => blocked = Some(tenant),
@@ -272,11 +315,14 @@ impl GroupGate {
     /// Returns what the cached row says about a request, if that counts.
     fn verdict(&self, cluster: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
         let need = &self.requests.get(&number)?.need;
-        let row = self.cache.get(need.group).filter(|row| !need.needs_later_read || number < row.number)?;
+        let row = self
+            .cache
+            .get(need.group)
+            .filter(|row| !need.needs_later_read || number < row.number)?;
         match need.validity(row) {
-            Some(validity) => {
-                (!validity.left(cluster).is_zero() || Rule::CachedGroupsExpire.is_broken()).then_some(Ok(validity))
-            }
+            Some(validity) => (!validity.left(cluster).is_zero()
+                || Rule::CachedGroupsExpire.is_broken())
+            .then_some(Ok(validity)),
             None if number < row.number || Rule::DenialsNeedLaterReads.is_broken() => {
                 Some(Err(need.rights.refusal(need.unrestricted())))
             }
@@ -289,7 +335,8 @@ impl GroupGate {
         if let Some(request) = self.requests.get(&number)
             && let Some(queue) = self.queues.get_mut(&request.need.group)
         {
-            self.waiting_count -= usize::from(queue.waiting.remove(&(request.account.tenant(), number)).is_some());
+            self.waiting_count -=
+                usize::from(queue.waiting.remove(&(request.account.tenant(), number)).is_some());
         }
     }
 
@@ -302,14 +349,21 @@ impl GroupGate {
     }
 
     fn waiting(&self) -> impl Iterator<Item = &GatedRequest> {
-        self.queues.values().flat_map(|queue| queue.waiting.keys()).filter_map(|(_, number)| self.requests.get(number))
+        self.queues
+            .values()
+            .flat_map(|queue| queue.waiting.keys())
+            .filter_map(|(_, number)| self.requests.get(number))
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         ensure_count("requests that wait for groups", self.waiting_count, self.waiting().count())?;
-        ensure("a wait for a group has a deadline", self.waiting().all(|request| request.timer.is_some()))?;
+        ensure(
+            "a wait for a group has a deadline",
+            self.waiting().all(|request| request.timer.is_some()),
+        )?;
 
-        let planned_count = self.timers.iter().filter(|(_, timer)| matches!(timer, GateTimer::Read(_))).count();
+        let planned_count =
+            self.timers.iter().filter(|(_, timer)| matches!(timer, GateTimer::Read(_))).count();
         let idle_count = self.queues.values().filter(|queue| queue.read.is_none()).count();
         ensure_count("planned reads of groups", planned_count, idle_count)?;
         self.cache.check_invariants()

@@ -60,11 +60,16 @@ impl Gated {
 
     /// Passes the response on. One with rows is checked again.
     pub(crate) fn on_result(&mut self, cx: &mut TaskContext<'_>, result: RequestResult) {
-        if cx.gate.right_of(cx.id.0) == Some(Right::Read) && !Rule::ResponsesAreCheckedAgain.is_broken() {
+        if cx.gate.right_of(cx.id.0) == Some(Right::Read)
+            && !Rule::ResponsesAreCheckedAgain.is_broken()
+        {
             self.stage = GateStage::Leaving(Box::new(result));
             self.check(cx);
-        } else if matches!(result, Err(RequestError::Restricted { .. } | RequestError::Forbidden { .. }))
-            && let GateStage::Tentative(request) = std::mem::replace(&mut self.stage, GateStage::Running)
+        } else if matches!(
+            result,
+            Err(RequestError::Restricted { .. } | RequestError::Forbidden { .. })
+        ) && let GateStage::Tentative(request) =
+            std::mem::replace(&mut self.stage, GateStage::Running)
             && let Some(GatedRequest { need, .. }) = cx.gate.requests.get_mut(&cx.id.0)
         {
             need.needs_later_read = true;
@@ -78,7 +83,11 @@ impl Gated {
 
     /// Checks an idle watch, or ends a wait at the deadline.
     pub(crate) fn woken(&mut self, cx: &mut TaskContext<'_>) {
-        if cx.client.deadline <= cx.cluster.now.instant { self.follow(cx, Err(NO_ROW)) } else { self.check(cx) }
+        if cx.client.deadline <= cx.cluster.now.instant {
+            self.follow(cx, Err(NO_ROW))
+        } else {
+            self.check(cx)
+        }
     }
 
     pub(crate) fn follow(&mut self, cx: &mut TaskContext<'_>, verdict: GateVerdict) {
@@ -152,7 +161,8 @@ impl GroupFetch {
     pub(crate) fn on_result(&self, cx: &mut TaskContext<'_>, result: RequestResult) {
         cx.spend(result_bytes(&result));
         cx.reservation.set(0);
-        let group = value_in(result).map(|value| Group::decode(&value?).filter(|group| !group.is_deleted));
+        let group =
+            value_in(result).map(|value| Group::decode(&value?).filter(|group| !group.is_deleted));
         for (number, verdict) in cx.gate.end_read(cx.cluster, self.group, group) {
             cx.steps.push_back(TaskStep::Decide(OpId(number), verdict));
         }

@@ -12,8 +12,8 @@ use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Stamp, Unmet};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::group::{
-    AccessRow, Group, GroupChange, GroupRefusal, GroupRequest, GroupResponse, Membership, Memberships, RowChange,
-    UserGroups,
+    AccessRow, Group, GroupChange, GroupRefusal, GroupRequest, GroupResponse, Membership,
+    Memberships, RowChange, UserGroups,
 };
 use shoal_protocol::object::Value;
 use shoal_protocol::policy::{GroupId, Policy, User, UserId};
@@ -84,24 +84,43 @@ struct ListedGroups {
 }
 
 impl GroupTask {
-    pub(crate) fn new(GroupCall { request, policy }: GroupCall, user: Option<&User>) -> Result<Self, RequestError> {
+    pub(crate) fn new(
+        GroupCall { request, policy }: GroupCall,
+        user: Option<&User>,
+    ) -> Result<Self, RequestError> {
         let by = user.map(|user| user.id);
-        let no_user = || RequestError::BadRequest { reason: "only the users of an issuer have groups".into() };
+        let no_user = || RequestError::BadRequest {
+            reason: "only the users of an issuer have groups".into(),
+        };
         let (key, stage) = match request {
             GroupRequest::Show { group } => (Group::key(group), TaskStage::Showing),
-            GroupRequest::Mine => by.map(|by| (UserGroups::key(by), TaskStage::Listing(by))).ok_or_else(no_user)?,
+            GroupRequest::Mine => {
+                by.map(|by| (UserGroups::key(by), TaskStage::Listing(by))).ok_or_else(no_user)?
+            }
             GroupRequest::Create { kind, nonce } => {
-                let id = by.map_or_else(|| nonce.service_group_id(&kind), |by| nonce.group_id(&kind, by));
+                let id = by
+                    .map_or_else(|| nonce.service_group_id(&kind), |by| nonce.group_id(&kind, by));
                 let count_max = user.map(|user| policy.groups_max(user, &kind));
                 if count_max == Some(0) {
                     return Err(RequestError::Group(GroupRefusal::MayNotCreate));
                 } else if !policy.has_kind(&kind) {
-                    return Err(RequestError::BadRequest { reason: format!("the policy has no `[group.{kind:.32}]`") });
+                    return Err(RequestError::BadRequest {
+                        reason: format!("the policy has no `[group.{kind:.32}]`"),
+                    });
                 }
                 let creation = count_max.map(|count_max| (kind.clone(), count_max));
                 let note = by.map(|by| (by, RowChange::Note { group: id, creation }));
                 let change = RowChange::Create { kind, by };
-                (Group::key(id), TaskStage::Trying(PlannedChange { id, change, idempotency_key: None, note, policy }))
+                (
+                    Group::key(id),
+                    TaskStage::Trying(PlannedChange {
+                        id,
+                        change,
+                        idempotency_key: None,
+                        note,
+                        policy,
+                    }),
+                )
             }
             GroupRequest::Change { group: id, change, idempotency_key } => {
                 change.check()?;
@@ -110,10 +129,14 @@ impl GroupTask {
                 } else {
                     by.filter(|_| matches!(change, GroupChange::Accept(_)))
                 };
-                let note = joining.map(|user| (user, RowChange::Note { group: id, creation: None }));
+                let note =
+                    joining.map(|user| (user, RowChange::Note { group: id, creation: None }));
                 let email = user.filter(|_| note.is_some()).and_then(|user| user.email.clone());
                 let change = RowChange::Change { by, email, change };
-                (Group::key(id), TaskStage::Trying(PlannedChange { id, change, idempotency_key, note, policy }))
+                (
+                    Group::key(id),
+                    TaskStage::Trying(PlannedChange { id, change, idempotency_key, note, policy }),
+                )
             }
         };
         Ok(Self { by, first_key: key, stage, entries_count: 0 })
@@ -123,11 +146,18 @@ impl GroupTask {
         RowRequest { key: std::mem::take(&mut self.first_key), ..RowRequest::default() }.start(cx);
     }
 
-    pub(crate) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
+    pub(crate) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) {
         cx.spend(result_bytes(&result));
         let outcome = match std::mem::replace(&mut self.stage, TaskStage::Ended) {
             TaskStage::Showing => value_in(result).and_then(|value| self.show(cx, value.as_ref())),
-            TaskStage::Trying(plan) => value_in(result).and_then(|value| self.try_change(cx, plan, value.as_ref())),
+            TaskStage::Trying(plan) => {
+                value_in(result).and_then(|value| self.try_change(cx, plan, value.as_ref()))
+            }
             TaskStage::Writing(writes, response) => self.written(cx, writes, response, result),
             TaskStage::Listing(user) => value_in(result).and_then(|value| {
                 let listed = ListedGroups::new(user, value.as_ref());
@@ -151,13 +181,22 @@ impl GroupTask {
         }
     }
 
-    fn show(&mut self, cx: &mut TaskContext<'_>, value: Option<&Value>) -> Result<(), RequestError> {
-        let group = value.and_then(Group::decode).filter(|group| self.by.is_none_or(|by| group.role_of(by).is_some()));
-        let refusal = if self.by.is_some() { GroupRefusal::Denied } else { GroupRefusal::UnknownGroup };
+    fn show(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        value: Option<&Value>,
+    ) -> Result<(), RequestError> {
+        let group = value
+            .and_then(Group::decode)
+            .filter(|group| self.by.is_none_or(|by| group.role_of(by).is_some()));
+        let refusal =
+            if self.by.is_some() { GroupRefusal::Denied } else { GroupRefusal::UnknownGroup };
         let mut group = group.ok_or(RequestError::Group(refusal))?;
 
         let is_admin = group.is_administered_by(self.by);
-        group.invitations.retain(|_, invitation| is_admin && cx.cluster.now.wall < invitation.expires_at);
+        group
+            .invitations
+            .retain(|_, invitation| is_admin && cx.cluster.now.wall < invitation.expires_at);
         group.removed.clear();
         self.entries_count = group.members.len() + 2 * group.invitations.len();
         let role = self.by.and_then(|by| group.role_of(by)).map(String::from);
@@ -178,14 +217,26 @@ impl GroupTask {
         let after = Group::decode(&tried).unwrap_or_default();
         if let RowChange::Change { by, change, .. } = &mut change {
             if let Some(role) = change.role().filter(|role| !policy.has_role(&after.kind, role)) {
-                let reason = format!("the policy has no role `{role:.32}` for members of a `{}`", after.kind);
+                let reason = format!(
+                    "the policy has no role `{role:.32}` for members of a `{}`",
+                    after.kind
+                );
                 return Err(RequestError::BadRequest { reason });
             }
-            by.take_if(|_| Rule::ProposersCheckRoles.is_broken() && note.is_none() && *change != GroupChange::Leave);
+            by.take_if(|_| {
+                Rule::ProposersCheckRoles.is_broken()
+                    && note.is_none()
+                    && *change != GroupChange::Leave
+            });
         }
 
         let joined = if matches!(change, RowChange::Create { by: None, .. }) {
-            Some(Membership { id, kind: after.kind.clone(), role: None, is_public: after.is_public })
+            Some(Membership {
+                id,
+                kind: after.kind.clone(),
+                role: None,
+                is_public: after.is_public,
+            })
         } else {
             self.by.filter(|_| note.is_some()).and_then(|by| after.membership(id, by))
         };
@@ -207,8 +258,15 @@ impl GroupTask {
     }
 
     /// Begins the first of the writes, or responds if there is none.
-    fn write(&mut self, cx: &mut TaskContext<'_>, writes: VecDeque<RowRequest>, response: GroupResponse) {
-        let Some(first) = writes.front() else { return cx.respond(Ok(ClientResponse::Group(Box::new(response)))) };
+    fn write(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        writes: VecDeque<RowRequest>,
+        response: GroupResponse,
+    ) {
+        let Some(first) = writes.front() else {
+            return cx.respond(Ok(ClientResponse::Group(Box::new(response))));
+        };
         first.clone().start(cx);
         self.stage = TaskStage::Writing(writes, response);
     }
@@ -224,7 +282,9 @@ impl GroupTask {
         match result {
             Ok(ClientResponse::Decided(Ok(_))) => {}
             _ if write.is_optional => {}
-            Ok(ClientResponse::Decided(Err(Unmet::Group(refusal)))) => return Err(RequestError::Group(refusal)),
+            Ok(ClientResponse::Decided(Err(Unmet::Group(refusal)))) => {
+                return Err(RequestError::Group(refusal));
+            }
             Ok(_) => return Err(NO_ROW),
             Err(error) => return Err(error),
         }
@@ -262,8 +322,11 @@ impl RowRequest {
     fn start(self, cx: &mut TaskContext<'_>) {
         let Self { index, key, change, idempotency_key, is_optional } = self;
         let now = cx.cluster.now;
-        let deadline =
-            if is_optional { (now.instant + ROW_WITHIN).min(cx.client.deadline) } else { cx.client.deadline };
+        let deadline = if is_optional {
+            (now.instant + ROW_WITHIN).min(cx.client.deadline)
+        } else {
+            cx.client.deadline
+        };
         let read = if now.instant < deadline { row_read(cx.cluster, key) } else { Err(NO_ROW) };
         let mut proposal = match read {
             Ok(read) => read,
@@ -272,24 +335,39 @@ impl RowRequest {
 
         // Only the client knows whether its own idempotency key had an earlier attempt.
         let is_once = change.is_some() && idempotency_key.is_none();
-        let idempotency_key = idempotency_key.unwrap_or(IdempotencyKey { slot: cx.id.0, stamp: Stamp::of(now.wall) });
+        let idempotency_key =
+            idempotency_key.unwrap_or(IdempotencyKey { slot: cx.id.0, stamp: Stamp::of(now.wall) });
         let change = change.map(|change| Change::Group(Box::new(change)));
-        proposal.write = change.map(|change| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
-        let request = if is_once { DataRequest::ProposeOnce(proposal) } else { DataRequest::Propose(proposal) };
+        proposal.write = change
+            .map(|change| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
+        let request = if is_once {
+            DataRequest::ProposeOnce(proposal)
+        } else {
+            DataRequest::Propose(proposal)
+        };
         cx.call(index, Call::of_node(cx.client.account.clone(), deadline).with(request));
     }
 }
 
 impl ListedGroups {
     fn new(user: UserId, row: Option<&Value>) -> Self {
-        let noted = row.and_then(UserGroups::decode).unwrap_or_default().groups.into_iter().collect();
-        Self { user, noted, requested_count: 0, read_count: 0, found: Memberships::default(), denied: BTreeMap::new() }
+        let noted =
+            row.and_then(UserGroups::decode).unwrap_or_default().groups.into_iter().collect();
+        Self {
+            user,
+            noted,
+            requested_count: 0,
+            read_count: 0,
+            found: Memberships::default(),
+            denied: BTreeMap::new(),
+        }
     }
 
     fn record(&mut self, wall: WallTime, index: usize, result: RequestResult) {
         let (id, noted_at) = self.noted[index];
         self.read_count += 1;
-        let is_old = wall.0.saturating_sub(noted_at.0) >= NOTE_KEPT_MS || Rule::RecentNotesStay.is_broken();
+        let is_old =
+            wall.0.saturating_sub(noted_at.0) >= NOTE_KEPT_MS || Rule::RecentNotesStay.is_broken();
         match value_in(result).map(|value| Group::decode(&value?)?.membership(id, self.user)) {
             Ok(Some(membership)) => self.found.groups.push(membership),
             Ok(None) => self.denied.extend(is_old.then_some((id, noted_at))),

@@ -14,13 +14,14 @@ use shoal_protocol::conditional::{Stamp, Version};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::time::Instant;
 use shoal_protocol::transaction::{
-    ActionKind, ActionResult, AttemptId, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult, Transaction,
-    TransactionStep, UnmetAction,
+    ActionKind, ActionResult, AttemptId, AttemptTimeouts, KeyAction, PreparedKey, RecordState,
+    StepResult, Transaction, TransactionStep, UnmetAction,
 };
 
 use super::round::{StepRound, is_lasting, record_in, send_unawaited, state_in, step_call};
 use super::{
-    TransactionEnd, check_keys, check_read_bytes, check_regions, coordinator_number, give_up_at, patience, value_bytes,
+    TransactionEnd, check_keys, check_read_bytes, check_regions, coordinator_number, give_up_at,
+    patience, value_bytes,
 };
 use crate::quorum::ClusterView;
 use crate::rules::Rule;
@@ -69,7 +70,9 @@ impl TwoPhaseCommit {
         transaction: Transaction,
     ) -> Result<Self, RequestError> {
         // Checks and gets hold other writers off, too.
-        for pair in check_keys(cluster, &client.rights, Right::Write, &transaction.actions)?.windows(2) {
+        for pair in
+            check_keys(cluster, &client.rights, Right::Write, &transaction.actions)?.windows(2)
+        {
             check_regions(pair[0], pair[1])?;
         }
         let anchor = transaction.anchor(|id| cluster.keyspaces[&id].spec.class.n).cloned();
@@ -101,10 +104,16 @@ impl TwoPhaseCommit {
         }
 
         // A backup can end its pause early. Snapshots do not disturb it.
-        let ends = self.transaction.actions.iter().filter_map(|action| cx.pauses.end(now, action.place.keyspace));
+        let ends = self
+            .transaction
+            .actions
+            .iter()
+            .filter_map(|action| cx.pauses.end(now, action.place.keyspace));
         match ends.max().filter(|_| !self.transaction.is_read_only()) {
             None => self.begin(cx, None),
-            Some(_) if self.give_up_at <= now + LOOK_EVERY => Some(Err(RequestError::overloaded(Resource::Requests))),
+            Some(_) if self.give_up_at <= now + LOOK_EVERY => {
+                Some(Err(RequestError::overloaded(Resource::Requests)))
+            }
             Some(end) => {
                 cx.sleep_until(end.min(now + LOOK_EVERY));
                 None
@@ -127,9 +136,16 @@ impl TwoPhaseCommit {
 
         let ended = self.round.end()?;
         match (std::mem::replace(&mut self.stage, CommitStage::New), ended) {
-            (CommitStage::Preparing(attempt, unmet), ended) => self.decide(cx, attempt, unmet, ended),
+            (CommitStage::Preparing(attempt, unmet), ended) => {
+                self.decide(cx, attempt, unmet, ended)
+            }
             (CommitStage::Resolving(attempt, results), Ok(())) => {
-                send_unawaited(cx, &self.anchor, self.transaction.idempotency_key, TransactionStep::Finish(attempt));
+                send_unawaited(
+                    cx,
+                    &self.anchor,
+                    self.transaction.idempotency_key,
+                    TransactionStep::Finish(attempt),
+                );
                 self.succeed(cx, results)
             }
             (CommitStage::Reading(results), Ok(())) => Some(Ok(Ok(results))),
@@ -160,14 +176,24 @@ impl TwoPhaseCommit {
         }
     }
 
-    fn begin(&mut self, cx: &mut TaskContext<'_>, awaited: Option<(AttemptId, Instant)>) -> TransactionEnd {
-        let overdue = awaited.filter(|(_, due_at)| *due_at <= cx.cluster.now.instant).map(|(attempt, _)| attempt);
+    fn begin(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        awaited: Option<(AttemptId, Instant)>,
+    ) -> TransactionEnd {
+        let overdue = awaited
+            .filter(|(_, due_at)| *due_at <= cx.cluster.now.instant)
+            .map(|(attempt, _)| attempt);
         let left = cx.client.deadline.since(cx.cluster.now.instant);
         let blocking_ms = self.blocking_timeout.min(left).as_millis() as u64;
         let recovery_ms = left.as_millis() as u64;
         let timeouts = AttemptTimeouts { blocking_ms, recovery_ms };
-        let step =
-            TransactionStep::Begin { digest: self.digest, coordinator: coordinator_number(cx), overdue, timeouts };
+        let step = TransactionStep::Begin {
+            digest: self.digest,
+            coordinator: coordinator_number(cx),
+            overdue,
+            timeouts,
+        };
         self.send_to_anchor(cx, step, CommitStage::Beginning(awaited))
     }
 
@@ -176,7 +202,9 @@ impl TwoPhaseCommit {
         self.may_have_committed = false;
         self.attempt_began = cx.cluster.now.instant;
         self.prepared.clear();
-        for (index, KeyAction { place, kind, fence }) in self.transaction.actions.iter().cloned().enumerate() {
+        for (index, KeyAction { place, kind, fence }) in
+            self.transaction.actions.iter().cloned().enumerate()
+        {
             let anchor = self.anchor.clone();
             let arrived = self.arrived;
             let step = TransactionStep::Prepare { anchor, attempt, arrived, kind, fence };
@@ -194,15 +222,20 @@ impl TwoPhaseCommit {
             let result = &mut results[index];
             result.value = state.expiring_value().filter(|_| state.version() == result.version);
         } else if let CommitStage::Preparing(_, refused) = &mut self.stage {
-            let ClientResponse::Stepped(stepped) = response else { return Err(RequestError::Unsupported) };
+            let ClientResponse::Stepped(stepped) = response else {
+                return Err(RequestError::Unsupported);
+            };
             match &**stepped {
                 StepResult::Prepared { intent, result } => {
                     let fits = check_read_bytes(self.read_bytes() + value_bytes(result));
-                    let result = if fits.is_ok() { result.clone() } else { ActionResult::default() };
+                    let result =
+                        if fits.is_ok() { result.clone() } else { ActionResult::default() };
                     self.prepared.insert(index, (*intent, result));
                     return fits;
                 }
-                StepResult::Unmet(unmet) => refused.push(UnmetAction { index: index as u16, unmet: *unmet }),
+                StepResult::Unmet(unmet) => {
+                    refused.push(UnmetAction { index: index as u16, unmet: *unmet })
+                }
                 StepResult::Record(_) | StepResult::Resolved | StepResult::Blocked { .. } => {
                     return Err(RequestError::Unsupported);
                 }
@@ -234,9 +267,8 @@ impl TwoPhaseCommit {
         self.drop_intents(cx);
         unmet.sort_by_key(|action| action.index);
         match ended {
-            Err(error) if is_lasting(&error) || (error.is_retryable() && unmet.is_empty()) => {
-                self.send_to_anchor(cx, TransactionStep::Abort(attempt), CommitStage::Closing(error))
-            }
+            Err(error) if is_lasting(&error) || (error.is_retryable() && unmet.is_empty()) => self
+                .send_to_anchor(cx, TransactionStep::Abort(attempt), CommitStage::Closing(error)),
             Ok(()) | Err(_) => self.refuse(cx, unmet),
         }
     }
@@ -244,13 +276,26 @@ impl TwoPhaseCommit {
     /// Records a refusal; without unmet actions, a conflict.
     fn refuse(&mut self, cx: &mut TaskContext<'_>, unmet: Vec<UnmetAction>) -> TransactionEnd {
         if Rule::RefusalsAreRecorded.is_broken() {
-            return Some(if unmet.is_empty() { Err(RequestError::Conflict) } else { Ok(Err(unmet)) });
+            return Some(if unmet.is_empty() {
+                Err(RequestError::Conflict)
+            } else {
+                Ok(Err(unmet))
+            });
         }
-        self.send_to_anchor(cx, TransactionStep::Refuse { digest: self.digest, unmet }, CommitStage::Closing(UNKNOWN))
+        self.send_to_anchor(
+            cx,
+            TransactionStep::Refuse { digest: self.digest, unmet },
+            CommitStage::Closing(UNKNOWN),
+        )
     }
 
     /// Goes on as the record says, after the step of `stage`.
-    fn follow(&mut self, cx: &mut TaskContext<'_>, stage: CommitStage, record: Option<RecordState>) -> TransactionEnd {
+    fn follow(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        stage: CommitStage,
+        record: Option<RecordState>,
+    ) -> TransactionEnd {
         let now = cx.cluster.now.instant;
         if let CommitStage::Committing(own) = stage
             && !matches!(record, Some(RecordState::Committed { attempt, .. }) if attempt == own)
@@ -260,13 +305,20 @@ impl TwoPhaseCommit {
         }
 
         match (record, stage) {
-            (Some(record), _) if !self.fits(&record) => Some(Err(RequestError::IdempotencyKeyReused)),
+            (Some(record), _) if !self.fits(&record) => {
+                Some(Err(RequestError::IdempotencyKeyReused))
+            }
             (Some(RecordState::Committed { attempt, keys }), _) => self.resolve(cx, attempt, keys),
             (Some(RecordState::Finished(results)), _) => self.succeed(cx, results),
-            (Some(RecordState::Refused(unmet)), _) if unmet.is_empty() => Some(Err(RequestError::Conflict)),
+            (Some(RecordState::Refused(unmet)), _) if unmet.is_empty() => {
+                Some(Err(RequestError::Conflict))
+            }
             (Some(RecordState::Refused(unmet)), _) => Some(Ok(Err(unmet))),
             (_, CommitStage::Closing(error)) => self.fail(cx, error),
-            (Some(RecordState::Pending { attempt, coordinator, timeouts }), CommitStage::Beginning(awaited)) => {
+            (
+                Some(RecordState::Pending { attempt, coordinator, timeouts }),
+                CommitStage::Beginning(awaited),
+            ) => {
                 if coordinator == coordinator_number(cx) {
                     self.prepare(cx, attempt)
                 } else {
@@ -291,7 +343,9 @@ impl TwoPhaseCommit {
             RecordState::Pending { .. } => true,
             RecordState::Committed { keys, .. } => keys.len() == count,
             RecordState::Finished(results) => results.len() == count,
-            RecordState::Refused(unmet) => unmet.iter().all(|action| usize::from(action.index) < count),
+            RecordState::Refused(unmet) => {
+                unmet.iter().all(|action| usize::from(action.index) < count)
+            }
         }
     }
 
@@ -312,18 +366,28 @@ impl TwoPhaseCommit {
         // A client also repeats a transaction that is only slow.
         let size = self.transaction.actions.len() / ACTIONS_PER_PATIENCE
             + self.transaction.written_bytes() / BYTES_PER_PATIENCE;
-        let wait =
-            Duration::from_millis(timeouts.blocking_ms).max(patience(cx.cluster, &self.anchor) * (1 + size as u32));
+        let wait = Duration::from_millis(timeouts.blocking_ms)
+            .max(patience(cx.cluster, &self.anchor) * (1 + size as u32));
         self.stage = CommitStage::Beginning(known.or(Some((attempt, now + wait))));
         cx.sleep_until(now + LOOK_EVERY);
         None
     }
 
-    fn resolve(&mut self, cx: &mut TaskContext<'_>, attempt: AttemptId, keys: Vec<PreparedKey>) -> TransactionEnd {
+    fn resolve(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        attempt: AttemptId,
+        keys: Vec<PreparedKey>,
+    ) -> TransactionEnd {
         self.may_have_committed = true;
         let results = keys.iter().map(|key| key.result.clone()).collect();
         if Rule::RecordsOutliveIntents.is_broken() {
-            send_unawaited(cx, &self.anchor, self.transaction.idempotency_key, TransactionStep::Finish(attempt));
+            send_unawaited(
+                cx,
+                &self.anchor,
+                self.transaction.idempotency_key,
+                TransactionStep::Finish(attempt),
+            );
         } else if Rule::SuccessWaitsForResolves.is_broken() {
             return self.succeed(cx, results);
         }
@@ -333,9 +397,15 @@ impl TwoPhaseCommit {
     }
 
     /// Ends with the results of the record, once the gets have their values.
-    fn succeed(&mut self, cx: &mut TaskContext<'_>, mut results: Vec<ActionResult>) -> TransactionEnd {
+    fn succeed(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        mut results: Vec<ActionResult>,
+    ) -> TransactionEnd {
         self.may_have_committed = true;
-        for (index, (action, result)) in self.transaction.actions.iter().zip(&mut results).enumerate() {
+        for (index, (action, result)) in
+            self.transaction.actions.iter().zip(&mut results).enumerate()
+        {
             if let Some((_, own)) = self.prepared.remove(&index)
                 && own.version == result.version
             {
@@ -372,7 +442,12 @@ impl TwoPhaseCommit {
     fn drop_intents(&self, cx: &mut TaskContext<'_>) {
         for (index, (intent, _)) in &self.prepared {
             let step = TransactionStep::Resolve { intent: *intent, commits: false };
-            send_unawaited(cx, &self.transaction.actions[*index].place, self.transaction.idempotency_key, step);
+            send_unawaited(
+                cx,
+                &self.transaction.actions[*index].place,
+                self.transaction.idempotency_key,
+                step,
+            );
         }
     }
 

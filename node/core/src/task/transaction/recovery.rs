@@ -8,7 +8,9 @@
 use shoal_protocol::address::Place;
 use shoal_protocol::conditional::IdempotencyKey;
 use shoal_protocol::time::Instant;
-use shoal_protocol::transaction::{AttemptId, IntentName, RecordState, TransactionRecord, TransactionStep};
+use shoal_protocol::transaction::{
+    AttemptId, IntentName, RecordState, TransactionRecord, TransactionStep,
+};
 
 use super::patience;
 use super::round::{StepRound, is_dropped, record_in, step_call};
@@ -60,23 +62,37 @@ impl TransactionRecovery {
             intent: Some(name),
         });
         let attempts = of_records.chain(of_intent).collect();
-        Self { place, found_at, attempts, stage: RecoveryStage::Sleeping, round: StepRound::default() }
+        Self {
+            place,
+            found_at,
+            attempts,
+            stage: RecoveryStage::Sleeping,
+            round: StepRound::default(),
+        }
     }
 
     pub(crate) fn start(&self, cx: &mut TaskContext<'_>) {
-        cx.sleep_until(cx.cluster.now.instant + patience(cx.cluster, &self.place) * PATIENCE_FACTOR);
+        cx.sleep_until(
+            cx.cluster.now.instant + patience(cx.cluster, &self.place) * PATIENCE_FACTOR,
+        );
     }
 
     pub(crate) fn advance(&mut self, cx: &mut TaskContext<'_>) {
         if self.round.is_running() {
             self.round.repeat(cx);
         } else {
-            cx.client.deadline = cx.cluster.now.instant + patience(cx.cluster, &self.place) * PATIENCE_FACTOR;
+            cx.client.deadline =
+                cx.cluster.now.instant + patience(cx.cluster, &self.place) * PATIENCE_FACTOR;
             self.send(cx, TransactionStep::ReadRecord, RecoveryStage::AskingRecord);
         }
     }
 
-    pub(crate) fn on_result(&mut self, cx: &mut TaskContext<'_>, index: usize, result: RequestResult) {
+    pub(crate) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) {
         cx.reservation.set(0);
         let response = self.round.on_result(cx, index, result);
         let Some(ended) = self.round.end() else { return };
@@ -84,7 +100,9 @@ impl TransactionRecovery {
             RecoveryStage::AskingRecord => match ended.and_then(|()| record_in(response)) {
                 Ok(record) => self.follow(cx, record),
                 Err(error) if is_dropped(cx, &error) => self.follow(cx, None),
-                Err(error) => tracing::debug!(%error, "cannot reach the record of an open transaction"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot reach the record of an open transaction")
+                }
             },
             RecoveryStage::Resolving(attempt) if ended.is_ok() => {
                 self.send(cx, TransactionStep::Finish(attempt), RecoveryStage::LastStep);
@@ -103,7 +121,9 @@ impl TransactionRecovery {
         if let Some(RecordState::Pending { attempt, timeouts, .. }) = record
             && attempt == open.attempt
         {
-            if cx.cluster.now.instant.since(self.found_at).as_millis() < u128::from(timeouts.recovery_ms) {
+            if cx.cluster.now.instant.since(self.found_at).as_millis()
+                < u128::from(timeouts.recovery_ms)
+            {
                 self.stage = RecoveryStage::Sleeping;
                 self.start(cx);
             } else {
@@ -115,7 +135,8 @@ impl TransactionRecovery {
             self.send(cx, step, RecoveryStage::LastStep);
         } else if let Some(RecordState::Committed { attempt, keys }) = record {
             // A proposer writes large values one after the other, and the next recovery would begin with the first again.
-            cx.client.deadline = cx.client.deadline + patience(cx.cluster, &self.place) * keys.len() as u32;
+            cx.client.deadline =
+                cx.client.deadline + patience(cx.cluster, &self.place) * keys.len() as u32;
             self.round.resolve(cx, open.idempotency_key, &keys);
             self.stage = RecoveryStage::Resolving(attempt);
         }
@@ -125,7 +146,8 @@ impl TransactionRecovery {
     fn send(&mut self, cx: &mut TaskContext<'_>, step: TransactionStep, stage: RecoveryStage) {
         let Some(open) = self.attempts.last() else { return cx.steps.push_back(TaskStep::End) };
         let anchor = open.intent.as_ref().map_or(&self.place, |intent| &intent.anchor);
-        let place = if matches!(step, TransactionStep::Resolve { .. }) { &self.place } else { anchor };
+        let place =
+            if matches!(step, TransactionStep::Resolve { .. }) { &self.place } else { anchor };
         let call = step_call(cx, place, open.idempotency_key, step);
         self.round.send(cx, 0, call);
         self.stage = stage;

@@ -38,7 +38,12 @@ impl StepRound {
     }
 
     /// Applies the intents of a committed transaction.
-    pub(super) fn resolve(&mut self, cx: &mut TaskContext<'_>, idempotency_key: IdempotencyKey, keys: &[PreparedKey]) {
+    pub(super) fn resolve(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        idempotency_key: IdempotencyKey,
+        keys: &[PreparedKey],
+    ) {
         for (index, key) in keys.iter().enumerate() {
             let step = TransactionStep::Resolve { intent: key.intent, commits: true };
             let call = step_call(cx, &key.place, idempotency_key, step);
@@ -58,7 +63,8 @@ impl StepRound {
             Ok(response) => return Some(response),
             Err(error) => error,
         };
-        let step = if let DataRequest::Step(proposal) = &call.request { proposal.step() } else { None };
+        let step =
+            if let DataRequest::Step(proposal) = &call.request { proposal.step() } else { None };
         let is_resolve = matches!(step, Some(TransactionStep::Resolve { .. }));
         if is_resolve && is_dropped(cx, &error) {
             return None;
@@ -70,7 +76,8 @@ impl StepRound {
             || is_resolve
             || matches!(step, Some(TransactionStep::Commit { .. }))
             || matches!(error, RequestError::Overloaded { .. });
-        let at = cx.cluster.now.instant + FIRST_DELAY * 2_u32.pow(self.repeats_count.min(DOUBLINGS_COUNT_MAX));
+        let at = cx.cluster.now.instant
+            + FIRST_DELAY * 2_u32.pow(self.repeats_count.min(DOUBLINGS_COUNT_MAX));
         if error.is_retryable() && is_worth_repeating && at < call.deadline {
             if self.delayed.is_empty() {
                 cx.sleep_until(at);
@@ -116,7 +123,8 @@ pub(super) fn step_call(
     idempotency_key: IdempotencyKey,
     step: TransactionStep,
 ) -> Call {
-    let sender = if matches!(step, TransactionStep::Begin { .. } | TransactionStep::Prepare { .. }) {
+    let sender = if matches!(step, TransactionStep::Begin { .. } | TransactionStep::Prepare { .. })
+    {
         cx.client.clone()
     } else {
         Call::of_node(cx.client.account.clone(), cx.client.deadline)
@@ -137,15 +145,26 @@ pub(super) fn send_unawaited(
 }
 
 /// Returns the record that a step on the anchor has shown.
-pub(super) fn record_in(response: Option<ClientResponse>) -> Result<Option<RecordState>, RequestError> {
-    let Some(ClientResponse::Stepped(result)) = response else { return Err(RequestError::Unsupported) };
-    if let StepResult::Record(record) = *result { Ok(record) } else { Err(RequestError::Unsupported) }
+pub(super) fn record_in(
+    response: Option<ClientResponse>,
+) -> Result<Option<RecordState>, RequestError> {
+    let Some(ClientResponse::Stepped(result)) = response else {
+        return Err(RequestError::Unsupported);
+    };
+    if let StepResult::Record(record) = *result {
+        Ok(record)
+    } else {
+        Err(RequestError::Unsupported)
+    }
 }
 
 /// Returns the state that a read has shown.
 pub(super) fn state_in(response: &ClientResponse) -> Result<Versioned, RequestError> {
     let ClientResponse::Got(got) = response else { return Err(RequestError::Unsupported) };
-    Object::decode(&got.object).ok().and_then(|object| Versioned::of(&object)).ok_or(RequestError::Unsupported)
+    Object::decode(&got.object)
+        .ok()
+        .and_then(|object| Versioned::of(&object))
+        .ok_or(RequestError::Unsupported)
 }
 
 /// Returns whether a new transaction would get this error, too.

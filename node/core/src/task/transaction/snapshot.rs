@@ -11,11 +11,15 @@ use shoal_protocol::conditional::{IdempotencyKey, Stamp, Unmet, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Versioned;
 use shoal_protocol::time::Instant;
-use shoal_protocol::transaction::{ActionKind, ActionResult, KeyAction, Transaction, TransactionOutcome, UnmetAction};
+use shoal_protocol::transaction::{
+    ActionKind, ActionResult, KeyAction, Transaction, TransactionOutcome, UnmetAction,
+};
 
 use super::commit::TwoPhaseCommit;
 use super::round::{StepRound, state_in};
-use super::{TransactionEnd, check_keys, check_read_bytes, coordinator_number, give_up_at, value_bytes};
+use super::{
+    TransactionEnd, check_keys, check_read_bytes, coordinator_number, give_up_at, value_bytes,
+};
 use crate::quorum::ClusterView;
 use crate::rules::Rule;
 use crate::task::{Call, RequestResult, TaskContext};
@@ -110,8 +114,14 @@ impl SnapshotRead {
         read_bytes + self.locking.as_ref().map_or(0, TwoPhaseCommit::held_bytes)
     }
 
-    fn note(&mut self, cx: &mut TaskContext<'_>, index: usize, state: &Versioned) -> Result<(), RequestError> {
-        let mut result = ActionResult { version: state.version(), number: None, value: state.expiring_value() };
+    fn note(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        state: &Versioned,
+    ) -> Result<(), RequestError> {
+        let mut result =
+            ActionResult { version: state.version(), number: None, value: state.expiring_value() };
         let mut unmet = None;
         if let ActionKind::Check { condition, filter } = &self.actions[index].kind {
             cx.spend(filter.as_ref().map_or(0, |filter| filter.len() + value_bytes(&result)));
@@ -119,28 +129,39 @@ impl SnapshotRead {
             result.value = None;
         }
         check_read_bytes(self.held_bytes() + value_bytes(&result))?;
-        self.reads[index] =
-            SnapshotKey { version: state.ledger.version, has_lease: state.ledger.lease.is_some(), unmet, result };
+        self.reads[index] = SnapshotKey {
+            version: state.ledger.version,
+            has_lease: state.ledger.lease.is_some(),
+            unmet,
+            result,
+        };
         Ok(())
     }
 
     fn end_pass(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
         let reads = std::mem::take(&mut self.reads);
-        let unmet: Vec<_> =
-            reads.iter().zip(0..).filter_map(|(read, index)| Some(UnmetAction { index, unmet: read.unmet? })).collect();
+        let unmet: Vec<_> = reads
+            .iter()
+            .zip(0..)
+            .filter_map(|(read, index)| Some(UnmetAction { index, unmet: read.unmet? }))
+            .collect();
         if !unmet.is_empty() {
             return Some(Ok(Err(unmet)));
         }
-        let earlier = std::mem::replace(&mut self.versions, reads.iter().map(|read| read.version).collect());
+        let earlier =
+            std::mem::replace(&mut self.versions, reads.iter().map(|read| read.version).collect());
         if earlier == self.versions || reads.len() == 1 || Rule::SnapshotsReadTwice.is_broken() {
             return Some(Ok(Ok(reads.into_iter().map(|read| read.result).collect())));
         }
 
         if self.passes_count == PASSES_BEFORE_LOCKING && !reads.iter().any(|read| read.has_lease) {
             // The client's idempotency key could find the record of an earlier snapshot.
-            let idempotency_key =
-                IdempotencyKey { slot: coordinator_number(cx), stamp: Stamp::of(cx.cluster.now.wall) };
-            let transaction = Transaction { actions: self.actions.clone(), idempotency_key, is_sent_once: true };
+            let idempotency_key = IdempotencyKey {
+                slot: coordinator_number(cx),
+                stamp: Stamp::of(cx.cluster.now.wall),
+            };
+            let transaction =
+                Transaction { actions: self.actions.clone(), idempotency_key, is_sent_once: true };
             self.locking = TwoPhaseCommit::new(cx.cluster, cx.client, transaction).ok();
         }
         self.try_again(cx)

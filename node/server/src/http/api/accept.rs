@@ -16,15 +16,18 @@ pub(super) fn prefers_events(headers: &HeaderMap) -> bool {
     if headers.get_all(ACCEPT).iter().all(|list| list == "*/*" || list == super::JSON) {
         return false;
     }
-    let ranges: Vec<Mime> =
-        accepted.flat_map(|list| list.split(',')).filter_map(|range| range.trim().parse().ok()).collect();
+    let ranges: Vec<Mime> = accepted
+        .flat_map(|list| list.split(','))
+        .filter_map(|range| range.trim().parse().ok())
+        .collect();
     weight(&ranges, &TEXT_EVENT_STREAM) > weight(&ranges, &APPLICATION_JSON)
 }
 
 /// Refuses a client that prefers events, for a path that has none.
 pub(super) fn check_no_events(headers: &HeaderMap) -> Result<(), Problem> {
     if prefers_events(headers) {
-        let detail = format!("{ACCEPT}: only KEYSPACE/COLLECTION/ and KEYSPACE/ have a stream of events");
+        let detail =
+            format!("{ACCEPT}: only KEYSPACE/COLLECTION/ and KEYSPACE/ have a stream of events");
         return Err(Problem::new(StatusCode::NOT_ACCEPTABLE, "bad_request", detail));
     }
     Ok(())
@@ -37,8 +40,11 @@ fn weight(ranges: &[Mime], wanted: &Mime) -> (f32, u8) {
         (range.type_() == STAR || range.type_() == wanted.type_())
             && (range.subtype() == STAR || range.subtype() == wanted.subtype())
     };
-    let exactness = |range: &Mime| u8::from(range.type_() != STAR) + u8::from(range.subtype() != STAR);
-    let Some(range) = ranges.iter().filter(fits).max_by_key(|range| exactness(range)) else { return (0.0, 0) };
+    let exactness =
+        |range: &Mime| u8::from(range.type_() != STAR) + u8::from(range.subtype() != STAR);
+    let Some(range) = ranges.iter().filter(fits).max_by_key(|range| exactness(range)) else {
+        return (0.0, 0);
+    };
     let quality = range.get_param("q").and_then(|q| q.as_str().parse().ok()).unwrap_or(1.0);
     (quality, exactness(range))
 }
@@ -49,7 +55,9 @@ mod tests {
 
     #[test]
     fn clients_that_prefer_events_get_events() {
-        let prefers = |accept: &str| prefers_events(&HeaderMap::from_iter([(ACCEPT, accept.parse().unwrap())]));
+        let prefers = |accept: &str| {
+            prefers_events(&HeaderMap::from_iter([(ACCEPT, accept.parse().unwrap())]))
+        };
         for accept in [
             "text/event-stream",
             "Text/Event-Stream; charset=utf-8",

@@ -7,7 +7,8 @@ use std::str::FromStr;
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, KeyspaceLayout, Row, Scan, ScanScope,
+    ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, KeyspaceLayout, Row, Scan,
+    ScanScope,
 };
 use shoal_protocol::conditional::{Change, ConditionalWrite, Proposal};
 use shoal_protocol::group::AccessRow;
@@ -51,8 +52,13 @@ impl AccessKeyspace {
     }
 
     pub(super) async fn change_profile(&self, id: UserId, change: Change) -> Result<(), Problem> {
-        let write = ConditionalWrite { change, fence: None, idempotency_key: new_idempotency_key(&self.caller)? };
-        let request = DataRequest::ProposeOnce(self.proposal(Profile::key(id), Some(Box::new(write))));
+        let write = ConditionalWrite {
+            change,
+            fence: None,
+            idempotency_key: new_idempotency_key(&self.caller)?,
+        };
+        let request =
+            DataRequest::ProposeOnce(self.proposal(Profile::key(id), Some(Box::new(write))));
         let response = self.caller.request(None, ClientRequest::Data(request)).await?;
         let ClientResponse::Decided(outcome) = response else { return Err(Problem::senseless()) };
         outcome.map(drop).map_err(Problem::from)
@@ -65,7 +71,10 @@ impl AccessKeyspace {
         limit: u32,
         cursor: Option<String>,
     ) -> Result<AccessPage, Problem> {
-        let cursor = cursor.filter(|text| !text.is_empty()).map(|text| text.parse::<Cursor>()).transpose()?;
+        let cursor = cursor
+            .filter(|text| !text.is_empty())
+            .map(|text| text.parse::<Cursor>())
+            .transpose()?;
         let scan = Scan {
             keyspace: self.info.id,
             scope: ScanScope::Keyspace,
@@ -79,7 +88,8 @@ impl AccessKeyspace {
             r: None,
             level: None,
         };
-        let page = listing::page(&self.caller, &self.info, None, None, DataRequest::Scan(scan)).await?;
+        let page =
+            listing::page(&self.caller, &self.info, None, None, DataRequest::Scan(scan)).await?;
         Ok(AccessPage { prefix, rows: page.rows, cursor: page.cursor })
     }
 
@@ -87,8 +97,9 @@ impl AccessKeyspace {
         // The rows of a user's thousand groups must not stay in the caller's share until the response.
         let mut caller = self.caller.clone();
         caller.held = RequestMemory::default();
-        let response =
-            caller.request(None, ClientRequest::Data(DataRequest::Propose(self.proposal(key, None)))).await?;
+        let response = caller
+            .request(None, ClientRequest::Data(DataRequest::Propose(self.proposal(key, None))))
+            .await?;
         let ClientResponse::Got(got) = response else { return Err(Problem::senseless()) };
         value_of(&got.object)
     }
@@ -112,8 +123,12 @@ impl AccessPage {
         let write = move || {
             let mut all: Vec<serde_json::Value> = Vec::new();
             for row in rows {
-                let id = str::from_utf8(&row.key).ok().and_then(|key| key.strip_prefix(prefix)?.parse::<Id>().ok());
-                all.extend(id.zip(value_of(&row.object)?).and_then(|(id, value)| describe(id, value)));
+                let id = str::from_utf8(&row.key)
+                    .ok()
+                    .and_then(|key| key.strip_prefix(prefix)?.parse::<Id>().ok());
+                all.extend(
+                    id.zip(value_of(&row.object)?).and_then(|(id, value)| describe(id, value)),
+                );
             }
             let mut document = serde_json::json!({ name: all });
             if let Some(cursor) = cursor {

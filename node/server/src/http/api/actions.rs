@@ -70,8 +70,9 @@ impl JsonTransaction {
             let mut members = operation::members(text).map_err(invalid)?;
             let key = take::<String>(&mut members, "idempotency_key").map_err(bad)?;
             let list = members.remove("actions").filter(|_| members.is_empty());
-            let list =
-                list.ok_or_else(|| bad("a transaction has `actions`, and optionally `idempotency_key`".to_owned()))?;
+            let list = list.ok_or_else(|| {
+                bad("a transaction has `actions`, and optionally `idempotency_key`".to_owned())
+            })?;
             (key.as_deref().map(parse_idempotency_key).transpose().map_err(bad)?, Some(list))
         };
 
@@ -82,8 +83,13 @@ impl JsonTransaction {
             return Err(RequestError::Limit { limit: "transaction_actions".into(), actual, max });
         }
         let mut actions = Vec::new();
-        for (index, item) in serde_json::from_slice::<Vec<&RawValue>>(list).map_err(invalid)?.into_iter().enumerate() {
-            actions.push(read_action(item, now).map_err(|reason| bad(format!("action {index}: {reason}")))?);
+        for (index, item) in
+            serde_json::from_slice::<Vec<&RawValue>>(list).map_err(invalid)?.into_iter().enumerate()
+        {
+            actions.push(
+                read_action(item, now)
+                    .map_err(|reason| bad(format!("action {index}: {reason}")))?,
+            );
         }
         Ok(Self { idempotency_key, actions })
     }
@@ -97,15 +103,18 @@ impl JsonTransaction {
             .iter()
             .map(|result| result.value.clone().map(|value| View::Register { values: vec![value] }))
             .collect();
-        let documents = self.actions.iter().zip(results).zip(&views).map(|((action, result), view)| {
-            let Address { collection, key, .. } = &action.address;
-            let version = result.version;
-            let record = view
-                .as_ref()
-                .map(|view| Whole::new(collection, key, view, None).versioned(Versioning::new(version, None)));
-            let superseded = action.kind == ActionKind::Get && version.is_some() && record.is_none();
-            ResultDocument { version, value: result.number, record, superseded }
-        });
+        let documents =
+            self.actions.iter().zip(results).zip(&views).map(|((action, result), view)| {
+                let Address { collection, key, .. } = &action.address;
+                let version = result.version;
+                let record = view.as_ref().map(|view| {
+                    Whole::new(collection, key, view, None)
+                        .versioned(Versioning::new(version, None))
+                });
+                let superseded =
+                    action.kind == ActionKind::Get && version.is_some() && record.is_none();
+                ResultDocument { version, value: result.number, record, superseded }
+            });
         to_raw_value(&ResultsDocument { results: documents.collect() })
     }
 
@@ -119,26 +128,33 @@ impl JsonTransaction {
         let mut reasons = Vec::new();
         let mut documents = Vec::new();
         for &UnmetAction { index, unmet } in unmet {
-            let Some(JsonAction { at, .. }) = self.actions.get(usize::from(index)) else { return Problem::senseless() };
+            let Some(JsonAction { at, .. }) = self.actions.get(usize::from(index)) else {
+                return Problem::senseless();
+            };
             reasons.push(format!("{at}: {unmet}"));
             let mut document = Problem::from(unmet).into_members();
             document["index"] = json!(index);
             document["at"] = json!(at);
             documents.push(document);
         }
-        Problem::new(StatusCode::CONFLICT, "refused", reasons.join("; ")).with(json!({ "unmet": documents }))
+        Problem::new(StatusCode::CONFLICT, "refused", reasons.join("; "))
+            .with(json!({ "unmet": documents }))
     }
 }
 
 fn read_action(item: &RawValue, now: WallTime) -> Result<JsonAction, String> {
-    let mut members = operation::members(item.get().as_bytes()).map_err(|error| error.to_string())?;
+    let mut members =
+        operation::members(item.get().as_bytes()).map_err(|error| error.to_string())?;
     let at = take::<String>(&mut members, "at")?.ok_or("`at` must name a key")?;
     let address = Address::parse(&at).map_err(|error| error.to_string())?;
     let Terms { condition, fence, idempotency_key: None } = Terms::take(&mut members)? else {
         return Err("`idempotency_key` belongs beside `actions`".into());
     };
 
-    let kind = if ["put", "document", "patch", "add", "delete"].iter().any(|name| members.contains_key(*name)) {
+    let kind = if ["put", "document", "patch", "add", "delete"]
+        .iter()
+        .any(|name| members.contains_key(*name))
+    {
         ActionKind::Write(read_write(members, condition, now)?)
     } else if take::<bool>(&mut members, "check")? == Some(true) {
         let filter = members.remove("where").map(|filter| filter.get().to_owned());
@@ -159,14 +175,20 @@ fn read_action(item: &RawValue, now: WallTime) -> Result<JsonAction, String> {
     Ok(JsonAction { at, address, kind, fence })
 }
 
-fn read_write(mut members: JsonMembers, condition: Option<Condition>, now: WallTime) -> Result<Change, String> {
+fn read_write(
+    mut members: JsonMembers,
+    condition: Option<Condition>,
+    now: WallTime,
+) -> Result<Change, String> {
     let expires_in = take(&mut members, "expires_in")?;
     let expires_at = take(&mut members, "expires_at")?;
     let expiry = WriteParameters { expires_in, expires_at, ..WriteParameters::default() }
         .expiry(now)
         .map_err(Problem::into_detail)?;
     if members.contains_key("where") && !members.contains_key("patch") {
-        return Err("only patch and check take `where`; a put or a delete takes `if_version`".into());
+        return Err(
+            "only patch and check take `where`; a put or a delete takes `if_version`".into()
+        );
     }
     if let Some(kind) = ["put", "delete"].into_iter().find(|kind| members.contains_key(*kind))
         && let Some(other) = members.keys().find(|name| name.as_str() != kind)
@@ -174,7 +196,8 @@ fn read_write(mut members: JsonMembers, condition: Option<Condition>, now: WallT
         return Err(format!("a {kind} has no member `{other}`"));
     }
 
-    let mut change = RequestedChange::read(members)?.conditional(condition).map_err(Problem::into_detail)?;
+    let mut change =
+        RequestedChange::read(members)?.conditional(condition).map_err(Problem::into_detail)?;
     if let Change::Put { value, .. } | Change::Patch { patch: value, .. } = &mut change {
         value.expires_at = expiry;
     } else if expiry.is_some() {
@@ -190,14 +213,20 @@ mod tests {
     use super::*;
 
     fn parse(members: &str) -> Result<JsonTransaction, RequestError> {
-        JsonTransaction::parse(format!(r#"[{{"at": "core/k", {members}}}]"#).as_bytes(), WallTime(5))
+        JsonTransaction::parse(
+            format!(r#"[{{"at": "core/k", {members}}}]"#).as_bytes(),
+            WallTime(5),
+        )
     }
 
     #[test]
     fn no_member_of_an_action_is_ignored() {
         let value = Value { expires_at: Some(WallTime(2_005)), ..Value::json("null") };
         let put = parse(r#""put": null, "if_present": true, "expires_in": 2"#).unwrap();
-        assert_eq!(put.actions[0].kind, ActionKind::Write(Change::Put { value, condition: Condition::Present }));
+        assert_eq!(
+            put.actions[0].kind,
+            ActionKind::Write(Change::Put { value, condition: Condition::Present })
+        );
 
         for members in [
             r#""put": 1, "if_version": null"#,
@@ -231,8 +260,12 @@ mod tests {
     #[test]
     fn a_get_whose_value_is_gone_does_not_look_absent() {
         let get = parse(r#""get": true"#).unwrap();
-        let response = |version| get.response(&[ActionResult { version, ..ActionResult::default() }]).unwrap();
+        let response =
+            |version| get.response(&[ActionResult { version, ..ActionResult::default() }]).unwrap();
         assert_eq!(response(None).get(), r#"{"results":[{"version":null}]}"#);
-        assert_eq!(response(Some(Version(3))).get(), r#"{"results":[{"version":3,"superseded":true}]}"#);
+        assert_eq!(
+            response(Some(Version(3))).get(),
+            r#"{"results":[{"version":3,"superseded":true}]}"#
+        );
     }
 }

@@ -92,10 +92,12 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
     let read_bytes = AtomicUsize::new(0);
     let text_bytes = AtomicUsize::new("[]".len());
     let responses = items.into_iter().map(async |item| {
-        let item =
-            item.and_then(|item| if account.has_capacity(1) { Ok(item) } else { Err(no_capacity(&account).into()) });
-        let response =
-            one(&caller, &writing, item, &read_bytes).await.unwrap_or_else(|problem| raw(&problem.document()));
+        let item = item.and_then(|item| {
+            if account.has_capacity(1) { Ok(item) } else { Err(no_capacity(&account).into()) }
+        });
+        let response = one(&caller, &writing, item, &read_bytes)
+            .await
+            .unwrap_or_else(|problem| raw(&problem.document()));
         let bytes = response.text_bytes() + ",".len();
         caller.held.force_text(text_bytes.fetch_add(bytes, Relaxed) + bytes);
         response
@@ -106,7 +108,8 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
 
 /// Reads the body. An invalid item gets an error of its own.
 fn read_items(body: &[u8]) -> Result<Vec<Result<JsonItem, Problem>>, Problem> {
-    let invalid = |error| Problem::request(format!("the body is not a list of operations: {error}"));
+    let invalid =
+        |error| Problem::request(format!("the body is not a list of operations: {error}"));
     let count = minify::items_count(body).map_err(invalid)?;
     if count > BATCH_COUNT_MAX {
         let actual = count as u64;
@@ -122,7 +125,8 @@ fn read_item(item: &RawValue) -> Result<JsonItem, Problem> {
         .map_err(|error| Problem::request(format!("invalid operation: {error}")))?;
     let mut text = |name| operation::take::<String>(&mut item, name).map_err(Problem::request);
     let at = text("at")?.ok_or_else(|| Problem::request("`at` must name a key"))?;
-    let seen = text("context")?.map_or(Ok(SeenContext::Unsaid), |context| SeenContext::parse(&context))?;
+    let seen =
+        text("context")?.map_or(Ok(SeenContext::Unsaid), |context| SeenContext::parse(&context))?;
     let session = text("session")?;
 
     let is_get = operation::take::<bool>(&mut item, "get").map_err(Problem::request)? == Some(true);
@@ -131,8 +135,15 @@ fn read_item(item: &RawValue) -> Result<JsonItem, Problem> {
     }
     let numbered = session.map(|session| WriteNumber::parse(&session)).transpose()?;
     let lifetime = item.remove("lifetime");
-    let write = (!is_get).then(|| Ok::<_, String>((Terms::take(&mut item)?, RequestedChange::read(item)?)));
-    Ok(JsonItem { at, seen, numbered, lifetime, write: write.transpose().map_err(Problem::request)? })
+    let write =
+        (!is_get).then(|| Ok::<_, String>((Terms::take(&mut item)?, RequestedChange::read(item)?)));
+    Ok(JsonItem {
+        at,
+        seen,
+        numbered,
+        lifetime,
+        write: write.transpose().map_err(Problem::request)?,
+    })
 }
 
 async fn one(
@@ -146,8 +157,12 @@ async fn one(
 
     let Some((terms, change)) = write else {
         check_capacity(bytes_count.load(Relaxed))?;
-        let reading =
-            ReadParameters { r: None, level: writing.level, timeout_ms: writing.timeout_ms, r#as: writing.r#as };
+        let reading = ReadParameters {
+            r: None,
+            level: writing.level,
+            timeout_ms: writing.timeout_ms,
+            r#as: writing.r#as,
+        };
         let record = target.read(caller, &reading, seen.into()).await?.record?;
         let response = ItemResponse::Read { status: OK, record };
         // Other items may have been read at the same time, so the size is checked again.
@@ -159,12 +174,19 @@ async fn one(
         return Ok(response);
     };
 
-    Ok(match target.write(caller, writing, SentWrite { change, terms, seen, numbered, lifetime }).await? {
-        MadeWrite::Merged(written) => {
-            raw(&WriteResult { status: OK, written: (&written).into(), context: written.context.to_string() })
-        }
-        MadeWrite::Decided(done) => raw(&DoneResult { status: OK, done }),
-    })
+    Ok(
+        match target
+            .write(caller, writing, SentWrite { change, terms, seen, numbered, lifetime })
+            .await?
+        {
+            MadeWrite::Merged(written) => raw(&WriteResult {
+                status: OK,
+                written: (&written).into(),
+                context: written.context.to_string(),
+            }),
+            MadeWrite::Decided(done) => raw(&DoneResult { status: OK, done }),
+        },
+    )
 }
 
 fn check_capacity(bytes: usize) -> Result<(), Problem> {
@@ -196,7 +218,8 @@ mod tests {
 
     #[test]
     fn the_length_of_a_response_is_known_before_its_record_is_copied() {
-        let response = ItemResponse::Read { status: OK, record: to_raw_value(&["a", "\u{1}"]).unwrap() };
+        let response =
+            ItemResponse::Read { status: OK, record: to_raw_value(&["a", "\u{1}"]).unwrap() };
         assert_eq!(response.text_bytes(), serde_json::to_string(&response).unwrap().len());
     }
 }

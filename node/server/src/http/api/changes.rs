@@ -22,7 +22,9 @@ use shoal_client::watching::watcher::{PartRequest, WatchSender, Watcher};
 use shoal_client::{WatchEvent, WatchFrom};
 use shoal_core::admission::{Reservation, WatchDemand};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, KeyspaceSpec, ScanScope};
+use shoal_protocol::client::{
+    ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, KeyspaceSpec, ScanScope,
+};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PARTITIONS_COUNT;
@@ -59,7 +61,10 @@ struct ChangeStream {
 struct LocalSender(Arc<HttpCaller>);
 
 /// Returns where a watch begins. A browser that reconnects sends its first URL again, so the header overrides the parameter.
-pub(super) fn start(parameters: WatchParameters, headers: &HeaderMap) -> Result<WatchFrom, Problem> {
+pub(super) fn start(
+    parameters: WatchParameters,
+    headers: &HeaderMap,
+) -> Result<WatchFrom, Problem> {
     let id = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()));
     match id.as_deref().unwrap_or(&parameters.position) {
         "" if parameters.initial == Some(false) => Ok(WatchFrom::Now),
@@ -77,14 +82,22 @@ pub(super) async fn watch(
     let is_whole = scope.spans_partitions();
     let is_new = !matches!(from, WatchFrom::Position(_));
     let opening = if from == WatchFrom::Now { "event: caught_up\ndata: {}\n" } else { "" };
-    let collection =
-        if let ScanScope::Collection(name) | ScanScope::Subtree(name) = scope { name } else { Bytes::new() };
+    let collection = if let ScanScope::Collection(name) | ScanScope::Subtree(name) = scope {
+        name
+    } else {
+        Bytes::new()
+    };
     let place = Place { keyspace: info.id, collection, key: Bytes::new() };
-    check(&caller, Watch { partition: is_whole.then_some(0), ..Watch::new(place.clone(), None) }, is_new).await?;
+    check(
+        &caller,
+        Watch { partition: is_whole.then_some(0), ..Watch::new(place.clone(), None) },
+        is_new,
+    )
+    .await?;
     let account = caller.authorize(None).await?;
     let caller = Arc::new(caller);
-    let watcher =
-        Watcher::new(LocalSender(Arc::clone(&caller)), info.name, place, is_whole, from).map_err(Problem::request)?;
+    let watcher = Watcher::new(LocalSender(Arc::clone(&caller)), info.name, place, is_whole, from)
+        .map_err(Problem::request)?;
 
     // The node counts the partitions of a keyspace only when they are listed, which can take long.
     let streams = &*caller.site.keyspace_streams;
@@ -94,7 +107,9 @@ pub(super) async fn watch(
     }
     // The limit of watches bounds this memory. A refusal would hit a client whose other streams just list their content.
     let mut memory = account.reservation();
-    memory.set(count * REQUEST_BYTES + POSITION_COPIES_COUNT * codec::encode(watcher.position()).len());
+    memory.set(
+        count * REQUEST_BYTES + POSITION_COPIES_COUNT * codec::encode(watcher.position()).len(),
+    );
 
     let stream = ChangeStream {
         _counted: is_whole.then(|| Arc::clone(streams)),
@@ -109,25 +124,40 @@ pub(super) async fn watch(
     };
     let texts = unfold(Some(stream), async |stream| {
         let mut stream = stream?;
-        Some(match stream.next_text().await.and_then(|text| Ok(stream.caller.held.keep(text.into())?)) {
-            Ok(text) => (text, Some(stream)),
-            Err(problem) => (format!("event: error\ndata: {}\n\n", json!(problem.document())).into(), None),
-        })
+        Some(
+            match stream
+                .next_text()
+                .await
+                .and_then(|text| Ok(stream.caller.held.keep(text.into())?))
+            {
+                Ok(text) => (text, Some(stream)),
+                Err(problem) => {
+                    (format!("event: error\ndata: {}\n\n", json!(problem.document())).into(), None)
+                }
+            },
+        )
     });
-    Ok((HEADERS, Body::from_stream(with_heartbeats(texts).map(Ok::<_, Infallible>))).into_response())
+    Ok((HEADERS, Body::from_stream(with_heartbeats(texts).map(Ok::<_, Infallible>)))
+        .into_response())
 }
 
 /// Refuses a watch that cannot succeed. Errors that may pass are left to the stream, because a browser reconnects only after that.
 async fn check(caller: &HttpCaller, watch: Watch, is_new: bool) -> Result<(), Problem> {
-    let error = caller.request_raw(Some(CHECK_MS), ClientRequest::Data(DataRequest::Watch(watch))).await?.err();
+    let error = caller
+        .request_raw(Some(CHECK_MS), ClientRequest::Data(DataRequest::Watch(watch)))
+        .await?
+        .err();
     let problem = error.filter(|error| is_new || !error.is_watch_limit()).map(Problem::from);
     problem.filter(Problem::is_final).map_or(Ok(()), Err)
 }
 
 /// Fills each silence with comments. They keep proxies from closing the stream, and let a client notice a node that hangs.
-fn with_heartbeats(texts: impl Stream<Item = Bytes> + Send + 'static) -> impl Stream<Item = Bytes> + Send {
+fn with_heartbeats(
+    texts: impl Stream<Item = Bytes> + Send + 'static,
+) -> impl Stream<Item = Bytes> + Send {
     unfold(texts.boxed(), |mut texts| async move {
-        let text = timeout(HEARTBEAT, texts.next()).await.unwrap_or(Some(Bytes::from_static(b":\n\n")))?;
+        let text =
+            timeout(HEARTBEAT, texts.next()).await.unwrap_or(Some(Bytes::from_static(b":\n\n")))?;
         Some((text, texts))
     })
 }
@@ -139,7 +169,8 @@ impl ChangeStream {
             self.watcher.begin().await?;
             return self.with_id(self.opening.to_owned()).await;
         };
-        let id_at = sent_at + if self.is_ahead { self.position_every } else { QUIET_POSITION_EVERY };
+        let id_at =
+            sent_at + if self.is_ahead { self.position_every } else { QUIET_POSITION_EVERY };
         let mut events = Vec::new();
         while events.is_empty() {
             // Releases the memory of the responses without events.
@@ -153,7 +184,8 @@ impl ChangeStream {
         let ends_stage = !matches!(events.last(), Some(WatchEvent::Changed(_)));
         let mut text = self.write_events(events).await?;
         self.is_ahead = true;
-        if ends_stage || text.len() >= LARGE_TEXT_BYTES || sent_at.elapsed() >= self.position_every {
+        if ends_stage || text.len() >= LARGE_TEXT_BYTES || sent_at.elapsed() >= self.position_every
+        {
             // The id joins the last event.
             text.pop();
             return self.with_id(text).await;
@@ -166,7 +198,11 @@ impl ChangeStream {
         let position = self.watcher.position().clone();
         let bytes = codec::encode(&position).len();
         let write = move || format!("id: {position}\n\n");
-        let id = if bytes <= SHORT_POSITION_BYTES { write() } else { self.caller.beside(bytes, write).await? };
+        let id = if bytes <= SHORT_POSITION_BYTES {
+            write()
+        } else {
+            self.caller.beside(bytes, write).await?
+        };
         self.position_sent_at = Some(Instant::now());
         self.is_ahead = false;
         Ok(text + &id)
@@ -174,7 +210,9 @@ impl ChangeStream {
 
     /// Writes events as text, piece by piece.
     async fn write_events(&mut self, events: Vec<WatchEvent>) -> Result<String, Problem> {
-        let bytes_of = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row_bytes(row) } else { 0 };
+        let bytes_of = |event: &WatchEvent| {
+            if let WatchEvent::Changed(row) = event { row_bytes(row) } else { 0 }
+        };
         let mut text = String::new();
         for events in pieces(events, bytes_of) {
             let bytes = events.iter().map(bytes_of).sum();
@@ -185,7 +223,9 @@ impl ChangeStream {
                 piece
             } else {
                 let write = move |event: &WatchEvent| text_of(spec, now, event);
-                self.caller.beside(bytes, move || texts.find_or_write(now, &events, write)).await??
+                self.caller
+                    .beside(bytes, move || texts.find_or_write(now, &events, write))
+                    .await??
             };
             self.caller.held.count_text(text.len() + piece.len())?;
             step().await;
@@ -201,7 +241,9 @@ fn text_of(spec: KeyspaceSpec, now: WallTime, event: &WatchEvent) -> Result<Stri
         WatchEvent::Restarted => ("restarted", "{}".to_owned()),
         WatchEvent::Changed(row) => match record_of(spec, Representation::Record, now, row)? {
             Some(record) if !row.object.is_empty() => ("changed", record),
-            Some(_) | None => ("deleted", record::deleted(&row.collection, &row.key).map_err(Problem::damaged)?),
+            Some(_) | None => {
+                ("deleted", record::deleted(&row.collection, &row.key).map_err(Problem::damaged)?)
+            }
         },
     };
     Ok(format!("event: {name}\ndata: {data}\n\n"))
@@ -217,7 +259,9 @@ impl WatchSender for LocalSender {
                 sleep(AGAIN_AFTER).await;
             }
             // Only a response lets the stream notice that its token was revoked.
-            let deadline_ms = part.wait.and_then(|wait| wait.min(QUIET_POSITION_EVERY).as_millis().try_into().ok());
+            let deadline_ms = part
+                .wait
+                .and_then(|wait| wait.min(QUIET_POSITION_EVERY).as_millis().try_into().ok());
             caller.request(deadline_ms, ClientRequest::Data(part.request)).await
         })
     }
@@ -236,8 +280,11 @@ impl WatchSender for LocalSender {
 }
 
 /// The last header turns off the buffering of nginx.
-const HEADERS: [(&str, &str); 3] =
-    [("content-type", "text/event-stream"), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
+const HEADERS: [(&str, &str); 3] = [
+    ("content-type", "text/event-stream"),
+    ("cache-control", "no-store"),
+    ("x-accel-buffering", "no"),
+];
 /// Longest silence. Clients give a node up after three of these, as on QUIC connections.
 const HEARTBEAT: Duration = Duration::from_secs(3);
 /// Deadline of the request that precedes the stream, in ms. The client hears nothing meanwhile.

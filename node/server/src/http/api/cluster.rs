@@ -23,7 +23,9 @@ pub(super) async fn status(caller: HttpCaller) -> Result<Json<Value>, Problem> {
 
 /// Returns how each node sees the other nodes.
 pub(super) async fn members(caller: HttpCaller) -> Result<Json<Value>, Problem> {
-    let response = caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::MemberViews)).await?;
+    let response = caller
+        .request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::MemberViews))
+        .await?;
     let ClientResponse::MemberViews(views) = response else { return Err(Problem::senseless()) };
     Ok(Json(reports::views(&views)))
 }
@@ -37,7 +39,9 @@ pub(super) async fn layouts(caller: HttpCaller) -> Result<Json<Value>, Problem> 
 }
 
 pub(super) async fn regions(caller: HttpCaller) -> Result<Json<RegionsDocument>, Problem> {
-    let response = caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Regions(None))).await?;
+    let response = caller
+        .request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Regions(None)))
+        .await?;
     let ClientResponse::Regions(views) = response else { return Err(Problem::senseless()) };
     let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
     let ClientResponse::Layouts(layouts) = response else { return Err(Problem::senseless()) };
@@ -85,14 +89,22 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
 
 pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Problem> {
     let AddressedObject { place, info } = AddressedObject::find(&caller, &path(&uri)).await?;
-    let address = Address { keyspace: info.name, collection: place.collection.clone(), key: place.key.clone() };
-    let response = caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
+    let address = Address {
+        keyspace: info.name,
+        collection: place.collection.clone(),
+        key: place.key.clone(),
+    };
+    let response = caller
+        .request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place }))
+        .await?;
     let ClientResponse::Explained(explanation) = response else { return Err(Problem::senseless()) };
     // A caller that can read the key may lack the right to see pending handoffs between nodes.
-    let repair = if caller.has(Right::Read) { views(&caller).await.unwrap_or_default() } else { Vec::new() };
+    let repair =
+        if caller.has(Right::Read) { views(&caller).await.unwrap_or_default() } else { Vec::new() };
     let now = caller.now();
     let document = move || {
-        ExplainedKey::of(&explanation, &repair, now).map(|known| Json(known.document(&address)).into_response())
+        ExplainedKey::of(&explanation, &repair, now)
+            .map(|known| Json(known.document(&address)).into_response())
     };
     // The size of the explanation does not show how many writes must be compared, so it always runs on
     // another thread.
@@ -100,7 +112,8 @@ pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Pr
 }
 
 async fn views(caller: &HttpCaller) -> Result<Vec<RepairView>, Problem> {
-    let response = caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Repair)).await?;
+    let response =
+        caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Repair)).await?;
     if let ClientResponse::Repair(views) = response { Ok(views) } else { Err(Problem::senseless()) }
 }
 

@@ -45,7 +45,11 @@ impl From<&CollectionSize> for CollectionDocument {
     }
 }
 
-pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri) -> Result<Response, Problem> {
+pub(super) async fn list(
+    caller: HttpCaller,
+    Path(name): Path<String>,
+    uri: Uri,
+) -> Result<Response, Problem> {
     let parameters: CollectionsParameters = parameters::read(&uri)?;
     let limit = parameters.limit.unwrap_or(COLLECTIONS_COUNT);
     if !(1..=SCAN_LIMIT_MAX).contains(&limit) {
@@ -63,7 +67,11 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
     let root = parameters.below.clone().map(Bytes::from);
     let level = parameters.level;
     let mut listing = listing_of(parameters)?;
-    let mut all = CollectionsPage::<CollectionDocument> { collections: Vec::new(), cursor: None, complete: true };
+    let mut all = CollectionsPage::<CollectionDocument> {
+        collections: Vec::new(),
+        cursor: None,
+        complete: true,
+    };
     let until = Instant::now() + WORK_WITHIN;
     let mut read_bytes = 0;
     let mut names_bytes = 0;
@@ -76,11 +84,15 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
         }
 
         let scope = ScanScope::in_partition(root.clone(), partition);
-        let scan = Scan { cursor: Some(cursor), level, ..Scan::new(info.id, scope, LISTING_PAGE_ROWS) };
+        let scan =
+            Scan { cursor: Some(cursor), level, ..Scan::new(info.id, scope, LISTING_PAGE_ROWS) };
         let page = page(&caller, &info, None, None, DataRequest::Scan(scan)).await?;
         all.complete &= page.complete;
-        read_bytes +=
-            page.rows.iter().map(|row| row.collection.len() + row.key.len() + row.object.len()).sum::<usize>();
+        read_bytes += page
+            .rows
+            .iter()
+            .map(|row| row.collection.len() + row.key.len() + row.object.len())
+            .sum::<usize>();
         let counted = listing.on_response(page, left);
         names_bytes += counted.iter().map(|size| size.name.len()).sum::<usize>();
         all.collections.extend(counted.iter().map(CollectionDocument::from));
@@ -94,7 +106,8 @@ async fn list_sorted(
     parameters: CollectionsParameters,
     limit: usize,
 ) -> Result<Response, Problem> {
-    let scope = parameters.below.map_or(ScanScope::Keyspace, |root| ScanScope::Subtree(root.into()));
+    let scope =
+        parameters.below.map_or(ScanScope::Keyspace, |root| ScanScope::Subtree(root.into()));
     let prefix = Bytes::from(parameters.prefix.unwrap_or_default());
     let least = Bytes::from(parameters.from.unwrap_or_default()).max(prefix.clone());
     let cursor = parameters.cursor.map(|text| text.parse::<Cursor>()).transpose()?;
@@ -104,23 +117,44 @@ async fn list_sorted(
     let mut names = Vec::<Bytes>::new();
     let mut complete = true;
     loop {
-        let rows_count = u32::try_from(limit - names.len()).unwrap_or(u32::MAX).min(SKIPPING_ROWS_COUNT);
-        let scan =
-            Scan { cursor, values: false, level: parameters.level, ..Scan::new(info.id, scope.clone(), rows_count) };
+        let rows_count =
+            u32::try_from(limit - names.len()).unwrap_or(u32::MAX).min(SKIPPING_ROWS_COUNT);
+        let scan = Scan {
+            cursor,
+            values: false,
+            level: parameters.level,
+            ..Scan::new(info.id, scope.clone(), rows_count)
+        };
         let page = page(caller, info, None, None, DataRequest::Scan(scan)).await?;
         complete &= page.complete;
         cursor = match page.rows.last().filter(|_| page.cursor.is_some()) {
-            Some(last) => last.collection.starts_with(&prefix).then(|| Scan::cursor_after(&last.collection)),
+            Some(last) => {
+                last.collection.starts_with(&prefix).then(|| Scan::cursor_after(&last.collection))
+            }
             None => page.cursor.clone(),
         };
-        names.extend(page.rows.into_iter().map(|row| row.collection).filter(|name| name.starts_with(&prefix)));
+        names.extend(
+            page.rows
+                .into_iter()
+                .map(|row| row.collection)
+                .filter(|name| name.starts_with(&prefix)),
+        );
         names.dedup();
-        if cursor.is_none() || names.len() >= limit || caller.held.is_full() || Instant::now() >= until {
+        if cursor.is_none()
+            || names.len() >= limit
+            || caller.held.is_full()
+            || Instant::now() >= until
+        {
             break;
         }
     }
-    let collections = names.iter().map(|name| NamedCollection { collection: Name::of(name) }).collect();
-    let all = CollectionsPage { collections, cursor: cursor.map(|cursor| Cursor(cursor).to_string()), complete };
+    let collections =
+        names.iter().map(|name| NamedCollection { collection: Name::of(name) }).collect();
+    let all = CollectionsPage {
+        collections,
+        cursor: cursor.map(|cursor| Cursor(cursor).to_string()),
+        complete,
+    };
     let names_bytes = names.iter().map(Bytes::len).sum();
     caller.beside(names_bytes, move || Json(all).into_response()).await
 }
@@ -129,7 +163,10 @@ async fn list_sorted(
 fn listing_of(parameters: CollectionsParameters) -> Result<CollectionListing, Problem> {
     let prefix = Bytes::from(parameters.prefix.unwrap_or_default());
     let Some(cursor) = parameters.cursor else { return Ok(CollectionListing::new(prefix)) };
-    let listing = URL_SAFE_NO_PAD.decode(cursor).ok().and_then(|bytes| codec::decode::<CollectionListing>(&bytes).ok());
+    let listing = URL_SAFE_NO_PAD
+        .decode(cursor)
+        .ok()
+        .and_then(|bytes| codec::decode::<CollectionListing>(&bytes).ok());
     let listing = listing.filter(|listing| *listing.prefix() == prefix);
     listing.ok_or_else(|| {
         Problem::request("cursor: it is damaged, or belongs to a listing with another prefix; start again without it")

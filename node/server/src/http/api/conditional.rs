@@ -64,8 +64,11 @@ impl Terms {
             (None, None) => None,
             (Some("*"), None) => Some(Condition::Present),
             (Some(tag), None) => {
-                let invalid =
-                    || Problem::request(format!("{IF_MATCH} must be `*` or one ETag of this key, such as \"10001\""));
+                let invalid = || {
+                    Problem::request(format!(
+                        "{IF_MATCH} must be `*` or one ETag of this key, such as \"10001\""
+                    ))
+                };
                 Some(Condition::Version(version_in(tag).ok_or_else(invalid)?))
             }
             (None, Some("*")) => Some(Condition::Absent),
@@ -77,24 +80,36 @@ impl Terms {
         };
 
         let invalid = |_| Problem::request(format!("{FENCE} must be a whole number"));
-        let fence = only(headers, &FENCE)?.map(|fence| fence.parse().map(Version).map_err(invalid)).transpose()?;
-        let idempotency_key =
-            only(headers, &IDEMPOTENCY_KEY)?.map(parse_idempotency_key).transpose().map_err(Problem::request)?;
+        let fence = only(headers, &FENCE)?
+            .map(|fence| fence.parse().map(Version).map_err(invalid))
+            .transpose()?;
+        let idempotency_key = only(headers, &IDEMPOTENCY_KEY)?
+            .map(parse_idempotency_key)
+            .transpose()
+            .map_err(Problem::request)?;
         Ok(Self { condition, fence, idempotency_key })
     }
 
     /// Removes the members of a JSON operation that say the same as the headers.
     pub(super) fn take(members: &mut JsonMembers) -> Result<Self, String> {
-        let condition = match (take(members, "if_version")?, take(members, "if_absent")?, take(members, "if_present")?)
-        {
+        let condition = match (
+            take(members, "if_version")?,
+            take(members, "if_absent")?,
+            take(members, "if_present")?,
+        ) {
             (None, None, None) => None,
             (Some(version), None, None) => Some(Condition::Version(version)),
             (None, Some(true), None) => Some(Condition::Absent),
             (None, None, Some(true)) => Some(Condition::Present),
-            _ => return Err("use one of `if_version`, `if_absent: true` and `if_present: true`".into()),
+            _ => {
+                return Err(
+                    "use one of `if_version`, `if_absent: true` and `if_present: true`".into()
+                );
+            }
         };
-        let idempotency_key =
-            take::<String>(members, "idempotency_key")?.map(|text| parse_idempotency_key(&text)).transpose()?;
+        let idempotency_key = take::<String>(members, "idempotency_key")?
+            .map(|text| parse_idempotency_key(&text))
+            .transpose()?;
         Ok(Self { condition, fence: take(members, "fence")?, idempotency_key })
     }
 
@@ -130,9 +145,12 @@ impl RequestedChange {
         } else if let Some(count) = take(&mut members, "next")? {
             Self::Next(count)
         } else if let Some(holder) = members.remove("acquire") {
-            let seconds: f64 =
-                take(&mut members, "for_s")?.ok_or("acquire: `for_s` must give the length of the lease")?;
-            Self::Conditional(Change::Acquire { value: holder_of(&holder)?, lease_ms: (seconds * 1e3).ceil() as u32 })
+            let seconds: f64 = take(&mut members, "for_s")?
+                .ok_or("acquire: `for_s` must give the length of the lease")?;
+            Self::Conditional(Change::Acquire {
+                value: holder_of(&holder)?,
+                lease_ms: (seconds * 1e3).ceil() as u32,
+            })
         } else if let Some(fence) = take(&mut members, "renew")? {
             Self::Conditional(Change::Renew { fence })
         } else if let Some(fence) = take(&mut members, "release")? {
@@ -142,7 +160,10 @@ impl RequestedChange {
         } else {
             return operation::read(members).map(Self::Operation);
         };
-        members.keys().next().map_or(Ok(change), |name| Err(format!("this operation has no member `{name}`")))
+        members
+            .keys()
+            .next()
+            .map_or(Ok(change), |name| Err(format!("this operation has no member `{name}`")))
     }
 
     /// Returns the operation for a keyspace that merges, and the memory that must be held with it.
@@ -163,14 +184,18 @@ impl RequestedChange {
     pub(super) fn conditional(self, condition: Option<Condition>) -> Result<Change, Problem> {
         let or_always = condition.unwrap_or(Condition::Always);
         match (self, condition) {
-            (Self::Operation(Operation::Replace { value }), _) => Ok(Change::Put { value, condition: or_always }),
+            (Self::Operation(Operation::Replace { value }), _) => {
+                Ok(Change::Put { value, condition: or_always })
+            }
             (Self::Operation(Operation::Delete), _) => Ok(Change::Delete { condition: or_always }),
             (Self::Document(write), _) => write.conditional(or_always),
             (Self::Operation(_), _) => Err(Problem::request(
                 "a consistent keyspace has only the operations put, document, patch, delete, add, next, acquire, renew, release and refence, without `path`",
             )),
             (Self::Conditional(change), None) => Ok(change),
-            (Self::Next(count), None) => Ok(Change::Add { by: count.get().into(), least: None, most: None }),
+            (Self::Next(count), None) => {
+                Ok(Change::Add { by: count.get().into(), least: None, most: None })
+            }
             (Self::Conditional(_) | Self::Next(_), Some(_)) => {
                 Err(Problem::request("only put, patch and delete take a condition"))
             }
@@ -191,23 +216,37 @@ impl AddressedObject {
             return Err(Problem::request("a consistent keyspace takes neither `w` nor `quorum`"));
         }
 
-        let block_rest = if let RequestedChange::Next(count) = change { i64::from(count.get()) - 1 } else { 0 };
+        let block_rest =
+            if let RequestedChange::Next(count) = change { i64::from(count.get()) - 1 } else { 0 };
         let mut change = change.conditional(terms.condition)?;
         let expiry = writing.expiry(caller.now())?;
         if expiry.is_some() && !change.can_expire() {
-            return Err(Problem::request("in a consistent keyspace, only put, document and patch take an expiry"));
+            return Err(Problem::request(
+                "in a consistent keyspace, only put, document and patch take an expiry",
+            ));
         }
         change.expire_by_default(expiry);
         let is_acquire = matches!(change, Change::Acquire { .. });
         let write = ConditionalWrite {
             change,
             fence: terms.fence,
-            idempotency_key: terms.idempotency_key.map_or_else(|| new_idempotency_key(caller), Ok)?,
+            idempotency_key: terms
+                .idempotency_key
+                .map_or_else(|| new_idempotency_key(caller), Ok)?,
         };
 
-        let proposal = Proposal { place: self.place.clone(), write: Some(Box::new(write)), is_failover: false };
-        let propose = if terms.idempotency_key.is_some() { DataRequest::Propose } else { DataRequest::ProposeOnce };
-        let response = caller.request(writing.timeout_ms, ClientRequest::Data(propose(proposal))).await?;
+        let proposal = Proposal {
+            place: self.place.clone(),
+            write: Some(Box::new(write)),
+            is_failover: false,
+        };
+        let propose = if terms.idempotency_key.is_some() {
+            DataRequest::Propose
+        } else {
+            DataRequest::ProposeOnce
+        };
+        let response =
+            caller.request(writing.timeout_ms, ClientRequest::Data(propose(proposal))).await?;
         let ClientResponse::Decided(outcome) = response else { return Err(Problem::senseless()) };
         let Done { version, number } = outcome?;
         let value = number.map(|last| last.saturating_sub(block_rest));
@@ -224,16 +263,19 @@ impl IntoResponse for DoneDocument {
 impl From<Unmet> for Problem {
     fn from(unmet: Unmet) -> Self {
         let (status, more) = match unmet {
-            Unmet::Exists { version } | Unmet::Changed { version } | Unmet::Unmatched { version } => {
+            Unmet::Exists { version }
+            | Unmet::Changed { version }
+            | Unmet::Unmatched { version } => {
                 (StatusCode::PRECONDITION_FAILED, json!({ "version": version }))
             }
             Unmet::Absent => (StatusCode::PRECONDITION_FAILED, json!({})),
             Unmet::TooLittle { number } | Unmet::TooMuch { number } => {
                 (StatusCode::CONFLICT, json!({ "value": number }))
             }
-            Unmet::Held { fence, lease_ms } => {
-                (StatusCode::CONFLICT, json!({ "fence": fence, "for_s": f64::from(lease_ms) / 1e3 }))
-            }
+            Unmet::Held { fence, lease_ms } => (
+                StatusCode::CONFLICT,
+                json!({ "fence": fence, "for_s": f64::from(lease_ms) / 1e3 }),
+            ),
             Unmet::Fenced { fence } => (StatusCode::CONFLICT, json!({ "fence": fence })),
             Unmet::NotANumber
             | Unmet::NotHeld
@@ -249,16 +291,23 @@ impl From<Unmet> for Problem {
 /// Returns the response to a read whose conditions do not hold for the key's `version`; `None` if they hold.
 pub(super) fn unmet_read(headers: &HeaderMap, version: Option<Version>) -> Option<Response> {
     let matches = |name| {
-        let mut tags =
-            headers.get_all(name).iter().flat_map(|list| list.to_str().unwrap_or_default().split(',')).peekable();
+        let mut tags = headers
+            .get_all(name)
+            .iter()
+            .flat_map(|list| list.to_str().unwrap_or_default().split(','))
+            .peekable();
         tags.peek()?;
         Some(version.is_some() && tags.any(|tag| tag.trim() == "*" || version_in(tag) == version))
     };
 
     if matches(IF_MATCH) == Some(false) {
-        Some(Problem::from(version.map_or(Unmet::Absent, |version| Unmet::Changed { version })).into_response())
+        Some(
+            Problem::from(version.map_or(Unmet::Absent, |version| Unmet::Changed { version }))
+                .into_response(),
+        )
     } else {
-        (matches(IF_NONE_MATCH) == Some(true)).then(|| (StatusCode::NOT_MODIFIED, etag(version)).into_response())
+        (matches(IF_NONE_MATCH) == Some(true))
+            .then(|| (StatusCode::NOT_MODIFIED, etag(version)).into_response())
     }
 }
 
@@ -277,7 +326,8 @@ fn version_in(tag: &str) -> Option<Version> {
 
 /// Returns the value of a header that may occur once.
 fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Problem> {
-    let mut values = headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default().trim());
+    let mut values =
+        headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default().trim());
     match (values.next(), values.next()) {
         (value, None) => Ok(value),
         (_, Some(_)) => Err(Problem::request(format!("{name}: duplicate header; send it once"))),
@@ -286,15 +336,22 @@ fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>
 
 /// Returns an idempotency key for a request that has none.
 pub(super) fn new_idempotency_key(caller: &HttpCaller) -> Result<IdempotencyKey, Problem> {
-    Ok(IdempotencyKey { slot: getrandom::u64().map_err(Problem::damaged)?, stamp: Stamp::of(caller.now()) })
+    Ok(IdempotencyKey {
+        slot: getrandom::u64().map_err(Problem::damaged)?,
+        stamp: Stamp::of(caller.now()),
+    })
 }
 
 pub(super) fn parse_idempotency_key(text: &str) -> Result<IdempotencyKey, String> {
     let parse = |(slot, stamp): (&str, &str)| {
-        Some(IdempotencyKey { slot: u64::from_str_radix(slot, 16).ok()?, stamp: Stamp(stamp.parse().ok()?) })
+        Some(IdempotencyKey {
+            slot: u64::from_str_radix(slot, 16).ok()?,
+            stamp: Stamp(stamp.parse().ok()?),
+        })
     };
-    let invalid =
-        || "an idempotency key is SLOT:STAMP: up to 16 random hex digits, and the microseconds since 1970".into();
+    let invalid = || {
+        "an idempotency key is SLOT:STAMP: up to 16 random hex digits, and the microseconds since 1970".into()
+    };
     text.split_once(':').and_then(parse).ok_or_else(invalid)
 }
 

@@ -22,14 +22,18 @@ pub(super) enum SeenContext {
 impl SeenContext {
     /// Reads the header of a request.
     pub(super) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
-        headers.get(&CONTEXT).map_or(Ok(Self::Unsaid), |value| Self::parse(value.to_str().unwrap_or_default()))
+        headers
+            .get(&CONTEXT)
+            .map_or(Ok(Self::Unsaid), |value| Self::parse(value.to_str().unwrap_or_default()))
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, Problem> {
         if text == "none" {
             return Ok(Self::Nothing);
         }
-        text.parse().map(Self::This).map_err(|error| Problem::request(format!("{CONTEXT}: {error}")))
+        text.parse()
+            .map(Self::This)
+            .map_err(|error| Problem::request(format!("{CONTEXT}: {error}")))
     }
 }
 
@@ -38,7 +42,9 @@ impl SeenContext {
     /// Otherwise the node could not know which siblings the new value replaces.
     pub(super) fn is_said(&self, kind: KeyspaceKind) -> Result<(), Problem> {
         match kind {
-            KeyspaceKind::Merging { conflict: Conflict::Siblings, .. } if matches!(self, Self::Unsaid) => {
+            KeyspaceKind::Merging { conflict: Conflict::Siblings, .. }
+                if matches!(self, Self::Unsaid) =>
+            {
                 Err(Problem::context_required())
             }
             KeyspaceKind::Merging { .. } | KeyspaceKind::Consistent => Ok(()),
@@ -47,16 +53,27 @@ impl SeenContext {
 
     /// Adapts an operation to what the client has seen: a new value replaces the values seen and becomes a sibling of
     /// all others, and a delete removes the values seen.
-    pub(super) fn settle(&self, operation: Operation, conflict: Conflict) -> Result<Operation, Problem> {
+    pub(super) fn settle(
+        &self,
+        operation: Operation,
+        conflict: Conflict,
+    ) -> Result<Operation, Problem> {
         if let Operation::MapUpdate { field, operation } = operation {
-            return Ok(Operation::MapUpdate { field, operation: Box::new(self.settle(*operation, conflict)?) });
+            return Ok(Operation::MapUpdate {
+                field,
+                operation: Box::new(self.settle(*operation, conflict)?),
+            });
         }
         let removes = matches!(operation, Operation::Delete | Operation::MapRemove { .. });
         match (self, conflict, operation) {
-            (Self::Unsaid, Conflict::Siblings, _) if removes => Err(Problem::context_required_to_delete()),
-            (Self::Unsaid | Self::Nothing, Conflict::Lww | Conflict::DeleteWins, Operation::Replace { value }) => {
-                Ok(Operation::Put { value })
+            (Self::Unsaid, Conflict::Siblings, _) if removes => {
+                Err(Problem::context_required_to_delete())
             }
+            (
+                Self::Unsaid | Self::Nothing,
+                Conflict::Lww | Conflict::DeleteWins,
+                Operation::Replace { value },
+            ) => Ok(Operation::Put { value }),
             (Self::Unsaid | Self::Nothing, Conflict::Siblings, Operation::Replace { value }) => {
                 Ok(Operation::AddSibling { value })
             }

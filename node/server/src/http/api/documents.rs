@@ -32,28 +32,41 @@ pub(super) enum DocumentWrite {
 }
 
 /// Applies the body as a merge patch.
-pub(super) async fn patch(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
+pub(super) async fn patch(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<MadeWrite, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let content_type = value::content_type(&headers)?;
-    if content_type != ContentType::Json && content_type.name().split(';').next() != Some(MERGE_PATCH) {
+    if content_type != ContentType::Json
+        && content_type.name().split(';').next() != Some(MERGE_PATCH)
+    {
         let detail = format!("{CONTENT_TYPE}: a patch must be {MERGE_PATCH} or application/json");
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "bad_request", detail));
     }
-    let change = RequestedChange::Document(DocumentWrite::Merge(value::json(&caller, body).await?, None));
+    let change =
+        RequestedChange::Document(DocumentWrite::Merge(value::json(&caller, body).await?, None));
     target.write(&caller, &writing, sent_write(&target, &headers, change)?).await
 }
 
 /// Reads the member `lifetime` of a write.
 pub(super) fn read_lifetime(json: &RawValue) -> Result<Lifetime, Problem> {
     if json.get().len() > LIFETIME_BYTES_MAX {
-        return Err(Problem::request("lifetime: too many fields; send only those that are written"));
+        return Err(Problem::request(
+            "lifetime: too many fields; send only those that are written",
+        ));
     }
     serde_json::from_str(json.get()).map_err(|error| Problem::request(format!("lifetime: {error}")))
 }
 
 /// Gives the values of a write the `lifetime` of a row, unless they have an expiry.
-pub(super) fn keep_lifetime(json: &RawValue, mut operation: Operation) -> Result<Operation, Problem> {
+pub(super) fn keep_lifetime(
+    json: &RawValue,
+    mut operation: Operation,
+) -> Result<Operation, Problem> {
     read_lifetime(json)?.keep_in(&mut operation);
     for value in operation.values() {
         record::expiry(value.expires_at.map(|at| at.0)).map_err(Problem::request)?;
@@ -64,7 +77,9 @@ pub(super) fn keep_lifetime(json: &RawValue, mut operation: Operation) -> Result
 impl DocumentWrite {
     /// Removes the members `document`, or `patch` and `where`, from a JSON operation.
     pub(super) fn take(members: &mut JsonMembers) -> Result<Option<Self>, String> {
-        let compact = |json: &RawValue| minify::compact(json.get()).map(Value::json).map_err(|error| error.to_string());
+        let compact = |json: &RawValue| {
+            minify::compact(json.get()).map(Value::json).map_err(|error| error.to_string())
+        };
         if let Some(document) = members.remove("document") {
             return Ok(Some(Self::Whole(compact(&document)?)));
         }
@@ -72,12 +87,18 @@ impl DocumentWrite {
         Ok(Some(if patch.get().starts_with('[') {
             Self::Parts(compact(&patch)?)
         } else {
-            Self::Merge(compact(&patch)?, members.remove("where").map(|filter| filter.get().to_owned()))
+            Self::Merge(
+                compact(&patch)?,
+                members.remove("where").map(|filter| filter.get().to_owned()),
+            )
         }))
     }
 
     /// Returns the operation for a keyspace that merges, and the memory that a large one takes.
-    pub(super) async fn merging(self, caller: &HttpCaller) -> Result<(Operation, Option<Reservation>), Problem> {
+    pub(super) async fn merging(
+        self,
+        caller: &HttpCaller,
+    ) -> Result<(Operation, Option<Reservation>), Problem> {
         let (Self::Whole(json) | Self::Merge(json, _) | Self::Parts(json)) = &self;
         let text_bytes = json.bytes.len();
         let read = move || match self {
@@ -100,8 +121,12 @@ impl DocumentWrite {
     pub(super) fn conditional(self, condition: Condition) -> Result<Change, Problem> {
         match self {
             Self::Whole(json) => Ok(Change::Put { value: object(json)?, condition }),
-            Self::Merge(json, filter) => Ok(Change::Patch { patch: object(json)?, filter, condition, parents: None }),
-            Self::Parts(_) => Err(Problem::request("a consistent keyspace has no counters or sets; use a merge patch")),
+            Self::Merge(json, filter) => {
+                Ok(Change::Patch { patch: object(json)?, filter, condition, parents: None })
+            }
+            Self::Parts(_) => Err(Problem::request(
+                "a consistent keyspace has no counters or sets; use a merge patch",
+            )),
         }
     }
 }

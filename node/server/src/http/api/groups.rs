@@ -13,7 +13,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse};
 use shoal_protocol::group::{
-    AccessRow, Group, GroupChange, GroupRequest, GroupResponse, INVITATION_S_MAX, InvitationSecret, Nonce,
+    AccessRow, Group, GroupChange, GroupRequest, GroupResponse, INVITATION_S_MAX, InvitationSecret,
+    Nonce,
 };
 use shoal_protocol::object::Value as StoredValue;
 use shoal_protocol::policy::GroupId;
@@ -63,9 +64,13 @@ struct MemberSettings {
 pub(super) async fn list(caller: HttpCaller, uri: Uri) -> Result<Json<Value>, Problem> {
     let GroupsParameters { all, limit, cursor } = parameters::read(&uri)?;
     if all {
-        let page =
-            AccessKeyspace::open(&caller).await?.page(Group::PREFIX, limit.unwrap_or(ROWS_COUNT), cursor).await?;
-        let describe = |id: GroupId, value: StoredValue| Group::decode(&value).map(|row| group::summary(id, &row));
+        let page = AccessKeyspace::open(&caller)
+            .await?
+            .page(Group::PREFIX, limit.unwrap_or(ROWS_COUNT), cursor)
+            .await?;
+        let describe = |id: GroupId, value: StoredValue| {
+            Group::decode(&value).map(|row| group::summary(id, &row))
+        };
         page.document(&caller, "groups", describe).await.map(Json)
     } else if limit.is_some() || cursor.is_some() {
         Err(Problem::request("`limit` and `cursor` need `all=true`"))
@@ -75,7 +80,9 @@ pub(super) async fn list(caller: HttpCaller, uri: Uri) -> Result<Json<Value>, Pr
 }
 
 async fn mine(caller: HttpCaller) -> Result<Json<Value>, Problem> {
-    let GroupResponse::Mine(mine) = send(&caller, GroupRequest::Mine).await? else { return Err(Problem::senseless()) };
+    let GroupResponse::Mine(mine) = send(&caller, GroupRequest::Mine).await? else {
+        return Err(Problem::senseless());
+    };
     me::refresh_profile(&caller);
     let groups: Vec<_> = mine.groups.iter().map(group::membership).collect();
     let unavailable: Vec<_> = mine.unavailable.iter().map(GroupId::to_string).collect();
@@ -105,7 +112,11 @@ pub(super) async fn publish(
     change(&caller, &uri, &headers, GroupChange::Publish(public)).await
 }
 
-pub(super) async fn delete(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(super) async fn delete(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     change(&caller, &uri, &headers, GroupChange::Delete).await
 }
 
@@ -117,17 +128,34 @@ pub(super) async fn invite(
 ) -> Result<Json<Value>, Problem> {
     let NewInvitation { role, secret, email, expires_in } =
         settings(&body, r#"an invitation, such as {"role": "editor"}"#)?;
-    let secret = secret.map_or_else(|| random().map(InvitationSecret), |text| parse("secret", &text))?;
+    let secret =
+        secret.map_or_else(|| random().map(InvitationSecret), |text| parse("secret", &text))?;
     let expires_in_s = expires_in.unwrap_or(INVITATION_S_MAX);
-    change(&caller, &uri, &headers, GroupChange::Invite { invitation: secret.id(), role, email, expires_in_s }).await?;
+    change(
+        &caller,
+        &uri,
+        &headers,
+        GroupChange::Invite { invitation: secret.id(), role, email, expires_in_s },
+    )
+    .await?;
     Ok(Json(group::invited(group_in(&uri)?, secret)))
 }
 
-pub(super) async fn withdraw(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    change(&caller, &uri, &headers, GroupChange::Withdraw(parse("invitation", last_part(&uri))?)).await
+pub(super) async fn withdraw(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    change(&caller, &uri, &headers, GroupChange::Withdraw(parse("invitation", last_part(&uri))?))
+        .await
 }
 
-pub(super) async fn accept(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
+pub(super) async fn accept(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
     let Acceptance { secret } = settings(&body, r#"a new member, such as {"secret": "..."}"#)?;
     change(&caller, &uri, &headers, GroupChange::Accept(parse("secret", &secret)?)).await
 }
@@ -139,28 +167,54 @@ pub(super) async fn set_role(
     body: Bytes,
 ) -> Result<Response, Problem> {
     let MemberSettings { role } = settings(&body, r#"a member, such as {"role": "viewer"}"#)?;
-    change(&caller, &uri, &headers, GroupChange::SetRole { user: parse("user", last_part(&uri))?, role }).await
+    change(
+        &caller,
+        &uri,
+        &headers,
+        GroupChange::SetRole { user: parse("user", last_part(&uri))?, role },
+    )
+    .await
 }
 
-pub(super) async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(super) async fn remove(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let user = last_part(&uri);
-    let removal = if user == "me" { GroupChange::Leave } else { GroupChange::Remove(parse("user", user)?) };
+    let removal =
+        if user == "me" { GroupChange::Leave } else { GroupChange::Remove(parse("user", user)?) };
     change(&caller, &uri, &headers, removal).await
 }
 
-async fn change(caller: &HttpCaller, uri: &Uri, headers: &HeaderMap, change: GroupChange) -> Result<Response, Problem> {
+async fn change(
+    caller: &HttpCaller,
+    uri: &Uri,
+    headers: &HeaderMap,
+    change: GroupChange,
+) -> Result<Response, Problem> {
     let idempotency_key = Terms::read(headers)?.idempotency_key;
-    send(caller, GroupRequest::Change { group: group_in(uri)?, change, idempotency_key }).await.map(changed)
+    send(caller, GroupRequest::Change { group: group_in(uri)?, change, idempotency_key })
+        .await
+        .map(changed)
 }
 
 fn changed(response: GroupResponse) -> Response {
-    let GroupResponse::Joined(membership) = response else { return StatusCode::NO_CONTENT.into_response() };
+    let GroupResponse::Joined(membership) = response else {
+        return StatusCode::NO_CONTENT.into_response();
+    };
     Json(group::membership(&membership)).into_response()
 }
 
 async fn send(caller: &HttpCaller, request: GroupRequest) -> Result<GroupResponse, Problem> {
-    let response = caller.request(None, ClientRequest::Access(AccessRequest::Group(Box::new(request)))).await?;
-    if let ClientResponse::Group(response) = response { Ok(*response) } else { Err(Problem::senseless()) }
+    let response = caller
+        .request(None, ClientRequest::Access(AccessRequest::Group(Box::new(request))))
+        .await?;
+    if let ClientResponse::Group(response) = response {
+        Ok(*response)
+    } else {
+        Err(Problem::senseless())
+    }
 }
 
 fn group_in(uri: &Uri) -> Result<GroupId, Problem> {
@@ -172,7 +226,8 @@ fn last_part(uri: &Uri) -> &str {
 }
 
 fn parse<T: FromStr>(name: &str, text: &str) -> Result<T, Problem> {
-    text.parse().map_err(|_| Problem::request(format!("invalid {name}: expected 32 lower-case hex digits")))
+    text.parse()
+        .map_err(|_| Problem::request(format!("invalid {name}: expected 32 lower-case hex digits")))
 }
 
 fn random() -> Result<[u8; 16], Problem> {

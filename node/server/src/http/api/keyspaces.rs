@@ -8,7 +8,9 @@ use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use serde::de::DeserializeOwned;
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{ClientRequest, ClientResponse, KeyspaceInfo, KeyspaceLayout, KeyspaceRequest};
+use shoal_protocol::client::{
+    ClientRequest, ClientResponse, KeyspaceInfo, KeyspaceLayout, KeyspaceRequest,
+};
 
 use super::{CREATED, HttpCaller, Problem};
 use crate::connection::links::frame_limit;
@@ -27,10 +29,13 @@ pub(super) fn check_layout(info: &KeyspaceInfo, has_collection: bool) -> Result<
     match (info.spec.layout, has_collection) {
         (KeyspaceLayout::Collection, true) | (KeyspaceLayout::Key, false) => Ok(()),
         (KeyspaceLayout::Collection, false) => {
-            let shapes = format!("{0}/COLLECTION/KEY is a key, {0}/COLLECTION/ all of them", info.name);
+            let shapes =
+                format!("{0}/COLLECTION/KEY is a key, {0}/COLLECTION/ all of them", info.name);
             Err(Problem::request(format!("`{}` has collections: {shapes}", info.name)))
         }
-        (KeyspaceLayout::Key, true) => Err(Problem::request(format!("`{}` has no collections: {0}/KEY", info.name))),
+        (KeyspaceLayout::Key, true) => {
+            Err(Problem::request(format!("`{}` has no collections: {0}/KEY", info.name)))
+        }
     }
 }
 
@@ -40,24 +45,37 @@ pub(super) async fn list(caller: HttpCaller) -> Result<Response, Problem> {
     Ok(Json(all.iter().map(KeyspaceDocument::from).collect::<Vec<_>>()).into_response())
 }
 
-pub(super) async fn show(caller: HttpCaller, Path(name): Path<String>) -> Result<Response, Problem> {
-    let info = one(&caller, ClientRequest::Keyspace(KeyspaceRequest::Show { name: named(name)? })).await?;
+pub(super) async fn show(
+    caller: HttpCaller,
+    Path(name): Path<String>,
+) -> Result<Response, Problem> {
+    let info =
+        one(&caller, ClientRequest::Keyspace(KeyspaceRequest::Show { name: named(name)? })).await?;
     Ok(Json(KeyspaceDocument::from(&info)).into_response())
 }
 
-pub(super) async fn create(caller: HttpCaller, Path(name): Path<String>, body: Bytes) -> Result<Response, Problem> {
+pub(super) async fn create(
+    caller: HttpCaller,
+    Path(name): Path<String>,
+    body: Bytes,
+) -> Result<Response, Problem> {
     let KeyspaceSettings { spec, mut area } =
         settings(&body, r#"a keyspace, such as {"conflict": "siblings"} or {"consistent": true}"#)?;
     if let Some(area) = area.as_mut().filter(|area| area.name.is_empty()) {
         area.name.clone_from(&name);
     }
-    let request = ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec, area });
+    let request =
+        ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec, area });
     let info = one(&caller, request).await?;
     Ok((CREATED, Json(KeyspaceDocument::from(&info))).into_response())
 }
 
-pub(super) async fn drop_one(caller: HttpCaller, Path(name): Path<String>) -> Result<Response, Problem> {
-    let info = one(&caller, ClientRequest::Keyspace(KeyspaceRequest::Drop { name: named(name)? })).await?;
+pub(super) async fn drop_one(
+    caller: HttpCaller,
+    Path(name): Path<String>,
+) -> Result<Response, Problem> {
+    let info =
+        one(&caller, ClientRequest::Keyspace(KeyspaceRequest::Drop { name: named(name)? })).await?;
     Ok(Json(KeyspaceDocument::from(&info)).into_response())
 }
 
@@ -68,12 +86,15 @@ pub(super) fn settings<T: DeserializeOwned>(body: &[u8], subject: &str) -> Resul
         return Err(frame_limit(body.len() as u64, SETTINGS_BYTES_MAX).into());
     }
     // The `Content-Type` is ignored, because `curl -d` sets a wrong one by default.
-    serde_json::from_slice(body)
-        .map_err(|error| Problem::request(format!("the body does not contain settings of {subject}: {error}")))
+    serde_json::from_slice(body).map_err(|error| {
+        Problem::request(format!("the body does not contain settings of {subject}: {error}"))
+    })
 }
 
 async fn one(caller: &HttpCaller, request: ClientRequest) -> Result<KeyspaceInfo, Problem> {
-    let ClientResponse::Keyspace(info) = caller.request(None, request).await? else { return Err(Problem::senseless()) };
+    let ClientResponse::Keyspace(info) = caller.request(None, request).await? else {
+        return Err(Problem::senseless());
+    };
     Ok(info)
 }
 

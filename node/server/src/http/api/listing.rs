@@ -8,7 +8,8 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use shoal_protocol::address::{KeyspaceName, decode_part};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, KeyspaceSpec, Page, Row, Scan, ScanScope,
+    ClientRequest, ClientResponse, Cursor, DataRequest, KeyspaceInfo, KeyspaceSpec, Page, Row,
+    Scan, ScanScope,
 };
 use shoal_protocol::object::{Object, Skim, Versioned, View};
 use shoal_protocol::time::WallTime;
@@ -22,11 +23,18 @@ use crate::json::reports::{Versioning, is_weak};
 use crate::limits::time_shares::step;
 
 /// Responds to a request whose path ends with `/`: the path names a collection or a keyspace.
-pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> Result<Response, Problem> {
-    let watch: Option<WatchParameters> = prefers_events(headers).then(|| parameters::read(uri)).transpose()?;
+pub(super) async fn show(
+    caller: HttpCaller,
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> Result<Response, Problem> {
+    let watch: Option<WatchParameters> =
+        prefers_events(headers).then(|| parameters::read(uri)).transpose()?;
     let listing = if watch.is_some() { ListParameters::default() } else { parameters::read(uri)? };
     if headers.contains_key(CONTEXT) {
-        return Err(Problem::request(format!("{CONTEXT}: only a single key can be read as of a context")));
+        return Err(Problem::request(format!(
+            "{CONTEXT}: only a single key can be read as of a context"
+        )));
     }
 
     let below = watch.as_ref().map_or(listing.below, |watch| watch.below);
@@ -35,7 +43,20 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
         return changes::watch(caller, info, scope, changes::start(watch, headers)?).await;
     }
 
-    let ListParameters { r, level, timeout_ms, prefix, from, to, limit, cursor, reverse, keys, r#as, .. } = listing;
+    let ListParameters {
+        r,
+        level,
+        timeout_ms,
+        prefix,
+        from,
+        to,
+        limit,
+        cursor,
+        reverse,
+        keys,
+        r#as,
+        ..
+    } = listing;
     let scan = Scan {
         keyspace: info.id,
         scope,
@@ -59,13 +80,20 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
 }
 
 /// Returns the keyspace that a path names, and the part of it.
-pub(super) async fn scope(caller: &HttpCaller, uri: &Uri, below: bool) -> Result<(KeyspaceInfo, ScanScope), Problem> {
+pub(super) async fn scope(
+    caller: &HttpCaller,
+    uri: &Uri,
+    below: bool,
+) -> Result<(KeyspaceInfo, ScanScope), Problem> {
     let path = path(uri);
     let mut parts = path.trim_end_matches('/').split('/');
     let (Some(keyspace), collection, None) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(Problem::request("KEYSPACE/COLLECTION/ and KEYSPACE/ can be listed and queried"));
+        return Err(Problem::request(
+            "KEYSPACE/COLLECTION/ and KEYSPACE/ can be listed and queried",
+        ));
     };
-    let info = keyspaces::find(caller, KeyspaceName::new(keyspace).map_err(Problem::request)?).await?;
+    let info =
+        keyspaces::find(caller, KeyspaceName::new(keyspace).map_err(Problem::request)?).await?;
     let collection = collection.map(|collection| Bytes::from(decode_part(collection)));
     if collection.is_some() {
         keyspaces::check_layout(&info, true)?;
@@ -189,7 +217,8 @@ pub(super) fn record_of(
         }
         // A key alone has the same JSON in both representations.
         (Representation::Document | Representation::Record, skim) => {
-            let (lifetime, view) = skim.map_or((None, View::Absent), |skim| (skim.lifetime, skim.into_view()));
+            let (lifetime, view) =
+                skim.map_or((None, View::Absent), |skim| (skim.lifetime, skim.into_view()));
             let record = Whole::new(collection, key, &view, context).expiring(&view, lifetime);
             serde_json::to_writer(&mut text, &record)
         }
@@ -211,10 +240,14 @@ fn versioned_record(representation: Representation, row: &Row) -> Result<Option<
     let context = row.context.as_ref().map(ToString::to_string);
     let text = match representation {
         Representation::Document => serde_json::to_string(
-            &DocumentRow::new(collection, key, &view, context).expiring(&view, None).versioned(versioning),
+            &DocumentRow::new(collection, key, &view, context)
+                .expiring(&view, None)
+                .versioned(versioning),
         ),
         Representation::Record => serde_json::to_string(
-            &Whole::new(collection, key, &view, context).expiring(&view, None).versioned(versioning),
+            &Whole::new(collection, key, &view, context)
+                .expiring(&view, None)
+                .versioned(versioning),
         ),
     };
     text.map(Some).map_err(Problem::damaged)
@@ -236,8 +269,12 @@ mod tests {
 
     #[test]
     fn a_row_without_content_is_left_out_unless_only_keys_were_requested() {
-        let row =
-            |key: &'static str, object: Bytes| Row { collection: Bytes::new(), key: key.into(), object, context: None };
+        let row = |key: &'static str, object: Bytes| Row {
+            collection: Bytes::new(),
+            key: key.into(),
+            object,
+            context: None,
+        };
         let rows = [row("gone", Object::default().encode()), row("listed", Bytes::new())];
         let spec = KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww));
         let records = records_of(spec, Representation::Document, WallTime(0), &rows);
@@ -247,6 +284,9 @@ mod tests {
     #[test]
     fn a_page_is_written_in_pieces_that_keep_its_order() {
         let sizes = vec![1, PIECE_BYTES, 3 * PIECE_BYTES, 2, 3];
-        assert_eq!(pieces(sizes, |size| *size), [vec![1, PIECE_BYTES], vec![3 * PIECE_BYTES], vec![2, 3]]);
+        assert_eq!(
+            pieces(sizes, |size| *size),
+            [vec![1, PIECE_BYTES], vec![3 * PIECE_BYTES], vec![2, 3]]
+        );
     }
 }

@@ -37,7 +37,9 @@ pub(super) async fn show(caller: HttpCaller) -> Result<Response, Problem> {
 
 /// Begins to store the profile of a caller whose request has just succeeded, if that is a user and it is due.
 pub(super) fn refresh_profile(caller: &HttpCaller) {
-    let Some(user) = caller.principal().and_then(|principal| principal.rights.user()) else { return };
+    let Some(user) = caller.principal().and_then(|principal| principal.rights.user()) else {
+        return;
+    };
     let Some(node) = caller.with_all_rights() else { return };
     let id = user.id;
     let profile = Profile::from(user.clone());
@@ -61,7 +63,9 @@ async fn store(node: &HttpCaller, id: UserId, profile: &Profile) -> Result<(), P
     if access.profile(id).await? == *profile {
         return Ok(());
     }
-    access.change_profile(id, Change::Put { value: profile.encode(), condition: Condition::Always }).await
+    access
+        .change_profile(id, Change::Put { value: profile.encode(), condition: Condition::Always })
+        .await
 }
 
 fn lock(profiles: &Mutex<RecentProfiles>) -> MutexGuard<'_, RecentProfiles> {
@@ -71,10 +75,9 @@ fn lock(profiles: &Mutex<RecentProfiles>) -> MutexGuard<'_, RecentProfiles> {
 impl RecentProfiles {
     /// Returns whether a comparison may begin. If so, `end` must follow.
     fn begin(&mut self, now: Instant, id: UserId, hash: u64) -> bool {
-        let due = self
-            .users
-            .get(&id)
-            .map(|(at, stored)| *at + if *stored == Some(hash) { EQUAL_AFTER } else { CHANGED_AFTER });
+        let due = self.users.get(&id).map(|(at, stored)| {
+            *at + if *stored == Some(hash) { EQUAL_AFTER } else { CHANGED_AFTER }
+        });
         if due.is_some_and(|due| now < due) || self.in_flight_count == IN_FLIGHT_COUNT_MAX {
             return false;
         }

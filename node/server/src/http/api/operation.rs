@@ -80,12 +80,14 @@ pub(super) fn patch(list: &[u8]) -> Result<Operation, String> {
     if minify::items_count(list).is_ok_and(|count| count > PATCH_PARTS_MAX) {
         return Err(PatchError::TooManyParts.to_string());
     }
-    let items: Vec<&RawValue> = serde_json::from_slice(list).map_err(|error| format!("patch: {error}"))?;
+    let items: Vec<&RawValue> =
+        serde_json::from_slice(list).map_err(|error| format!("patch: {error}"))?;
 
     let mut parts = Vec::with_capacity(items.len());
     for (at, item) in items.into_iter().enumerate() {
         let members = members(item.get().as_bytes()).map_err(|error| error.to_string());
-        let (path, operation) = members.and_then(part).map_err(|error| format!("patch[{at}]: {error}"))?;
+        let (path, operation) =
+            members.and_then(part).map_err(|error| format!("patch[{at}]: {error}"))?;
         if let Operation::Replace { value } = operation {
             parts.extend(puts(path, value).map_err(|error| format!("patch[{at}]: {error}"))?);
         } else {
@@ -117,9 +119,12 @@ fn puts(path: Path, value: Value) -> Result<Vec<(Path, Operation)>, String> {
 
 /// Reads a path, and the operation at its end.
 fn part(mut members: JsonMembers) -> Result<(Path, Operation), String> {
-    let fields_count = members.get("path").and_then(|path| minify::items_count(path.get().as_bytes()).ok());
+    let fields_count =
+        members.get("path").and_then(|path| minify::items_count(path.get().as_bytes()).ok());
     if let Some(count) = fields_count.filter(|count| *count > DEPTH_MAX) {
-        return Err(format!("`path` has {count} fields; maps nest {DEPTH_MAX} levels deep at most"));
+        return Err(format!(
+            "`path` has {count} fields; maps nest {DEPTH_MAX} levels deep at most"
+        ));
     }
 
     let path = take::<Vec<String>>(&mut members, "path")?.unwrap_or_default();
@@ -134,15 +139,22 @@ fn part(mut members: JsonMembers) -> Result<(Path, Operation), String> {
 ///
 /// # Errors
 /// The member has another type.
-pub(super) fn take<T: DeserializeOwned>(members: &mut JsonMembers, name: &str) -> Result<Option<T>, String> {
+pub(super) fn take<T: DeserializeOwned>(
+    members: &mut JsonMembers,
+    name: &str,
+) -> Result<Option<T>, String> {
     members.remove(name).map(|about| one(name, &about)).transpose()
 }
 
 fn named(name: &str, about: &RawValue) -> Result<Operation, String> {
-    let value = || minify::compact(about.get()).map(Value::json).map_err(|error| format!("{name}: {error}"));
-    let only =
-        |operation: Operation| if one(name, about)? { Ok(operation) } else { Err(format!("{name}: must be `true`")) };
-    let unknown = || format!("unknown operation `{name}`; use {}, or PUT for any value", names().join(", "));
+    let value = || {
+        minify::compact(about.get()).map(Value::json).map_err(|error| format!("{name}: {error}"))
+    };
+    let only = |operation: Operation| {
+        if one(name, about)? { Ok(operation) } else { Err(format!("{name}: must be `true`")) }
+    };
+    let unknown =
+        || format!("unknown operation `{name}`; use {}, or PUT for any value", names().join(", "));
     Ok(match OperationKind::from_http_name(name).ok_or_else(unknown)? {
         OperationKind::CounterAdd => Operation::CounterAdd { by: one(name, about)? },
         OperationKind::CounterReset => only(Operation::CounterReset)?,
@@ -206,26 +218,39 @@ mod tests {
 
     #[test]
     fn a_part_that_puts_an_object_writes_each_of_its_fields() {
-        let fields = patch(br#"[{"path": ["c", "a"], "put": null}, {"path": ["c", "b"], "put": {}}]"#).unwrap();
+        let fields =
+            patch(br#"[{"path": ["c", "a"], "put": null}, {"path": ["c", "b"], "put": {}}]"#)
+                .unwrap();
         assert_eq!(patch(br#"[{"path": ["c"], "put": { "a": null, "b": {} }}]"#), Ok(fields));
     }
 
     #[test]
     fn operations_read_as_they_are_documented_and_others_say_what_is_wrong() {
-        let nested =
-            |field: &str, operation| Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
+        let nested = |field: &str, operation| Operation::MapUpdate {
+            field: field.into(),
+            operation: Box::new(operation),
+        };
         for (json, operation) in [
             (r#"{"counter_add": -2}"#, Operation::CounterAdd { by: -2 }),
             (r#"{"set_add": "milk", "path": ["a", "b"]}"#, {
-                nested("a", nested("b", Operation::SetAdd { element: Element::Text("milk".into()) }))
+                nested(
+                    "a",
+                    nested("b", Operation::SetAdd { element: Element::Text("milk".into()) }),
+                )
             }),
             (
                 r#"{"set_remove": {"base64": "AP8="}}"#,
                 Operation::SetRemove { element: Element::Bytes(vec![0, 255].into()) },
             ),
             (r#"{"flag": false}"#, Operation::Disable),
-            ("{\"put\": {\r\n \"n\": 1.50}}", Operation::Replace { value: Value::json(r#"{"n":1.50}"#) }),
-            (r#"{"delete": true, "path": ["a", "b"]}"#, nested("a", Operation::MapRemove { field: "b".into() })),
+            (
+                "{\"put\": {\r\n \"n\": 1.50}}",
+                Operation::Replace { value: Value::json(r#"{"n":1.50}"#) },
+            ),
+            (
+                r#"{"delete": true, "path": ["a", "b"]}"#,
+                nested("a", Operation::MapRemove { field: "b".into() }),
+            ),
         ] {
             assert_eq!(read(json), Ok(operation), "{json}");
         }
@@ -254,7 +279,10 @@ mod tests {
     fn an_invalid_operation_of_many_small_parts_takes_little_more_memory_than_its_text() {
         let many = |part: &str| vec![part; 500_000].join(",");
         let distinct: Vec<_> = (0..200_000).map(|n| format!(r#""{n}":0"#)).collect();
-        let mut texts = vec![format!("{{{}}}", distinct.join(",")), format!(r#"{{"path":[{}]}}"#, many(r#""a""#))];
+        let mut texts = vec![
+            format!("{{{}}}", distinct.join(",")),
+            format!(r#"{{"path":[{}]}}"#, many(r#""a""#)),
+        ];
         for name in ["set_add", "set_remove", "counter_add", "flag", "path"] {
             texts.push(format!(r#"{{"{name}":[{}]}}"#, many("[0]")));
             texts.push(format!(r#"{{"{name}":{{"other":[{}]}}}}"#, many("[0]")));
@@ -269,8 +297,9 @@ mod tests {
     #[test]
     fn every_name_reads_as_an_operation_of_its_own_row() {
         for name in names().into_iter().filter(|name| *name != "patch") {
-            let operation =
-                ["true", "1"].iter().find_map(|argument| read(&format!(r#"{{"{name}": {argument}}}"#)).ok());
+            let operation = ["true", "1"]
+                .iter()
+                .find_map(|argument| read(&format!(r#"{{"{name}": {argument}}}"#)).ok());
             assert_eq!(operation.and_then(|operation| operation.kind().http_name()), Some(name));
         }
     }
@@ -284,15 +313,26 @@ mod tests {
             let choices = schemas[schema]["x-exactly-one-of"].as_array().unwrap().iter();
             let described = choices.map(|choice| choice.as_str().unwrap());
             // `conditional.rs` reads the operations of consistent keyspaces.
-            let others = ["get", "document", "add", "next", "acquire", "renew", "release", "refence"];
-            assert_eq!(described.filter(|name| !others.contains(name)).collect::<Vec<_>>(), names(), "{schema}");
+            let others =
+                ["get", "document", "add", "next", "acquire", "renew", "release", "refence"];
+            assert_eq!(
+                described.filter(|name| !others.contains(name)).collect::<Vec<_>>(),
+                names(),
+                "{schema}"
+            );
             for name in names() {
-                assert!(schemas[schema]["properties"].get(name).is_some(), "{schema} lacks `{name}`");
+                assert!(
+                    schemas[schema]["properties"].get(name).is_some(),
+                    "{schema} lacks `{name}`"
+                );
             }
         }
 
         for name in names() {
-            assert!(MANUAL.contains(&format!(r#"`{{"{name}": "#)), "docs/reference/http.md lacks `{name}`");
+            assert!(
+                MANUAL.contains(&format!(r#"`{{"{name}": "#)),
+                "docs/reference/http.md lacks `{name}`"
+            );
         }
 
         let types = json!(TypeTag::ALL.map(|tag| tag.to_string()));

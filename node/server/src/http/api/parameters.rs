@@ -111,7 +111,9 @@ impl WriteParameters {
     /// Returns the time at which a value expires if it is written at `now`.
     pub(super) fn expiry(&self, now: WallTime) -> Result<Option<WallTime>, Problem> {
         match (self.expires_in, self.expires_at) {
-            (Some(_), Some(_)) => Err(Problem::request("a write takes either `expires_in` or `expires_at`")),
+            (Some(_), Some(_)) => {
+                Err(Problem::request("a write takes either `expires_in` or `expires_at`"))
+            }
             (Some(seconds), None) => Ok(Some(WallTime(now.0 + u64::from(seconds.get()) * 1_000))),
             (None, at) => record::expiry(at).map_err(Problem::request),
         }
@@ -236,7 +238,10 @@ mod tests {
             _ => json!(WriteParameters::default()),
         };
         let of_events = path.ends_with('/').then(|| json!(WatchParameters::default()));
-        let names = of_events.iter().chain([&defaults]).flat_map(|names| names.as_object().unwrap().keys().cloned());
+        let names = of_events
+            .iter()
+            .chain([&defaults])
+            .flat_map(|names| names.as_object().unwrap().keys().cloned());
         names.filter(|name| name != "below" || path.contains("collection")).collect()
     }
 
@@ -244,17 +249,22 @@ mod tests {
     fn every_parameter_is_described_and_no_other_is() {
         let document: Value = serde_json::from_str(DESCRIPTION).unwrap();
         for (path, item) in document["paths"].as_object().unwrap() {
-            for (method, request) in item.as_object().unwrap().iter().filter(|(method, _)| *method != "parameters") {
+            for (method, request) in
+                item.as_object().unwrap().iter().filter(|(method, _)| *method != "parameters")
+            {
                 let references = request["parameters"].as_array().into_iter().flatten();
                 let described: BTreeSet<String> = references
-                    .map(|reference| document.pointer(&reference["$ref"].as_str().unwrap()[1..]).unwrap())
+                    .map(|reference| {
+                        document.pointer(&reference["$ref"].as_str().unwrap()[1..]).unwrap()
+                    })
                     .filter(|parameter| parameter["in"] == "query")
                     .map(|parameter| parameter["name"].as_str().unwrap().to_owned())
                     .collect();
                 assert_eq!(described, accepted(method, path), "{method} {path}");
 
                 for name in described {
-                    let is_named = MANUAL.contains(&format!("`{name}`")) || MANUAL.contains(&format!("`{name}="));
+                    let is_named = MANUAL.contains(&format!("`{name}`"))
+                        || MANUAL.contains(&format!("`{name}="));
                     assert!(is_named, "docs/reference/http.md lacks `{name}`");
                 }
             }

@@ -27,7 +27,11 @@ struct RequestedCheck {
 pub(super) async fn show(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let policy = current(&caller).await?;
     let bytes = policy.to_json().len();
-    caller.beside(bytes, move || Json(json!({ "policy": policy.file(), "warnings": policy.warnings() }))).await
+    caller
+        .beside(bytes, move || {
+            Json(json!({ "policy": policy.file(), "warnings": policy.warnings() }))
+        })
+        .await
 }
 
 pub(super) async fn check(caller: HttpCaller, body: Bytes) -> Result<Json<Value>, Problem> {

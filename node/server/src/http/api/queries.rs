@@ -25,7 +25,9 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
         caller.beside(body.len(), move || read(&body)).await??;
 
     let cursor = cursor.map(|text| text.parse::<Cursor>()).transpose();
-    let cursor = cursor.map_err(|_| bad("cursor", "it is damaged; pass the cursor of the previous page unchanged"))?;
+    let cursor = cursor.map_err(|_| {
+        bad("cursor", "it is damaged; pass the cursor of the previous page unchanged")
+    })?;
     let scan = Scan {
         keyspace: info.id,
         scope,
@@ -44,17 +46,23 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
     let request = DataRequest::Find(Box::new(Find { scan, query, count }));
     let page = listing::page(&caller, &info, r, timeout_ms, request).await?;
 
-    let rest =
-        format!(r#"{},"index":{},"examined":{}"#, listing::continuation(&page), json!(page.index), page.examined);
+    let rest = format!(
+        r#"{},"index":{},"examined":{}"#,
+        listing::continuation(&page),
+        json!(page.index),
+        page.examined
+    );
     let text = if count {
         let values: Vec<_> = aggregates.into_iter().zip(page.aggregates).collect();
         format!(r#"{{"count":{}{},{rest}}}"#, page.count, Aggregate::members_json(&values))
     } else if is_whole {
-        return listing::respond(&caller, info.spec, Representation::Document, page.rows, &rest).await;
+        return listing::respond(&caller, info.spec, Representation::Document, page.rows, &rest)
+            .await;
     } else {
         let bytes = page.rows.iter().map(listing::row_bytes).sum();
         let rows = page.rows;
-        let rows = caller.beside(bytes, move || selected_json(&rows).map_err(Problem::damaged)).await??;
+        let rows =
+            caller.beside(bytes, move || selected_json(&rows).map_err(Problem::damaged)).await??;
         caller.held.count_text(rows.len())?;
         format!(r#"{{"rows":{rows},{rest}}}"#)
     };
@@ -72,7 +80,10 @@ fn read(body: &[u8]) -> Result<QueryForm, RequestError> {
     let text = str::from_utf8(body).map_err(|_| bad("query", "write it in UTF-8"))?;
     let form = if text.is_empty() { QueryForm::default() } else { QueryForm::parse(text)? };
     if form.limit > Some(SCAN_LIMIT_MAX) {
-        return Err(bad("limit", &format!("ask for at most {SCAN_LIMIT_MAX} rows, and follow the cursor")));
+        return Err(bad(
+            "limit",
+            &format!("ask for at most {SCAN_LIMIT_MAX} rows, and follow the cursor"),
+        ));
     }
     Ok(form)
 }

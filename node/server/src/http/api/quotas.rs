@@ -25,13 +25,16 @@ pub(super) async fn list(caller: HttpCaller) -> Result<Json<Value>, Problem> {
 }
 
 pub(super) async fn change(caller: HttpCaller, body: Bytes) -> Result<Json<Value>, Problem> {
-    let QuotaChange { scope, limit_bytes } =
-        keyspaces::settings(&body, r#"a quota, such as {"scope": "app/user:*", "limit_bytes": 1000000}"#)?;
+    let QuotaChange { scope, limit_bytes } = keyspaces::settings(
+        &body,
+        r#"a quota, such as {"scope": "app/user:*", "limit_bytes": 1000000}"#,
+    )?;
     send(&caller, QuotaRequest::Set { scope, bytes: limit_bytes }).await
 }
 
 async fn send(caller: &HttpCaller, request: QuotaRequest) -> Result<Json<Value>, Problem> {
-    let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Quotas(request))).await?;
+    let response =
+        caller.request(None, ClientRequest::Cluster(ClusterRequest::Quotas(request))).await?;
     if let ClientResponse::Quotas(all) = response {
         Ok(Json(json!({ "quotas": all })))
     } else {

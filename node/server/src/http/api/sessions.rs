@@ -42,18 +42,26 @@ pub(super) async fn grant(caller: HttpCaller) -> Result<Response, Problem> {
 impl WriteNumber {
     /// Reads the header, if there is one.
     pub(super) fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
-        headers.get(&SESSION).map(|value| Self::parse(value.to_str().unwrap_or_default())).transpose()
+        headers
+            .get(&SESSION)
+            .map(|value| Self::parse(value.to_str().unwrap_or_default()))
+            .transpose()
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, Problem> {
         let numbered = text.split_once(':').and_then(|(session, number)| {
             let session = URL_SAFE_NO_PAD.decode(session).ok()?;
             let (actor, mac) = session.split_first_chunk()?;
-            let session =
-                SessionGrant { actor: Actor(u64::from_be_bytes(*actor)), mac: mac.try_into().ok()?, lag_days: 0 };
+            let session = SessionGrant {
+                actor: Actor(u64::from_be_bytes(*actor)),
+                mac: mac.try_into().ok()?,
+                lag_days: 0,
+            };
             Some(Self { session, number: number.parse().ok().filter(|number| *number > 0)? })
         });
-        numbered.ok_or_else(|| Problem::request(format!("{SESSION} must be SESSION:NUMBER, SESSION from /v1/sessions")))
+        numbered.ok_or_else(|| {
+            Problem::request(format!("{SESSION} must be SESSION:NUMBER, SESSION from /v1/sessions"))
+        })
     }
 }
 

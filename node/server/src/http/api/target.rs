@@ -10,7 +10,9 @@ use serde_json::value::{RawValue, to_raw_value};
 use shoal_client::lifetime::check_within;
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
-use shoal_protocol::client::{self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate};
+use shoal_protocol::client::{
+    self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate,
+};
 use shoal_protocol::conditional::Version;
 use shoal_protocol::object::{Footprint, Object, Operation, View};
 use shoal_protocol::time::WallTime;
@@ -70,7 +72,8 @@ pub(super) struct WriteDocument {
 impl AddressedObject {
     /// Finds the object at an address. The parts of `path` are percent-encoded.
     pub(super) async fn find(caller: &HttpCaller, path: &str) -> Result<Self, Problem> {
-        let Address { keyspace, collection, key } = Address::parse(path).map_err(Problem::request)?;
+        let Address { keyspace, collection, key } =
+            Address::parse(path).map_err(Problem::request)?;
         let info = keyspaces::find(caller, keyspace).await?;
         keyspaces::check_layout(&info, !collection.is_empty())?;
         let place = Place { keyspace: info.id, collection, key };
@@ -102,11 +105,13 @@ impl AddressedObject {
                 let lifetime = object.document_lifetime(conflict, now);
                 let text = match representation {
                     Representation::Record => {
-                        let row = Whole::new(collection, key, &view, shown).expiring(&view, lifetime);
+                        let row =
+                            Whole::new(collection, key, &view, shown).expiring(&view, lifetime);
                         to_raw_value(&row.versioned(versioning).weak(weak))
                     }
                     Representation::Document => {
-                        let row = DocumentRow::new(collection, key, &view, shown).expiring(&view, lifetime);
+                        let row = DocumentRow::new(collection, key, &view, shown)
+                            .expiring(&view, lifetime);
                         to_raw_value(&row.versioned(versioning).weak(weak))
                     }
                 };
@@ -141,7 +146,9 @@ impl AddressedObject {
                 operation.expire_by_default(Some(expiry));
             }
             if let Some(kept) = kept {
-                operation = caller.beside(kept.get().len(), move || keep_lifetime(&kept, operation)).await??;
+                operation = caller
+                    .beside(kept.get().len(), move || keep_lifetime(&kept, operation))
+                    .await??;
             }
             let quorum = writing.quorum.map(QuorumParameter::mode);
             let operate = Operate {
@@ -166,7 +173,11 @@ impl AddressedObject {
                 "a consistent keyspace takes a version and an idempotency key, not a context or a session",
             ));
         }
-        let kept = kept.as_deref().map(read_lifetime).transpose()?.and_then(|lifetime| lifetime.expires_at);
+        let kept = kept
+            .as_deref()
+            .map(read_lifetime)
+            .transpose()?
+            .and_then(|lifetime| lifetime.expires_at);
         let kept = kept.filter(|_| writing.expires_in.is_none()).map(|at| at.0);
         let writing = WriteParameters { expires_at: writing.expires_at.or(kept), ..*writing };
         self.decide(caller, &writing, change, terms).await.map(MadeWrite::Decided)
@@ -190,12 +201,16 @@ impl AddressedObject {
             return Ok(());
         }
 
-        let reading = ReadParameters { timeout_ms: writing.timeout_ms, ..ReadParameters::default() };
-        let Ok(Got { object, .. }) = self.get(caller, &reading, None, Footprint::of(operation)).await else {
+        let reading =
+            ReadParameters { timeout_ms: writing.timeout_ms, ..ReadParameters::default() };
+        let Ok(Got { object, .. }) =
+            self.get(caller, &reading, None, Footprint::of(operation)).await
+        else {
             return Ok(());
         };
         let object_bytes = object.len();
-        let document = move || Object::decode_shared(&object).ok()?.document_lifetime(conflict, now);
+        let document =
+            move || Object::decode_shared(&object).ok()?.document_lifetime(conflict, now);
         Ok(check_within(caller.beside(object_bytes, document).await?, expiry)?)
     }
 
@@ -224,16 +239,25 @@ impl From<&client::Written> for WriteDocument {
 }
 
 /// Sends a write to the node.
-async fn send(caller: &HttpCaller, writing: &WriteParameters, write: DataRequest) -> Result<client::Written, Problem> {
+async fn send(
+    caller: &HttpCaller,
+    writing: &WriteParameters,
+    write: DataRequest,
+) -> Result<client::Written, Problem> {
     let response = caller.request(writing.timeout_ms, ClientRequest::Data(write)).await?;
-    if let ClientResponse::Written(written) = response { Ok(written) } else { Err(Problem::senseless()) }
+    if let ClientResponse::Written(written) = response {
+        Ok(written)
+    } else {
+        Err(Problem::senseless())
+    }
 }
 
 impl IntoResponse for MadeWrite {
     fn into_response(self) -> Response {
         match self {
             Self::Merged(written) => {
-                (context::headers(&written.context), Json(WriteDocument::from(&written))).into_response()
+                (context::headers(&written.context), Json(WriteDocument::from(&written)))
+                    .into_response()
             }
             Self::Decided(done) => done.into_response(),
         }

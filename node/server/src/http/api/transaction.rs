@@ -15,7 +15,12 @@ use super::conditional::{Terms, new_idempotency_key};
 use super::parameters::{self, TransactionParameters};
 use super::{AddressedObject, HttpCaller, JSON, Problem};
 
-pub(super) async fn run(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
+pub(super) async fn run(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
     let TransactionParameters { timeout_ms } = parameters::read(&uri)?;
     let now = caller.now();
     let sent = caller.beside(body.len(), move || JsonTransaction::parse(&body, now)).await??;
@@ -31,11 +36,16 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: 
     let transaction = Transaction { actions, idempotency_key, is_sent_once: given.is_none() };
     let is_read_only = transaction.is_read_only();
 
-    let response = caller.request(timeout_ms, ClientRequest::Transaction(Box::new(transaction))).await?;
+    let response =
+        caller.request(timeout_ms, ClientRequest::Transaction(Box::new(transaction))).await?;
     let ClientResponse::Transacted(outcome) = response else { return Err(Problem::senseless()) };
     let results = outcome.map_err(|unmet| sent.problem(&unmet))?;
-    let values_bytes = results.iter().flat_map(|result| &result.value).map(|value| value.bytes.len()).sum();
-    let text = caller.beside(values_bytes, move || sent.response(&results)).await?.map_err(Problem::damaged)?;
+    let values_bytes =
+        results.iter().flat_map(|result| &result.value).map(|value| value.bytes.len()).sum();
+    let text = caller
+        .beside(values_bytes, move || sent.response(&results))
+        .await?
+        .map_err(Problem::damaged)?;
     if !is_read_only {
         caller.held.force_text(text.get().len());
     }

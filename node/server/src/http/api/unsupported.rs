@@ -5,8 +5,8 @@
 //! (`Transfer-Encoding`).
 
 use axum::http::header::{
-    CONTENT_ENCODING, CONTENT_RANGE, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE,
-    TRANSFER_ENCODING,
+    CONTENT_ENCODING, CONTENT_RANGE, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
+    IF_UNMODIFIED_SINCE, TRANSFER_ENCODING,
 };
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 
@@ -20,10 +20,12 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     // The conditions of versions are checked when the keyspace is known.
     let is_key = uri.path().starts_with(DATA) && !uri.path().ends_with('/');
-    let is_refused = |name: &&HeaderName| headers.contains_key(*name) && !(is_key && OF_VERSIONS.contains(name));
+    let is_refused =
+        |name: &&HeaderName| headers.contains_key(*name) && !(is_key && OF_VERSIONS.contains(name));
     let conditions = if is_read { &OF_ALL[..] } else { &OF_WRITES[..] };
     if let Some(name) = conditions.iter().find(is_refused) {
-        let detail = format!("{name}: this request supports no such condition or range; nothing was done");
+        let detail =
+            format!("{name}: this request supports no such condition or range; nothing was done");
         return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "bad_request", detail));
     }
 
@@ -31,7 +33,11 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
         (CONTENT_ENCODING, "identity", StatusCode::UNSUPPORTED_MEDIA_TYPE),
         (TRANSFER_ENCODING, "chunked", StatusCode::NOT_IMPLEMENTED),
     ] {
-        if headers.get_all(&name).iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(plain.as_bytes())) {
+        if headers
+            .get_all(&name)
+            .iter()
+            .any(|coding| !coding.as_bytes().eq_ignore_ascii_case(plain.as_bytes()))
+        {
             let detail = format!("{name}: compressed or encoded bodies are not supported");
             return Err(Problem::new(status, "bad_request", detail));
         }
@@ -39,16 +45,27 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
 
     let is_data = uri.path().starts_with(DATA);
     let is_taken = |name: &HeaderName| {
-        is_data && (*name == CONTEXT || [SESSION, FENCE, IDEMPOTENCY_KEY].contains(name) && !is_read)
-            || *name == IDEMPOTENCY_KEY && !is_read && (uri.path().starts_with(GROUPS) || uri.path() == TRANSACTION)
+        is_data
+            && (*name == CONTEXT || [SESSION, FENCE, IDEMPOTENCY_KEY].contains(name) && !is_read)
+            || *name == IDEMPOTENCY_KEY
+                && !is_read
+                && (uri.path().starts_with(GROUPS) || uri.path() == TRANSACTION)
     };
-    if let Some(name) = headers.keys().find(|name| name.as_str().starts_with(OWN) && !is_taken(name)) {
+    if let Some(name) =
+        headers.keys().find(|name| name.as_str().starts_with(OWN) && !is_taken(name))
+    {
         return Err(Problem::request(format!("{name}: this request does not support the header")));
     }
-    let lists_collections =
-        uri.path().strip_prefix("/v1/keyspaces/").is_some_and(|rest| rest.split('/').nth(1) == Some("collections"));
+    let lists_collections = uri
+        .path()
+        .strip_prefix("/v1/keyspaces/")
+        .is_some_and(|rest| rest.split('/').nth(1) == Some("collections"));
     let is_list = lists_collections || (is_read && [GROUPS, USERS].contains(&uri.path()));
-    if !is_data && ![BATCH, TRANSACTION].contains(&uri.path()) && !uri.path().starts_with(QUERY) && !is_list {
+    if !is_data
+        && ![BATCH, TRANSACTION].contains(&uri.path())
+        && !uri.path().starts_with(QUERY)
+        && !is_list
+    {
         let NoParameters {} = parameters::read(uri)?;
     }
     Ok(())

@@ -13,7 +13,11 @@ use super::{HttpCaller, Problem};
 use crate::json::minify;
 
 /// Returns the value in a request.
-pub(super) async fn read(caller: &HttpCaller, headers: &HeaderMap, body: Bytes) -> Result<Value, Problem> {
+pub(super) async fn read(
+    caller: &HttpCaller,
+    headers: &HeaderMap,
+    body: Bytes,
+) -> Result<Value, Problem> {
     let content_type = content_type(headers)?;
     if content_type != ContentType::Json {
         return Ok(Value { content_type, bytes: body, expires_at: None });
@@ -23,19 +27,27 @@ pub(super) async fn read(caller: &HttpCaller, headers: &HeaderMap, body: Bytes) 
 
 /// Returns a body that must be JSON.
 pub(super) async fn json(caller: &HttpCaller, body: Bytes) -> Result<Value, Problem> {
-    let text = String::from_utf8(body.into()).map_err(|_| Problem::request("the body is JSON, but not UTF-8"))?;
-    let compact = caller.beside(text.len(), move || minify::compact(&text)).await?.map_err(|error| {
-        Problem::request(format!("the body is not JSON ({error}); for other data, set its Content-Type"))
-    })?;
+    let text = String::from_utf8(body.into())
+        .map_err(|_| Problem::request("the body is JSON, but not UTF-8"))?;
+    let compact =
+        caller.beside(text.len(), move || minify::compact(&text)).await?.map_err(|error| {
+            Problem::request(format!(
+                "the body is not JSON ({error}); for other data, set its Content-Type"
+            ))
+        })?;
     Ok(Value::json(compact))
 }
 
 pub(super) fn content_type(headers: &HeaderMap) -> Result<ContentType, Problem> {
     let Some(said) = headers.get(CONTENT_TYPE) else { return Ok(ContentType::Json) };
-    let wrong = |error: &dyn ToString| Problem::request(format!("{CONTENT_TYPE}: {}", error.to_string()));
-    let media: Mime = said.to_str().map_err(|error| wrong(&error))?.parse().map_err(|error| wrong(&error))?;
+    let wrong =
+        |error: &dyn ToString| Problem::request(format!("{CONTENT_TYPE}: {}", error.to_string()));
+    let media: Mime =
+        said.to_str().map_err(|error| wrong(&error))?.parse().map_err(|error| wrong(&error))?;
     // `curl -d` sets the type of HTML forms by default, whatever the data is.
-    let is_json = [APPLICATION_JSON, APPLICATION_WWW_FORM_URLENCODED].iter().any(|json| *json == media.essence_str());
+    let is_json = [APPLICATION_JSON, APPLICATION_WWW_FORM_URLENCODED]
+        .iter()
+        .any(|json| *json == media.essence_str());
     if !is_json {
         return ContentType::new(media.as_ref()).map_err(|error| wrong(&error));
     }
@@ -75,7 +87,11 @@ mod tests {
 
     #[test]
     fn another_type_keeps_its_name_and_a_wrong_one_is_refused() {
-        for name in ["application/ld+json", "text/plain; charset=iso-8859-1", "multipart/mixed; boundary=AbC"] {
+        for name in [
+            "application/ld+json",
+            "text/plain; charset=iso-8859-1",
+            "multipart/mixed; boundary=AbC",
+        ] {
             assert_eq!(named(name).unwrap().name(), name);
         }
         for name in ["application/json; charset=utf-16", "json", "application/json charset", ""] {

@@ -21,12 +21,18 @@ pub fn saved_lines(
 ) -> std::io::Result<Vec<String>> {
     let collection = (!collection.is_empty()).then(|| Name::of(collection));
     let line = |content: Option<Typed<'_>>| {
-        let document = lifetime.filter(|_| content.as_ref().is_some_and(|content| content.kind == RecordType::Map));
-        let printed = Printed { collection: collection.clone(), key: Name::of(key), content, document };
+        let document = lifetime
+            .filter(|_| content.as_ref().is_some_and(|content| content.kind == RecordType::Map));
+        let printed =
+            Printed { collection: collection.clone(), key: Name::of(key), content, document };
         Ok(serde_json::to_string(&printed)?)
     };
     let contents = typed(view);
-    if contents.is_empty() { Ok(vec![line(None)?]) } else { contents.into_iter().map(Some).map(line).collect() }
+    if contents.is_empty() {
+        Ok(vec![line(None)?])
+    } else {
+        contents.into_iter().map(Some).map(line).collect()
+    }
 }
 
 /// Returns the line for a key that was deleted.

@@ -20,10 +20,18 @@ fn round_trip(record: &JsonRecord) -> JsonRecord {
 #[test]
 fn the_natural_form_of_each_type_is_golden() {
     let values = vec![
-        Value { expires_at: Some(WallTime(1_700_000_000_000)), ..Value::json(r#"{"b":1,"a":2.50}"#) },
-        Value { content_type: ContentType::Bytes, bytes: Bytes::from_static(b"\xff"), expires_at: None },
+        Value {
+            expires_at: Some(WallTime(1_700_000_000_000)),
+            ..Value::json(r#"{"b":1,"a":2.50}"#)
+        },
+        Value {
+            content_type: ContentType::Bytes,
+            bytes: Bytes::from_static(b"\xff"),
+            expires_at: None,
+        },
     ];
-    let set = View::Set(vec![Element::Text("a".into()), Element::Int(-1), Element::Bytes("b".into())]);
+    let set =
+        View::Set(vec![Element::Text("a".into()), Element::Int(-1), Element::Bytes("b".into())]);
     let map = SortedMap::from([
         ("n".to_owned(), vec![View::Counter(3)]),
         ("x".to_owned(), vec![View::Flag(true), View::Counter(1)]),
@@ -31,10 +39,11 @@ fn the_natural_form_of_each_type_is_golden() {
 
     let collection = Bytes::from_static(b"c");
     let key = Bytes::from_static(b"\xfe");
-    let shown: Vec<String> = [register(values), set, View::Counter(-5), View::Flag(true), View::Map(map)]
-        .iter()
-        .map(|view| lines(&collection, &key, view).unwrap().remove(0))
-        .collect();
+    let shown: Vec<String> =
+        [register(values), set, View::Counter(-5), View::Flag(true), View::Map(map)]
+            .iter()
+            .map(|view| lines(&collection, &key, view).unwrap().remove(0))
+            .collect();
 
     let head = r#"{"collection":"c","key":{"base64":"/g=="},"type":"#;
     assert_eq!(
@@ -53,8 +62,12 @@ fn the_natural_form_of_each_type_is_golden() {
 #[test]
 fn shorthands_are_understood() {
     let record = JsonRecord::parse(r#"{"key":"k","value":{"json":null}}"#).unwrap();
-    let expected =
-        JsonRecord { collection: None, key: "k".into(), view: register(vec![Value::json("null")]), lifetime: None };
+    let expected = JsonRecord {
+        collection: None,
+        key: "k".into(),
+        view: register(vec![Value::json("null")]),
+        lifetime: None,
+    };
     assert_eq!(record, expected);
     for (line, view) in [
         (r#"{"key":"k","type":"counter","value":{"json":7}}"#, View::Counter(7)),
@@ -69,7 +82,8 @@ fn shorthands_are_understood() {
 fn maps_nested_too_deeply_are_refused_before_they_fill_the_stack() {
     let nested = |depth: usize| {
         let head = r#"{"key":"k","type":"map","value":"#;
-        [head, &r#"{"f":{"type":"map","value":"#.repeat(depth), "{}", &"}}".repeat(depth), "}"].concat()
+        [head, &r#"{"f":{"type":"map","value":"#.repeat(depth), "{}", &"}}".repeat(depth), "}"]
+            .concat()
     };
     assert!(JsonRecord::parse(&nested(DEPTH_MAX - 1)).is_ok());
     for depth in [DEPTH_MAX, 50_000] {
@@ -82,7 +96,10 @@ fn maps_nested_too_deeply_are_refused_before_they_fill_the_stack() {
 fn several_live_types_are_several_lines() {
     let conflict = View::Conflict(vec![View::Flag(true), View::Counter(2)]);
     let shown = lines(&Bytes::new(), &Bytes::from_static(b"k"), &conflict).unwrap();
-    assert_eq!(shown, [r#"{"key":"k","type":"flag","value":true}"#, r#"{"key":"k","type":"counter","value":2}"#]);
+    assert_eq!(
+        shown,
+        [r#"{"key":"k","type":"flag","value":true}"#, r#"{"key":"k","type":"counter","value":2}"#]
+    );
 }
 
 #[test]
@@ -90,7 +107,12 @@ fn json_that_does_not_fit_into_a_line_is_written_as_base64() {
     let deep = ["[".repeat(100_000), "]".repeat(100_000)].concat();
     for text in ["{\n}", "{\r}", " 1", "not json", &deep] {
         let value = Value::json(text.to_owned());
-        let record = JsonRecord { collection: None, key: "k".into(), view: register(vec![value]), lifetime: None };
+        let record = JsonRecord {
+            collection: None,
+            key: "k".into(),
+            view: register(vec![value]),
+            lifetime: None,
+        };
         assert_eq!(round_trip(&record), record, "{text}");
     }
 }
@@ -107,13 +129,19 @@ fn an_error_names_the_mistake_in_the_line() {
         (r#"{"key":"k","value":{"json":1,"content_type":"text/plain"}}"#, "not text/plain"),
         (r#"{"key":"k","value":{"base64":"*"}}"#, "not base64"),
         (r#"{"key":"k","value":{"json":1,"expires_at":0}}"#, "`expires_at` is in milliseconds"),
-        (r#"{"key":"k","value":{"json":1,"expires_at":1800000000}}"#, "`expires_at` is in milliseconds"),
+        (
+            r#"{"key":"k","value":{"json":1,"expires_at":1800000000}}"#,
+            "`expires_at` is in milliseconds",
+        ),
         (r#"{"key":"k","value":{"json":1},"colour":1}"#, "unknown field `colour`"),
         (r#"{"key":"k","type":"list","value":1}"#, "unknown variant `list`"),
         (r#"{"key":"k","type":"counter","value":1.5}"#, "invalid type"),
         (r#"{"key":"k","type":"counter","values":[{"json":1}]}"#, "only a register has `values`"),
         (r#"{"key":"k","type":"set","value":[1.5]}"#, "a set is a list"),
-        (r#"{"key":"k","type":"map","value":{"f":{"type":"flag"}}}"#, "field \"f\": `value` is missing"),
+        (
+            r#"{"key":"k","type":"map","value":{"f":{"type":"flag"}}}"#,
+            "field \"f\": `value` is missing",
+        ),
         (r#"{"key":"k","value":{"json":1}} x"#, "trailing characters"),
     ] {
         let said = JsonRecord::parse(line).unwrap_err();
@@ -123,9 +151,11 @@ fn an_error_names_the_mistake_in_the_line() {
 
 fn value() -> impl Strategy<Value = Value> {
     let bytes = proptest::collection::vec(any::<u8>(), 0..8).prop_map(Bytes::from);
-    let raw = (bytes, prop_oneof![Just(ContentType::Bytes), Just(ContentType::new("text/x").unwrap())])
-        .prop_map(|(bytes, content_type)| Value { content_type, bytes, expires_at: None });
-    let json = any::<String>().prop_map(|text| Value::json(serde_json::Value::from(text).to_string()));
+    let raw =
+        (bytes, prop_oneof![Just(ContentType::Bytes), Just(ContentType::new("text/x").unwrap())])
+            .prop_map(|(bytes, content_type)| Value { content_type, bytes, expires_at: None });
+    let json =
+        any::<String>().prop_map(|text| Value::json(serde_json::Value::from(text).to_string()));
     (prop_oneof![raw, json], proptest::option::of((EXPIRES_AT_MIN..).prop_map(WallTime)))
         .prop_map(|(value, expires_at)| Value { expires_at, ..value })
 }
@@ -146,8 +176,12 @@ fn view() -> impl Strategy<Value = View> {
         proptest::collection::vec(element(), 0..4).prop_map(View::Set),
     ];
     leaf.prop_recursive(3, 12, 3, |inner| {
-        proptest::collection::btree_map(any::<String>(), proptest::collection::vec(inner, 1..3), 0..3)
-            .prop_map(|fields| View::Map(fields.into_iter().collect()))
+        proptest::collection::btree_map(
+            any::<String>(),
+            proptest::collection::vec(inner, 1..3),
+            0..3,
+        )
+        .prop_map(|fields| View::Map(fields.into_iter().collect()))
     })
 }
 
@@ -171,8 +205,12 @@ proptest! {
 #[test]
 fn a_saved_document_keeps_its_lifetime() {
     for end in ["null", "1700000000000"] {
-        let line = format!(r#"{{"key":"k","type":"map","value":{{}},"document":{{"expires_at":{end}}}}}"#);
+        let line =
+            format!(r#"{{"key":"k","type":"map","value":{{}},"document":{{"expires_at":{end}}}}}"#);
         let record = JsonRecord::parse(&line).unwrap();
-        assert_eq!(saved_lines(&Bytes::new(), &record.key, &record.view, record.lifetime).unwrap(), [line]);
+        assert_eq!(
+            saved_lines(&Bytes::new(), &record.key, &record.view, record.lifetime).unwrap(),
+            [line]
+        );
     }
 }

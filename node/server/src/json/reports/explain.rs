@@ -37,7 +37,11 @@ pub struct ExplainedKey<'a> {
 }
 
 impl<'a> ExplainedKey<'a> {
-    pub fn of(explanation: &'a Explanation, repair: &[RepairView], now: WallTime) -> Result<Self, DecodeError> {
+    pub fn of(
+        explanation: &'a Explanation,
+        repair: &[RepairView],
+        now: WallTime,
+    ) -> Result<Self, DecodeError> {
         let held = |replica: &ReplicaView| match &replica.held {
             Some(Ok(held)) => Object::decode(&held.object).map(Some),
             Some(Err(_)) | None => Ok(None),
@@ -51,20 +55,33 @@ impl<'a> ExplainedKey<'a> {
             whole.merge_into(part);
         }
 
-        let listed = explanation.replicas.iter().map(|replica| (replica.node, replica.name.clone()));
-        let names: BTreeMap<_, _> = repair.iter().map(|view| (view.node, view.name.clone())).chain(listed).collect();
+        let listed =
+            explanation.replicas.iter().map(|replica| (replica.node, replica.name.clone()));
+        let names: BTreeMap<_, _> =
+            repair.iter().map(|view| (view.node, view.name.clone())).chain(listed).collect();
         let name = |node: NodeId| names.get(&node).cloned().unwrap_or_else(|| node.to_string());
 
         let mut pending = Vec::new();
         for view in repair {
             let by_it = view.report.iter().flat_map(|report| &report.pending_handoffs);
-            let of_key = by_it.filter(|pending| pending.partitions.contains(&explanation.partition));
+            let of_key =
+                by_it.filter(|pending| pending.partitions.contains(&explanation.partition));
             pending.extend(of_key.map(|pending| (name(pending.target), view.name.clone())));
         }
 
         let stores = writers_of_stores(&whole, &explanation.stores);
         let gone = Gone::of(&whole);
-        Ok(Self { explanation, objects, whole, gone, hints, pending_handoffs: pending, names, stores, now })
+        Ok(Self {
+            explanation,
+            objects,
+            whole,
+            gone,
+            hints,
+            pending_handoffs: pending,
+            names,
+            stores,
+            now,
+        })
     }
 
     pub fn state(&self, replica: &ReplicaView, object: Option<&Object>) -> String {
@@ -79,8 +96,11 @@ impl<'a> ExplainedKey<'a> {
     /// Returns, for each piece, the names of the replicas that have it.
     pub fn holders(&self, pieces: &[Live<'_>]) -> Vec<Vec<String>> {
         let mut holders = vec![Vec::new(); pieces.len()];
-        let pieces: BTreeMap<_, _> =
-            pieces.iter().enumerate().map(|(at, piece)| ((&piece.path, piece.by), (at, &piece.content))).collect();
+        let pieces: BTreeMap<_, _> = pieces
+            .iter()
+            .enumerate()
+            .map(|(at, piece)| ((&piece.path, piece.by), (at, &piece.content)))
+            .collect();
         for (replica, object) in self.explanation.replicas.iter().zip(&self.objects) {
             for piece in object.iter().flat_map(Object::live) {
                 if let Some((at, content)) = pieces.get(&(&piece.path, piece.by))
@@ -111,7 +131,9 @@ impl<'a> ExplainedKey<'a> {
             let Writer::Write(old) = piece.by else { continue };
             if found.len() < PIECES_COUNT_MAX && self.gone.covers(old) {
                 let successor = |next: &Live<'_>| match next.by {
-                    Writer::Write(dot) if next.path == piece.path && may_have_seen(dot, old) => Some(dot),
+                    Writer::Write(dot) if next.path == piece.path && may_have_seen(dot, old) => {
+                        Some(dot)
+                    }
                     Writer::Write(_) | Writer::All(_) => None,
                 };
                 let successors = live.iter().filter_map(successor).take(WRITES_COUNT_MAX).collect();
@@ -160,7 +182,8 @@ impl<'a> ExplainedKey<'a> {
                 "context": ranges_document(delta.context().ranges()), "live": delta.live().iter().take(PIECES_COUNT_MAX).map(live_document).collect::<Vec<_>>(),
             })
         });
-        let pending = self.pending_handoffs.iter().map(|(target, by)| json!({ "to": target, "by": by }));
+        let pending =
+            self.pending_handoffs.iter().map(|(target, by)| json!({ "to": target, "by": by }));
         let dot = |dot: &Dot| json!([dot.actor.to_string(), dot.n]);
         let outdated = self.outdated().into_iter().map(|(old, content, by)| {
             json!({ "write": dot(&old), "content": content, "replaced_by_one_of": by.iter().map(dot).collect::<Vec<_>>() })
@@ -179,8 +202,15 @@ impl<'a> ExplainedKey<'a> {
 
 /// Returns the actors under which these stores have written to `object`, each with the name of its node.
 fn writers_of_stores(object: &Object, stores: &[(Actor, String)]) -> BTreeMap<Actor, String> {
-    let named = |actor: Actor| Some((actor, stores.iter().find(|(store, _)| actor.is_of(*store))?.1.clone()));
-    object.context().actors().chain(object.live().iter().map(|piece| writer(piece).0)).filter_map(named).collect()
+    let named = |actor: Actor| {
+        Some((actor, stores.iter().find(|(store, _)| actor.is_of(*store))?.1.clone()))
+    };
+    object
+        .context()
+        .actors()
+        .chain(object.live().iter().map(|piece| writer(piece).0))
+        .filter_map(named)
+        .collect()
 }
 
 /// Returns the actor that has written a piece, and the number of its write if the piece has only one.
@@ -213,7 +243,9 @@ fn content(piece: &Live<'_>, now: WallTime) -> String {
 fn beginning(element: &Element) -> Element {
     let bytes_max = 2 * TEXT_BYTES_MAX;
     match element {
-        Element::Text(text) => Element::Text(text[..text.floor_char_boundary(bytes_max)].to_owned()),
+        Element::Text(text) => {
+            Element::Text(text[..text.floor_char_boundary(bytes_max)].to_owned())
+        }
         Element::Bytes(bytes) => Element::Bytes(bytes.slice(..bytes.len().min(bytes_max))),
         Element::Int(int) => Element::Int(*int),
     }
@@ -252,7 +284,10 @@ fn live_document(piece: &Live<'_>, now: WallTime) -> Json {
 
 /// Returns the first ranges as `[writer, first, last]`.
 fn ranges_document(ranges: impl Iterator<Item = Range>) -> Json {
-    ranges.take(WRITES_COUNT_MAX).map(|(actor, lo, hi)| json!([actor.to_string(), lo + 1, hi])).collect()
+    ranges
+        .take(WRITES_COUNT_MAX)
+        .map(|(actor, lo, hi)| json!([actor.to_string(), lo + 1, hi]))
+        .collect()
 }
 
 /// Largest number of pieces in an explanation.
@@ -295,7 +330,12 @@ mod tests {
         let held = Some(Ok(Held { object: object.encode(), digest: Digest(1) }));
         let explanation = Explanation {
             partition: Partition { class: ReplicationClass::new(3, 0, 0), index: 3 },
-            replicas: vec![ReplicaView { node: NodeId(1), name: "n1".into(), role: ReplicaRole::Primary, held }],
+            replicas: vec![ReplicaView {
+                node: NodeId(1),
+                name: "n1".into(),
+                role: ReplicaRole::Primary,
+                held,
+            }],
             hints: Vec::new(),
             stores: Vec::new(),
         };
@@ -303,7 +343,10 @@ mod tests {
             let document = ExplainedKey::of(&explanation, &[], WallTime(0))
                 .unwrap()
                 .document(&Address::parse("app/sets/a").unwrap());
-            assert_eq!(document["live"][999]["had_seen_at_most"].as_array().unwrap().len(), WRITES_COUNT_MAX);
+            assert_eq!(
+                document["live"][999]["had_seen_at_most"].as_array().unwrap().len(),
+                WRITES_COUNT_MAX
+            );
         });
         allocated.bytes_total
     }

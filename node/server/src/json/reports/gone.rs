@@ -88,7 +88,10 @@ mod tests {
         let gone = [dot(A, 1), dot(B, 1), dot(B, 2), dot(B, 4), dot(B, 6), dot(C, 7)];
         let gone = Gone::of(&object(&[dot(B, 3), dot(B, 5), dot(C, 1)], gone.into_iter()));
         let before = |dot| gone.before(dot).collect::<Vec<_>>();
-        assert_eq!(gone.ranges().collect::<Vec<_>>(), [(A, 0, 1), (B, 0, 2), (B, 3, 4), (B, 5, 6), (C, 6, 7)]);
+        assert_eq!(
+            gone.ranges().collect::<Vec<_>>(),
+            [(A, 0, 1), (B, 0, 2), (B, 3, 4), (B, 5, 6), (C, 6, 7)]
+        );
         assert_eq!(before(dot(B, 3)), [(A, 0, 1), (B, 0, 2), (C, 6, 7)]);
         assert_eq!(before(dot(B, 5)), [(A, 0, 1), (B, 0, 2), (B, 3, 4), (C, 6, 7)]);
         assert_eq!(before(dot(C, 1)), [(A, 0, 1), (B, 0, 2), (B, 3, 4), (B, 5, 6)]);

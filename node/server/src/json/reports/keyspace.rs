@@ -1,7 +1,9 @@
 //! A keyspace and its settings as JSON. A quorum is a number or `majority`.
 
 use serde::{Deserialize, Serialize};
-use shoal_protocol::client::{KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::client::{
+    KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode,
+};
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
 use shoal_protocol::region::{Area, Level};
@@ -105,7 +107,10 @@ impl From<&KeyspaceInfo> for KeyspaceDocument {
 impl From<&KeyspaceInfo> for KeyspaceSettings {
     fn from(info: &KeyspaceInfo) -> Self {
         let ReplicationClass { n, r, w, .. } = info.spec.class;
-        Self { spec: KeyspaceSpec { class: ReplicationClass::new(n, r, w), ..info.spec }, area: info.area.clone() }
+        Self {
+            spec: KeyspaceSpec { class: ReplicationClass::new(n, r, w), ..info.spec },
+            area: info.area.clone(),
+        }
     }
 }
 
@@ -145,12 +150,18 @@ impl TryFrom<SettingsMembers> for KeyspaceSettings {
             Size::Count(count) => count,
             Size::Majority => 0,
         };
-        let SettingsMembers { layout, quorum, ttl: ttl_s, ttl_max: ttl_max_s, no_dictionary, .. } = settings;
+        let SettingsMembers {
+            layout, quorum, ttl: ttl_s, ttl_max: ttl_max_s, no_dictionary, ..
+        } = settings;
         let kind = match (settings.consistent, settings.conflict) {
             (false, Some(conflict)) => KeyspaceKind::Merging { conflict, quorum, ttl_max_s },
             (false, None) => return Err("set either `conflict` or `consistent`"),
-            (true, None) if (quorum, ttl_max_s) == (QuorumMode::Strict, None) => KeyspaceKind::Consistent,
-            (true, _) => return Err("`consistent` cannot be used with `conflict`, `quorum` or `ttl_max`"),
+            (true, None) if (quorum, ttl_max_s) == (QuorumMode::Strict, None) => {
+                KeyspaceKind::Consistent
+            }
+            (true, _) => {
+                return Err("`consistent` cannot be used with `conflict`, `quorum` or `ttl_max`");
+            }
         };
 
         let class = ReplicationClass::new(settings.n, size(settings.r), size(settings.w));
@@ -170,11 +181,15 @@ mod tests {
 
     #[test]
     fn settings_name_one_kind_and_only_what_it_allows() {
-        let read = |members: &str| serde_json::from_str::<KeyspaceSettings>(&format!("{{{members}}}")).ok();
+        let read = |members: &str| {
+            serde_json::from_str::<KeyspaceSettings>(&format!("{{{members}}}")).ok()
+        };
         assert_eq!(read(r#""consistent":true"#).unwrap().spec.kind, KeyspaceKind::Consistent);
         assert_eq!(read(r#""consistent":true,"ttl":1"#).unwrap().spec.ttl_s, Some(1));
         assert_eq!([r#""consistent":false"#, r#""conflict":"refuse""#].map(read), [None, None]);
-        for other in [r#""conflict":"lww""#, r#""quorum":"sloppy""#, r#""ttl_max":1"#, r#""confined":true"#] {
+        for other in
+            [r#""conflict":"lww""#, r#""quorum":"sloppy""#, r#""ttl_max":1"#, r#""confined":true"#]
+        {
             assert_eq!(read(&format!(r#""consistent":true,{other}"#)), None);
         }
     }

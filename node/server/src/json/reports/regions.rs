@@ -54,7 +54,8 @@ impl RegionsDocument {
 
     fn of(views: &[RegionView], areas: &[Area]) -> Self {
         let is_named = views.iter().any(|view| !view.region.is_empty());
-        let names: BTreeSet<&str> = views.iter().map(|view| view.region.as_str()).filter(|_| is_named).collect();
+        let names: BTreeSet<&str> =
+            views.iter().map(|view| view.region.as_str()).filter(|_| is_named).collect();
         let mut document = Self { regions: Vec::new(), links: Vec::new() };
         for &name in &names {
             let nodes = || views.iter().filter(move |view| view.region == name);
@@ -62,12 +63,19 @@ impl RegionsDocument {
                 name: name.to_owned(),
                 nodes: nodes().count(),
                 responded: nodes().filter(|view| view.links.is_some()).count(),
-                areas: areas.iter().filter(|area| area.lists(name)).map(|area| area.name.clone()).collect(),
+                areas: areas
+                    .iter()
+                    .filter(|area| area.lists(name))
+                    .map(|area| area.name.clone())
+                    .collect(),
             });
 
             for &to in names.iter().filter(|to| **to != name) {
-                let links: Vec<_> =
-                    nodes().flat_map(|view| &view.links).flatten().filter(|link| link.to == to).collect();
+                let links: Vec<_> = nodes()
+                    .flat_map(|view| &view.links)
+                    .flatten()
+                    .filter(|link| link.to == to)
+                    .collect();
                 document.links.push(RegionPair {
                     from: name.to_owned(),
                     to: to.to_owned(),
@@ -93,9 +101,15 @@ mod tests {
 
     #[test]
     fn the_lag_is_that_of_the_worst_node_and_unknown_for_a_silent_region() {
-        let view =
-            |region: &str, links| RegionView { node: NodeId(1), name: String::new(), region: region.into(), links };
-        let eu = |lag_ms| view("eu", Some(vec![RegionLink { to: "us".into(), lag_ms, ..RegionLink::default() }]));
+        let view = |region: &str, links| RegionView {
+            node: NodeId(1),
+            name: String::new(),
+            region: region.into(),
+            links,
+        };
+        let eu = |lag_ms| {
+            view("eu", Some(vec![RegionLink { to: "us".into(), lag_ms, ..RegionLink::default() }]))
+        };
         let lags = |second| {
             let document = RegionsDocument::of(&[eu(Some(0)), eu(second), view("us", None)], &[]);
             document.links.iter().map(|link| link.lag_s).collect::<Vec<_>>()

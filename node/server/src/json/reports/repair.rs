@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 use shoal_protocol::healing::{
-    Amount, ExchangeStatus, FailingRepair, HandoffBacklog, RateOverride, RepairCause, RepairProgress, RepairReport,
-    RepairView,
+    Amount, ExchangeStatus, FailingRepair, HandoffBacklog, RateOverride, RepairCause,
+    RepairProgress, RepairReport, RepairView,
 };
 use shoal_protocol::id::{NodeId, Partition};
 
@@ -20,7 +20,11 @@ impl Names {
 
     /// Returns the name of a node, or its id if the name is unknown.
     pub fn name(&self, node: NodeId) -> String {
-        self.0.get(&node).filter(|name| !name.is_empty()).cloned().unwrap_or_else(|| node.to_string())
+        self.0
+            .get(&node)
+            .filter(|name| !name.is_empty())
+            .cloned()
+            .unwrap_or_else(|| node.to_string())
     }
 }
 
@@ -38,7 +42,10 @@ pub fn rate(report: &RepairReport) -> Json {
 
 /// Sums up the transfers of the nodes that responded. The slowest node determines the time left.
 pub fn total_progress(views: &[RepairView]) -> RepairProgress {
-    let nodes = views.iter().filter_map(|view| Some(view.report.as_ref()?.progress)).filter(|one| one.is_transfer);
+    let nodes = views
+        .iter()
+        .filter_map(|view| Some(view.report.as_ref()?.progress))
+        .filter(|one| one.is_transfer);
     let sum = |of: fn(RepairProgress) -> u64| nodes.clone().map(of).sum();
     let is_unknown = nodes.clone().any(|one| one.bytes_left > 0 && one.seconds_left.is_none());
     RepairProgress {
@@ -47,7 +54,11 @@ pub fn total_progress(views: &[RepairView]) -> RepairProgress {
         bytes_done: sum(|one| one.bytes_done),
         bytes_left: sum(|one| one.bytes_left),
         bytes_per_s: sum(|one| one.bytes_per_s),
-        seconds_left: nodes.clone().filter_map(|one| one.seconds_left).max().filter(|_| !is_unknown),
+        seconds_left: nodes
+            .clone()
+            .filter_map(|one| one.seconds_left)
+            .max()
+            .filter(|_| !is_unknown),
         is_transfer: nodes.count() > 0,
     }
 }

@@ -13,7 +13,8 @@ use shoal_protocol::id::{KeyspaceId, PARTITIONS_COUNT};
 /// Returns the document of `GET /v1/totals`.
 #[must_use]
 pub fn totals(views: &[RepairView], keyspaces: &[KeyspaceInfo]) -> Value {
-    let nodes: Vec<&NodeTotals> = views.iter().filter_map(|view| Some(&view.report.as_ref()?.totals)).collect();
+    let nodes: Vec<&NodeTotals> =
+        views.iter().filter_map(|view| Some(&view.report.as_ref()?.totals)).collect();
     let mut reported: BTreeMap<KeyspaceId, Vec<KeyspaceRows>> = BTreeMap::new();
     for (id, rows) in nodes.iter().flat_map(|node| &node.keyspaces) {
         reported.entry(*id).or_default().push(*rows);
@@ -34,7 +35,8 @@ pub fn totals(views: &[RepairView], keyspaces: &[KeyspaceInfo]) -> Value {
 
 /// Estimates the keys of a keyspace; `None` if no owner has responded.
 fn keys_count(parts: &[KeyspaceRows]) -> Option<u64> {
-    let rows: u64 = parts.iter().filter(|part| part.partitions_count > 0).map(|part| part.live_count).sum();
+    let rows: u64 =
+        parts.iter().filter(|part| part.partitions_count > 0).map(|part| part.live_count).sum();
     let copies: u64 = parts.iter().map(|part| u64::from(part.partitions_count)).sum();
     (copies > 0).then(|| (rows * u64::from(PARTITIONS_COUNT)).div_ceil(copies))
 }
@@ -45,7 +47,11 @@ mod tests {
 
     #[test]
     fn neither_replicas_nor_silent_nodes_change_the_number_of_keys() {
-        let half = KeyspaceRows { live_count: 50, bytes: 0, partitions_count: PARTITIONS_COUNT / 2 };
-        assert_eq!([6, 5, 0].map(|nodes| keys_count(&vec![half; nodes])), [Some(100), Some(100), None]);
+        let half =
+            KeyspaceRows { live_count: 50, bytes: 0, partitions_count: PARTITIONS_COUNT / 2 };
+        assert_eq!(
+            [6, 5, 0].map(|nodes| keys_count(&vec![half; nodes])),
+            [Some(100), Some(100), None]
+        );
     }
 }

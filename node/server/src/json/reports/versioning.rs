@@ -21,11 +21,16 @@ struct LeaseDocument {
 
 impl Versioning {
     pub fn new(version: Option<Version>, lease: Option<LeaseTerms>) -> Self {
-        let lease = lease.map(|lease| LeaseDocument { fence: lease.fence, seconds: f64::from(lease.lease_ms) / 1e3 });
+        let lease = lease.map(|lease| LeaseDocument {
+            fence: lease.fence,
+            seconds: f64::from(lease.lease_ms) / 1e3,
+        });
         Self { version, lease }
     }
 
     pub fn of(object: &Object) -> Self {
-        Versioned::of(object).map(|state| Self::new(state.version(), state.ledger.lease)).unwrap_or_default()
+        Versioned::of(object)
+            .map(|state| Self::new(state.version(), state.ledger.lease))
+            .unwrap_or_default()
     }
 }

@@ -53,10 +53,13 @@ impl SequentialReads {
     /// Notes a read, and returns the bytes after it that are worth fetching.
     fn note(&mut self, offset: u64, len: u64) -> Option<Range<u64>> {
         let is_next = offset.checked_sub(self.end).is_some_and(|gap| gap <= len);
-        self.count = if is_next { (self.count + 1).min(4 * SEQUENTIAL_COUNT) } else { self.count / 2 };
+        self.count =
+            if is_next { (self.count + 1).min(4 * SEQUENTIAL_COUNT) } else { self.count / 2 };
         self.end = offset.saturating_add(len);
         let window = self.end..self.end.saturating_add(WINDOW_BYTES);
-        let is_due = is_next && self.count >= SEQUENTIAL_COUNT && !window.contains(&self.requested_end.wrapping_sub(1));
+        let is_due = is_next
+            && self.count >= SEQUENTIAL_COUNT
+            && !window.contains(&self.requested_end.wrapping_sub(1));
         is_due.then(|| {
             self.requested_end = window.end;
             window
@@ -111,7 +114,11 @@ impl StorageBackend for PagedFile {
         self.backend.try_lock_range(start, end)
     }
 
-    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+    fn try_lock_shared_range(
+        &self,
+        start: Bound<u64>,
+        end: Bound<u64>,
+    ) -> Result<bool, BackendError> {
         self.backend.try_lock_shared_range(start, end)
     }
 
@@ -138,7 +145,9 @@ fn advise(file: &File, needed: Option<Range<u64>>) {
     use rustix::fs::{Advice, fadvise};
 
     let _ = match needed {
-        Some(Range { start, end }) => fadvise(file, start, std::num::NonZero::new(end - start), Advice::WillNeed),
+        Some(Range { start, end }) => {
+            fadvise(file, start, std::num::NonZero::new(end - start), Advice::WillNeed)
+        }
         None => fadvise(file, 0, None, Advice::Random),
     };
 }
@@ -162,7 +171,10 @@ mod tests {
 
     fn requested_pages(pages: impl Iterator<Item = u64>) -> u64 {
         let mut reads = SequentialReads::default();
-        pages.filter_map(|page| reads.note(page * 4096, 4096)).map(|window| (window.end - window.start) / 4096).sum()
+        pages
+            .filter_map(|page| reads.note(page * 4096, 4096))
+            .map(|window| (window.end - window.start) / 4096)
+            .sum()
     }
 
     #[test]

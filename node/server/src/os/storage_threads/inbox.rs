@@ -91,7 +91,10 @@ impl<E> Inbox<E> {
         let mut queue = match idle_after {
             None => self.changed.wait_while(queue, nothing).unwrap_or_else(PoisonError::into_inner),
             Some(after) => {
-                self.changed.wait_timeout_while(queue, after, nothing).unwrap_or_else(PoisonError::into_inner).0
+                self.changed
+                    .wait_timeout_while(queue, after, nothing)
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .0
             }
         };
         if std::mem::take(&mut queue.reopen) {

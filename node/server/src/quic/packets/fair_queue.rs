@@ -50,9 +50,17 @@ impl FairQueue {
             return;
         }
         if has_handshake(&meta, buffer) {
-            for (datagram, packets_count) in buffer[..meta.len].chunks(meta.stride.max(1)).map(first_packets) {
+            for (datagram, packets_count) in
+                buffer[..meta.len].chunks(meta.stride.max(1)).map(first_packets)
+            {
                 // A stride beyond the length changes only the weight.
-                self.insert(RecvMeta { stride: meta.stride.max(packets_count * DATAGRAM_BYTES_MIN), ..meta }, datagram);
+                self.insert(
+                    RecvMeta {
+                        stride: meta.stride.max(packets_count * DATAGRAM_BYTES_MIN),
+                        ..meta
+                    },
+                    datagram,
+                );
             }
         } else {
             self.insert(meta, &buffer[..meta.len]);
@@ -61,19 +69,28 @@ impl FairQueue {
 
     fn insert(&mut self, mut meta: RecvMeta, bytes: &[u8]) {
         meta.len = bytes.len();
-        let sender = self.senders.entry(meta.addr).or_insert(QueuedSender { ends_at: self.clock, weight: 0 });
+        let sender = self
+            .senders
+            .entry(meta.addr)
+            .or_insert(QueuedSender { ends_at: self.clock, weight: 0 });
         sender.ends_at += weight(&meta) as u64;
         sender.weight += weight(&meta);
         self.weight += weight(&meta);
-        self.batches.insert((sender.ends_at, meta.addr), DatagramBatch { meta, bytes: bytes.into() });
+        self.batches
+            .insert((sender.ends_at, meta.addr), DatagramBatch { meta, bytes: bytes.into() });
     }
 
     pub(super) fn pop(&mut self) -> Option<DatagramBatch> {
         let ((ends_at, address), batch) = self.batches.pop_first()?;
         self.clock = ends_at;
         self.weight -= weight(&batch.meta);
-        if let Some(sender) = self.senders.remove(&address).filter(|sender| sender.ends_at > ends_at) {
-            self.senders.insert(address, QueuedSender { weight: sender.weight - weight(&batch.meta), ..sender });
+        if let Some(sender) =
+            self.senders.remove(&address).filter(|sender| sender.ends_at > ends_at)
+        {
+            self.senders.insert(
+                address,
+                QueuedSender { weight: sender.weight - weight(&batch.meta), ..sender },
+            );
         }
         Some(batch)
     }
@@ -94,7 +111,8 @@ fn first_packets(datagram: &[u8]) -> (&[u8], usize) {
     let ids = FixedLengthConnectionIdParser::new(0);
     let mut rest = BytesMut::from(datagram);
     for count in 1..=PACKETS_COUNT_MAX {
-        let Ok((_, Some(next))) = PartialDecode::new(rest, &ids, DEFAULT_SUPPORTED_VERSIONS, true) else {
+        let Ok((_, Some(next))) = PartialDecode::new(rest, &ids, DEFAULT_SUPPORTED_VERSIONS, true)
+        else {
             return (datagram, count);
         };
         rest = next;
@@ -148,7 +166,8 @@ mod tests {
             }
             assert!(queue.weight <= WEIGHT_MAX);
 
-            let first: Vec<u8> = drain(&mut queue)[..20].iter().flat_map(|batch| batch.bytes.to_vec()).collect();
+            let first: Vec<u8> =
+                drain(&mut queue)[..20].iter().flat_map(|batch| batch.bytes.to_vec()).collect();
             assert_eq!(first, Vec::from_iter(0..20));
             assert!(queue.senders.is_empty() && queue.weight == 0);
         }

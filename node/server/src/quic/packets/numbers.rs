@@ -14,7 +14,9 @@ pub(super) struct PacketNumbers {
 impl PacketNumbers {
     /// Notes a packet. Returns false if it has arrived before, or is too old to tell.
     pub(super) fn insert(&mut self, number: u64) -> bool {
-        let shifted = |bits: u128, by: u64| u32::try_from(by).ok().and_then(|by| bits.checked_shl(by)).unwrap_or(0);
+        let shifted = |bits: u128, by: u64| {
+            u32::try_from(by).ok().and_then(|by| bits.checked_shl(by)).unwrap_or(0)
+        };
         self.arrived = shifted(self.arrived, number.saturating_sub(self.highest));
         self.highest = self.highest.max(number);
 
@@ -36,7 +38,13 @@ mod tests {
             [0, 0, 5, 3, 3, 5, 0].map(|number| numbers.insert(number)),
             [true, false, true, true, false, false, false]
         );
-        assert_eq!([131, 4, 4, 2, 5].map(|number| numbers.insert(number)), [true, true, false, false, false]);
-        assert_eq!([1 << 40, 130, (1 << 40) - 1].map(|number| numbers.insert(number)), [true, false, true]);
+        assert_eq!(
+            [131, 4, 4, 2, 5].map(|number| numbers.insert(number)),
+            [true, true, false, false, false]
+        );
+        assert_eq!(
+            [1 << 40, 130, (1 << 40) - 1].map(|number| numbers.insert(number)),
+            [true, false, true]
+        );
     }
 }

@@ -58,7 +58,10 @@ impl Runtime for FairRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        faults::wrap(Arc::new(FairSocket { socket: TokioRuntime.wrap_udp_socket(socket)?, intake: Mutex::default() }))
+        faults::wrap(Arc::new(FairSocket {
+            socket: TokioRuntime.wrap_udp_socket(socket)?,
+            intake: Mutex::default(),
+        }))
     }
 
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
@@ -128,7 +131,8 @@ impl AsyncUdpSocket for FairSocket {
             };
             let received = || metas[..count].iter().zip(&*buffers);
             let passed = intake.passed + metas[..count].iter().map(weight).sum::<usize>();
-            if passed < ROUND_BYTES && !received().any(|(meta, buffer)| has_handshake(meta, buffer)) {
+            if passed < ROUND_BYTES && !received().any(|(meta, buffer)| has_handshake(meta, buffer))
+            {
                 intake.passed = passed;
                 return Poll::Ready(Ok(count));
             }
@@ -209,7 +213,13 @@ mod tests {
         poll_fn(|cx| poller.as_mut().poll_writable(cx)).await.unwrap();
         let destination = "127.0.0.1:0".parse().unwrap();
         socket
-            .try_send(&Transmit { destination, ecn: None, contents: &[1], segment_size: None, src_ip: None })
+            .try_send(&Transmit {
+                destination,
+                ecn: None,
+                contents: &[1],
+                segment_size: None,
+                src_ip: None,
+            })
             .unwrap();
         assert_eq!(socket.max_transmit_segments(), segments_max);
     }
@@ -219,8 +229,16 @@ mod tests {
         let bind = || crate::quic::endpoint::bind("127.0.0.1:0".parse().unwrap(), false).unwrap();
         let flooder = bind();
         let other = bind();
-        let socket = FairSocket { socket: TokioRuntime.wrap_udp_socket(bind()).unwrap(), intake: Mutex::default() };
-        let flood = RecvMeta { addr: flooder.local_addr().unwrap(), len: 1_200, stride: 1_200, ..RecvMeta::default() };
+        let socket = FairSocket {
+            socket: TokioRuntime.wrap_udp_socket(bind()).unwrap(),
+            intake: Mutex::default(),
+        };
+        let flood = RecvMeta {
+            addr: flooder.local_addr().unwrap(),
+            len: 1_200,
+            stride: 1_200,
+            ..RecvMeta::default()
+        };
         for _ in 0..2_000 {
             socket.intake.lock().unwrap().queue.push(flood, &[0; 1_200]);
         }

@@ -42,13 +42,15 @@ impl ConnectionTask {
         // This never fails at a server. It is the only way to get a handle before the handshake has ended.
         let (connection, ended) = incoming.accept().ok()?.into_0rtt().ok()?;
         let last_handles = [(); 2].map(|()| contain(connection.clone()));
-        let task = FairRuntime::take_last_task().expect("quinn has started a task for the connection");
+        let task =
+            FairRuntime::take_last_task().expect("quinn has started a task for the connection");
         Some((Accepted { connection, ended }, Self { task: Some(task), last_handles }))
     }
 
     /// Waits until the task has panicked. QUIC then wakes no user of the connection any more.
     pub(crate) async fn panicked(&mut self) {
-        let has_panicked = if let Some(task) = &mut self.task { task.await.is_err() } else { false };
+        let has_panicked =
+            if let Some(task) = &mut self.task { task.await.is_err() } else { false };
         self.task = None;
         if !has_panicked {
             pending::<()>().await;

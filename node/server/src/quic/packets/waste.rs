@@ -72,7 +72,8 @@ impl Waste {
 
     fn count_frame(&mut self, frames: &mut &[u8]) -> Option<QuicFrame> {
         let frame = read_frame(frames)?;
-        self.unpaid_frames_count += if let QuicFrame::Ack { ranges_count, .. } = frame { 1 + ranges_count } else { 1 };
+        self.unpaid_frames_count +=
+            if let QuicFrame::Ack { ranges_count, .. } = frame { 1 + ranges_count } else { 1 };
         Some(frame)
     }
 
@@ -90,8 +91,12 @@ impl Waste {
                     }
                     stream.add(&piece, packet.len() as u64, unread);
                 }
-                Some(QuicFrame::Reset { stream }) => _ = self.streams.entry(Some(stream)).or_default(),
-                Some(QuicFrame::NewConnectionId | QuicFrame::RetireConnectionId) => self.id_frames_count += 1,
+                Some(QuicFrame::Reset { stream }) => {
+                    _ = self.streams.entry(Some(stream)).or_default()
+                }
+                Some(QuicFrame::NewConnectionId | QuicFrame::RetireConnectionId) => {
+                    self.id_frames_count += 1
+                }
                 Some(QuicFrame::Ack { largest, .. }) => self.unacked.acknowledged(largest),
                 Some(QuicFrame::Padding | QuicFrame::Other) => {}
                 None => return false,
@@ -119,7 +124,11 @@ impl Waste {
 
     /// Returns the most data that quinn can hold for all streams, with their gaps.
     pub(super) fn unread(&self) -> u64 {
-        self.streams.values().map(|stream| stream.end).fold(0, u64::saturating_add).saturating_sub(self.read)
+        self.streams
+            .values()
+            .map(|stream| stream.end)
+            .fold(0, u64::saturating_add)
+            .saturating_sub(self.read)
     }
 
     fn is_within_limits(&self) -> bool {
@@ -127,7 +136,8 @@ impl Waste {
             && self.id_frames_count <= ID_FRAMES_COUNT_MAX
             && self.unacked.is_within_limit()
             && self.streams.values().map(|stream| stream.wasted).sum::<u64>() <= WASTED_BYTES_MAX
-            && self.streams.values().map(|stream| stream.copied).fold(0, u64::saturating_add) <= COPIED_BYTES_MAX
+            && self.streams.values().map(|stream| stream.copied).fold(0, u64::saturating_add)
+                <= COPIED_BYTES_MAX
     }
 
     /// Counts a packet for the client, before it is encrypted.
@@ -151,7 +161,10 @@ impl StreamWaste {
         let new = piece.len.min(self.missing);
         self.missing -= new;
         self.wasted = (self.wasted + packet_bytes).saturating_sub(NEW_BYTE_WORTH * new);
-        self.copied = self.copied.saturating_add(unread / PIECES_PER_COPY).saturating_sub(NEW_BYTE_WORTH * new);
+        self.copied = self
+            .copied
+            .saturating_add(unread / PIECES_PER_COPY)
+            .saturating_sub(NEW_BYTE_WORTH * new);
     }
 }
 
@@ -179,14 +192,24 @@ fn read_frame(frames: &mut &[u8]) -> Option<QuicFrame> {
         0x06 => {
             let offset = number(frames)?;
             let len = skip_data(frames, true)?;
-            return Some(QuicFrame::Piece(StreamPiece { stream: None, offset, len, is_last: false }));
+            return Some(QuicFrame::Piece(StreamPiece {
+                stream: None,
+                offset,
+                len,
+                is_last: false,
+            }));
         }
         // STREAM
         0x08..=0x0f => {
             let stream = Some(number(frames)?);
             let offset = if kind & 0x04 == 0 { 0 } else { number(frames)? };
             let len = skip_data(frames, kind & 0x02 != 0)?;
-            return Some(QuicFrame::Piece(StreamPiece { stream, offset, len, is_last: kind & 0x01 != 0 }));
+            return Some(QuicFrame::Piece(StreamPiece {
+                stream,
+                offset,
+                len,
+                is_last: kind & 0x01 != 0,
+            }));
         }
         // PADDING is one byte, and comes in long runs.
         0x00 => return skip(frames, padding_bytes(frames)).map(|()| QuicFrame::Padding),
@@ -233,7 +256,8 @@ fn read_frame(frames: &mut &[u8]) -> Option<QuicFrame> {
 }
 
 fn padding_bytes(frames: &[u8]) -> u64 {
-    let whole_bytes = 16 * frames.as_chunks::<16>().0.iter().take_while(|chunk| **chunk == [0; 16]).count();
+    let whole_bytes =
+        16 * frames.as_chunks::<16>().0.iter().take_while(|chunk| **chunk == [0; 16]).count();
     (whole_bytes + frames[whole_bytes..].iter().take_while(|byte| **byte == 0).count()) as u64
 }
 
@@ -298,7 +322,8 @@ mod tests {
         }
 
         // Every second packet of a window is lost, and sent again afterwards.
-        let mut offsets = (0..2_500).step_by(2).chain((1..2_500).step_by(2)).map(|n| 2_000_000 + 1_200 * n);
+        let mut offsets =
+            (0..2_500).step_by(2).chain((1..2_500).step_by(2)).map(|n| 2_000_000 + 1_200 * n);
         assert!(offsets.all(|offset| waste.admits(&frame(0, offset, 1_200))));
         assert_eq!((waste.streams[&Some(0)].wasted, waste.streams[&Some(0)].copied), (0, 0));
     }
@@ -309,7 +334,9 @@ mod tests {
             let mut waste = Waste::default();
             assert!((0..2_000).all(|n| waste.admits(&frame(0, gap + 1_000 * n, 1_000))));
             waste.read(read);
-            (0..100_000).take_while(|n| waste.admits(&frame(0, gap + 2_000_000 + 10 * n, 10))).count()
+            (0..100_000)
+                .take_while(|n| waste.admits(&frame(0, gap + 2_000_000 + 10 * n, 10)))
+                .count()
         };
         for gap in [0, 1] {
             assert!((1_000..3_000).contains(&admitted_count(gap, 0)));
@@ -321,7 +348,9 @@ mod tests {
     fn many_frames_in_a_packet_end_the_connection() {
         for repeated in [frame(0, 9, 1), vec![0x06, 1, 1, 0]] {
             let packet = [frame(0, 0, 3_000), repeated.repeat(430)].concat();
-            assert!(!Waste::default().admits(&packet) && !Waste::default().admits_in_handshake(&packet));
+            assert!(
+                !Waste::default().admits(&packet) && !Waste::default().admits_in_handshake(&packet)
+            );
         }
     }
 
@@ -365,7 +394,8 @@ mod tests {
     #[test]
     fn the_data_of_another_stream_does_not_pay_for_repeated_frames() {
         let mut waste = Waste::default();
-        let mut is_admitted = |n: u64| waste.admits(&frame(2, 6_000 * n, 6_000)) && waste.admits(&frame(0, 0, 6_000));
+        let mut is_admitted =
+            |n: u64| waste.admits(&frame(2, 6_000 * n, 6_000)) && waste.admits(&frame(0, 0, 6_000));
         assert!(!(0..200).all(&mut is_admitted));
         assert!(!(0..100).all({
             let mut waste = Waste::default();
@@ -384,7 +414,10 @@ mod tests {
     #[test]
     fn streams_that_are_only_reset_count_towards_the_limit() {
         let mut waste = Waste::default();
-        assert_eq!((0..60).take_while(|stream| waste.admits(&[0x04, *stream, 0, 0])).count(), STREAMS_COUNT_MAX);
+        assert_eq!(
+            (0..60).take_while(|stream| waste.admits(&[0x04, *stream, 0, 0])).count(),
+            STREAMS_COUNT_MAX
+        );
     }
 
     #[test]
@@ -394,6 +427,9 @@ mod tests {
             let mut waste = Waste::default();
             assert!(waste.admits(&packet) && waste.streams[&Some(0)].end == 9);
         }
-        assert!(!Waste::default().admits(&[0x40, 0x77]) && !Waste::default().admits(&frame(0, 0, 9)[..8]));
+        assert!(
+            !Waste::default().admits(&[0x40, 0x77])
+                && !Waste::default().admits(&frame(0, 0, 9)[..8])
+        );
     }
 }

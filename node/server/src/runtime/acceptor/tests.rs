@@ -73,7 +73,10 @@ impl Controller for Trap {
 }
 
 impl rustls::server::ResolvesServerCert for Trap {
-    fn resolve(&self, _: rustls::server::ClientHello<'_>) -> Option<Arc<rustls::sign::CertifiedKey>> {
+    fn resolve(
+        &self,
+        _: rustls::server::ClientHello<'_>,
+    ) -> Option<Arc<rustls::sign::CertifiedKey>> {
         panic!("TLS has met the trap")
     }
 }
@@ -89,11 +92,18 @@ impl Rig {
         let trap = Trap::default();
         server.set_server_config(Some(server_config(&trap)));
 
-        let settings = config::Settings { data_dir: Some("d".into()), name: Some("a".into()), ..Default::default() };
+        let settings = config::Settings {
+            data_dir: Some("d".into()),
+            name: Some("a".into()),
+            ..Default::default()
+        };
         let config = settings.resolve().unwrap();
-        let web = Web::new(&config, Arc::new(WebCertificates::new(ClusterSecrets::public(), provider())));
-        let (sender, events) = EventSender::new(WorkerId::FIRST, LinkResources::new(&config.limits));
-        Acceptor { web, sender, limits: AcceptorLimits::new(&config.limits, NARROW_BYTES) }.start(server.clone());
+        let web =
+            Web::new(&config, Arc::new(WebCertificates::new(ClusterSecrets::public(), provider())));
+        let (sender, events) =
+            EventSender::new(WorkerId::FIRST, LinkResources::new(&config.limits));
+        Acceptor { web, sender, limits: AcceptorLimits::new(&config.limits, NARROW_BYTES) }
+            .start(server.clone());
         Self { server, client, events, trap }
     }
 
@@ -104,7 +114,11 @@ impl Rig {
     }
 
     /// Opens a stream that begins with `prefix` and a hello. Returns the stream, and the event that keeps the hello waiting.
-    async fn say_hello(&mut self, connection: &Connection, prefix: &[u8]) -> (SendStream, RecvStream, Event) {
+    async fn say_hello(
+        &mut self,
+        connection: &Connection,
+        prefix: &[u8],
+    ) -> (SendStream, RecvStream, Event) {
         let software = String::new();
         let hello = ClientHello {
             versions: shoal_protocol::client::PROTOCOL_VERSIONS,
@@ -114,7 +128,9 @@ impl Rig {
             features: Features::OWN,
         };
         let mut bytes = BytesMut::from(prefix);
-        write_frame(&mut bytes, FrameKind::Hello, RequestId(0), |out| codec::encode_to(&hello, out));
+        write_frame(&mut bytes, FrameKind::Hello, RequestId(0), |out| {
+            codec::encode_to(&hello, out)
+        });
         let (mut send, receive) = connection.open_bi().await.unwrap();
         send.write_all(&bytes).await.unwrap();
         let event = self.events.recv().await.unwrap();
@@ -138,8 +154,10 @@ impl Rig {
 /// Returns settings that show a node's certificate to browsers, too.
 fn server_config(trap: &Trap) -> quinn::ServerConfig {
     let own = ClusterCa::derive(&SECRET).unwrap().issue(Role::Node(NodeId(1))).unwrap();
-    let builder = rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let mut tls = builder.unwrap().with_no_client_auth().with_single_cert(own.chain, own.key).unwrap();
+    let builder = rustls::ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions();
+    let mut tls =
+        builder.unwrap().with_no_client_auth().with_single_cert(own.chain, own.key).unwrap();
     tls.alpn_protocols = vec![ALPN_CLIENT.to_vec(), ALPN_WEB.to_vec()];
 
     // Keep-alives make the server send without a request.
@@ -195,8 +213,10 @@ async fn a_panic_of_quic_ends_only_the_connection_of_that_browser() {
 async fn a_panic_of_tls_at_a_first_packet_ends_only_that_connection() {
     let test = async {
         let mut rig = Rig::start();
-        let builder = rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let tls = builder.unwrap().with_no_client_auth().with_cert_resolver(Arc::new(Trap::default()));
+        let builder = rustls::ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions();
+        let tls =
+            builder.unwrap().with_no_client_auth().with_cert_resolver(Arc::new(Trap::default()));
         let checking = CheckingTls(Arc::new(QuicServerConfig::try_from(tls).unwrap()));
         rig.server.set_server_config(Some(quinn::ServerConfig::with_crypto(Arc::new(checking))));
         assert!(rig.dial(ALPN_CLIENT).await.is_err());

@@ -11,7 +11,9 @@ use shoal_core::admission::Account;
 use shoal_core::cluster::issuers::KeyFetch;
 use shoal_core::node::{Caller, ConnectionId, Input, LinkId, Principal};
 use shoal_protocol::access::Right;
-use shoal_protocol::client::{ClientHello, ClientRequest, ClientResponse, KeyspaceRequest, SessionGrant, Welcome};
+use shoal_protocol::client::{
+    ClientHello, ClientRequest, ClientResponse, KeyspaceRequest, SessionGrant, Welcome,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, NodeId, RequestId, Tenant};
@@ -48,10 +50,16 @@ impl EventLoop<'_> {
     }
 
     /// Authenticates an HTTP caller, and checks the session that it presents.
-    pub(super) fn caller(&mut self, now: Now, credentials: &PresentedCredentials) -> Result<Caller, RequestError> {
+    pub(super) fn caller(
+        &mut self,
+        now: Now,
+        credentials: &PresentedCredentials,
+    ) -> Result<Caller, RequestError> {
         let principal = self.recognize(now, credentials)?;
         let session = match credentials.session {
-            Some(grant) => self.node.read().check_session(now, grant, &principal).map(|()| grant.actor)?,
+            Some(grant) => {
+                self.node.read().check_session(now, grant, &principal).map(|()| grant.actor)?
+            }
             // Session 0 stands for callers that do not bind operations.
             None => Actor::session(0, 0),
         };
@@ -68,7 +76,11 @@ impl EventLoop<'_> {
     }
 
     /// Grants a session to an HTTP caller.
-    pub(super) fn grant(&mut self, now: Now, credentials: &PresentedCredentials) -> Result<SessionGrant, RequestError> {
+    pub(super) fn grant(
+        &mut self,
+        now: Now,
+        credentials: &PresentedCredentials,
+    ) -> Result<SessionGrant, RequestError> {
         let principal = self.recognize(now, credentials)?;
         self.admit_operation(now, &principal)?;
         self.node.whole(|node, now, _| node.grant_session(now, &principal))
@@ -83,7 +95,8 @@ impl EventLoop<'_> {
         let is_new = credentials.principal().is_none();
         self.common.authenticator.admit_anonymous(credentials, self.node.read().policy());
         let mut is_unknown = false;
-        let mut issuers = IssuerLookup::new(self.node.read().policy(), self.node.read().issuer_keys());
+        let mut issuers =
+            IssuerLookup::new(self.node.read().policy(), self.node.read().issuer_keys());
         let found = self.common.authenticator.recognize(
             credentials,
             |id| {
@@ -105,8 +118,12 @@ impl EventLoop<'_> {
             return Err(not_serving);
         }
         // The result may have been cached before the token expired.
-        let found = found.and_then(|principal| self.node.read().check_proof(now, &principal).map(|()| principal));
-        let found = found.inspect_err(|error| self.audit.refused_unknown(now.instant, credentials.address(), error))?;
+        let found = found.and_then(|principal| {
+            self.node.read().check_proof(now, &principal).map(|()| principal)
+        });
+        let found = found.inspect_err(|error| {
+            self.audit.refused_unknown(now.instant, credentials.address(), error)
+        })?;
         let counted = credentials.belongs_to(|| self.node.read().budget().account(found.tenant));
         counted.inspect_err(|error| self.audit.throttled_client(now.instant, &found, error))?;
         Ok(found)
@@ -115,20 +132,23 @@ impl EventLoop<'_> {
     /// Ends the connections whose principals are no longer valid. Their refusals must have been queued before.
     pub(super) fn check_tokens(&mut self, began: Instant) {
         let node = self.node.read();
-        self.token_checks.run_if_due(began, node.policy(), |principal| node.check_proof(self.node.now(), principal));
+        self.token_checks.run_if_due(began, node.policy(), |principal| {
+            node.check_proof(self.node.now(), principal)
+        });
     }
 
     pub(super) fn fetch_issuer_keys(&self, fetch: KeyFetch) {
         let sender = self.sender.clone();
-        spawn_local(
-            async move { sender.send(Event::Input(Input::IssuerKeys(jwks::fetch(fetch).await))).await.is_ok() },
-        );
+        spawn_local(async move {
+            sender.send(Event::Input(Input::IssuerKeys(jwks::fetch(fetch).await))).await.is_ok()
+        });
     }
 
     /// Counts an action that is no request, such as a hello, for the rate of a credential.
     fn admit_operation(&mut self, now: Now, principal: &Principal) -> Result<(), RequestError> {
         let account = self.node.read().budget().account(principal.tenant);
-        let admitted = account.admit_operations(now.instant, 1).map_err(|error| account.refuse(error));
+        let admitted =
+            account.admit_operations(now.instant, 1).map_err(|error| account.refuse(error));
         admitted.inspect_err(|error| self.audit.throttled_client(now.instant, principal, error))
     }
 
@@ -143,8 +163,12 @@ impl EventLoop<'_> {
             for item in items.iter() {
                 self.count_refusals(of, item, now);
             }
-        } else if let Err(error @ (RequestError::Overloaded { .. } | RequestError::QuotaExceeded { .. })) = result {
-            let tenant = self.audit.principal(of).map_or(Tenant::OPERATOR, |principal| principal.tenant);
+        } else if let Err(
+            error @ (RequestError::Overloaded { .. } | RequestError::QuotaExceeded { .. }),
+        ) = result
+        {
+            let tenant =
+                self.audit.principal(of).map_or(Tenant::OPERATOR, |principal| principal.tenant);
             self.node.read().budget().account(tenant).refuse(error.clone());
             self.audit.throttled(now, of, error);
         }
@@ -210,7 +234,11 @@ impl EventLoop<'_> {
     }
 
     /// Accepts a link that this loop has dialed. Requests can be sent once every loop has one.
-    pub(super) fn peer_up(&mut self, hello: PeerHello, outbox: Rc<Outbox>) -> Result<(), RequestError> {
+    pub(super) fn peer_up(
+        &mut self,
+        hello: PeerHello,
+        outbox: Rc<Outbox>,
+    ) -> Result<(), RequestError> {
         // The check gathers the node, so the node hears of all links in the order in which they are counted.
         self.admit(&hello)?;
         let Member { node, boot_nonce, .. } = hello.member;
@@ -238,7 +266,11 @@ impl EventLoop<'_> {
 
     /// Accepts a gossip connection. A stopping node does so, too, because it tells the others by gossip that
     /// it leaves.
-    pub(super) fn gossip_up(&mut self, hello: &PeerHello, link: Rc<GossipLink>) -> Result<(), RequestError> {
+    pub(super) fn gossip_up(
+        &mut self,
+        hello: &PeerHello,
+        link: Rc<GossipLink>,
+    ) -> Result<(), RequestError> {
         if matches!(self.stage, StopStage::Parting(_)) {
             return Err(stopping());
         }
@@ -271,7 +303,9 @@ impl EventLoop<'_> {
 
     fn check_trust(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
         if self.cut.contains(&hello.member.node) {
-            return Err(RequestError::NotServing { reason: "disconnected by fault injection".to_owned() });
+            return Err(RequestError::NotServing {
+                reason: "disconnected by fault injection".to_owned(),
+            });
         }
         self.node.whole(|node, now, effects| node.greet(now, hello, effects)).inspect_err(|error| {
             // The node tries again at once, so this is not worth a warning.

@@ -38,7 +38,9 @@ pub(crate) enum Control {
 }
 
 /// Waits for the program's next order; for ever in a loop that takes none.
-pub(super) async fn next_control(controls: Option<&mut mpsc::Receiver<Control>>) -> Option<Control> {
+pub(super) async fn next_control(
+    controls: Option<&mut mpsc::Receiver<Control>>,
+) -> Option<Control> {
     match controls {
         Some(controls) => controls.recv().await,
         None => pending().await,
@@ -50,7 +52,9 @@ impl EventLoop<'_> {
         match control {
             Control::Stop if !self.common.web.lame_duck.has_begun() => self.begin_stop(),
             // A stopping node accepts no new connections, so the certificate does not matter.
-            Control::Renew(sides) if self.stage == StopStage::Serving => self.order(LoopOrder::Renew(sides)),
+            Control::Renew(sides) if self.stage == StopStage::Serving => {
+                self.order(LoopOrder::Renew(sides))
+            }
             Control::Stop | Control::Renew(_) => {}
             Control::Status { reply_to } => _ = reply_to.send(self.status()),
             Control::AwaitServing { serves } => self.awaiting.push(serves),
@@ -61,7 +65,9 @@ impl EventLoop<'_> {
 
     /// Responds to the callers that wait for the node to serve, if it does.
     pub(super) fn tell_if_serving(&mut self) {
-        if !self.awaiting.is_empty() && self.node.whole(|node, now, _| node.status(now.instant)).serving.is_ok() {
+        if !self.awaiting.is_empty()
+            && self.node.whole(|node, now, _| node.status(now.instant)).serving.is_ok()
+        {
             for serves in self.awaiting.drain(..) {
                 _ = serves.send(());
             }
@@ -88,7 +94,9 @@ impl EventLoop<'_> {
                 self.peers.renew(sides.dialer.clone());
             }
             LoopOrder::Learn { member, contact } => self.peers.learn(&member, contact),
-            LoopOrder::Supersede { node, boot_nonce } => self.connections.supersede(node, boot_nonce),
+            LoopOrder::Supersede { node, boot_nonce } => {
+                self.connections.supersede(node, boot_nonce)
+            }
             LoopOrder::Unlink(node) => self.gossip_links.cut(&BTreeSet::from([node])),
             LoopOrder::DismissClients => {
                 let reason = "the node's time has changed: connect again".to_owned();

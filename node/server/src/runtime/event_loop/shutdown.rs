@@ -49,7 +49,10 @@ impl EventLoop<'_> {
 
     /// Continues a graceful stop. The first loop decides when a stage is over.
     pub(super) fn continue_stop(&mut self) {
-        if self.stage != StopStage::Serving && !self.is_drained && self.connections.client_requests_count() == 0 {
+        if self.stage != StopStage::Serving
+            && !self.is_drained
+            && self.connections.client_requests_count() == 0
+        {
             self.is_drained = true;
             self.common.drained_count.fetch_add(1, Relaxed);
         }

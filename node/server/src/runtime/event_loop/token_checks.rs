@@ -34,8 +34,16 @@ struct CheckedClient {
 }
 
 impl TokenChecks {
-    pub(super) fn add(&mut self, connection: ConnectionId, principal: &Arc<Principal>, outbox: &Rc<Outbox>) {
-        if principal.credential.is_some() || principal.expires_at.is_some() || principal.rights.policy().is_some() {
+    pub(super) fn add(
+        &mut self,
+        connection: ConnectionId,
+        principal: &Arc<Principal>,
+        outbox: &Rc<Outbox>,
+    ) {
+        if principal.credential.is_some()
+            || principal.expires_at.is_some()
+            || principal.rights.policy().is_some()
+        {
             let principal = Arc::clone(principal);
             let outbox = Rc::clone(outbox);
             self.clients.insert(connection, CheckedClient { principal, outbox, failed_count: 0 });

@@ -60,20 +60,32 @@ pub(super) fn assemble(
     let local_address = sockets.udp.local_addr().map_err(system)?;
     let window_bytes = endpoint::receive_window_bytes(&sockets.udp);
     let sockets = sockets.divide(config.processors).map_err(system)?;
-    let kept_sockets =
-        sockets.iter().map(|of_loop| of_loop.udp.try_clone()).collect::<Result<_, _>>().map_err(system)?;
+    let kept_sockets = sockets
+        .iter()
+        .map(|of_loop| of_loop.udp.try_clone())
+        .collect::<Result<_, _>>()
+        .map_err(system)?;
     let identity = config.identity();
     let mut entropy = entropy()?;
     let commits = CommitTimes::default();
-    let (storage, recovered, has_set_aside) = open_storage(&config, identity.node, &mut entropy, &commits)?;
+    let (storage, recovered, has_set_aside) =
+        open_storage(&config, identity.node, &mut entropy, &commits)?;
 
     let certificates = Arc::new(WebCertificates::new(identity.secrets.clone(), provider()));
-    let renewal =
-        Renewal { identity: identity.clone(), web: Arc::clone(&certificates), current: Arc::default(), window_bytes };
+    let renewal = Renewal {
+        identity: identity.clone(),
+        web: Arc::clone(&certificates),
+        current: Arc::default(),
+        window_bytes,
+    };
     let (sides, ca_pin) = renewal.sides()?;
-    let open = |(id, (sockets, runtime))| open_network(WorkerId(id), sockets, runtime, &sides, &identity);
-    let networks =
-        (0..).zip(sockets.into_iter().zip(runtimes)).map(open).collect::<io::Result<Vec<_>>>().map_err(system)?;
+    let open =
+        |(id, (sockets, runtime))| open_network(WorkerId(id), sockets, runtime, &sides, &identity);
+    let networks = (0..)
+        .zip(sockets.into_iter().zip(runtimes))
+        .map(open)
+        .collect::<io::Result<Vec<_>>>()
+        .map_err(system)?;
     let facts = Facts { local_address, node: identity.node, cluster: config.cluster(), ca_pin };
 
     let mut measured = Registry::with_prefix(http::PREFIX);
@@ -85,11 +97,16 @@ pub(super) fn assemble(
     loop_times.register(&mut measured);
     let audit = Audit::new(config.access.auth, &mut measured);
     resources.request_times.register(&mut measured);
-    measured.register_collector(Box::new(ResourceCollector::new(&config, Arc::clone(&renewal.current))));
+    measured.register_collector(Box::new(ResourceCollector::new(
+        &config,
+        Arc::clone(&renewal.current),
+    )));
     let traffic = RegionTraffic::default();
     measured.register_collector(Box::new(traffic.clone()));
-    let http =
-        HttpServer::new(http_setup(&config, local_address, measured, Arc::clone(&renewal.current))?, web.clone());
+    let http = HttpServer::new(
+        http_setup(&config, local_address, measured, Arc::clone(&renewal.current))?,
+        web.clone(),
+    );
     let book = AddressBook::open(&config.data_dir).map_err(system)?;
 
     let clock = Clock::start();
@@ -130,7 +147,11 @@ pub(super) fn assemble(
         let book = book.take();
         LoopParts { id, network, storage, mailbox, metrics, audit, cpu, entropy, controls, book }
     };
-    let loops = (0..).map(WorkerId).zip(networks.into_iter().zip(storage).zip(mailboxes)).map(parts).collect();
+    let loops = (0..)
+        .map(WorkerId)
+        .zip(networks.into_iter().zip(storage).zip(mailboxes))
+        .map(parts)
+        .collect();
     Ok(Assembled { common, loops, facts, renewal })
 }
 
@@ -143,9 +164,13 @@ fn open_network(
     own: &NodeIdentity,
 ) -> io::Result<LoopNetwork> {
     let _entered = runtime.enter();
-    let open = |socket, sides, number| endpoint::open(socket, sides, own.secrets.first(), own.node, number);
+    let open = |socket, sides, number| {
+        endpoint::open(socket, sides, own.secrets.first(), own.node, number)
+    };
     let endpoint = open(sockets.udp, Some(sides), 2 * id.0)?;
-    let dialing = sockets.dialing.map_or_else(|| Ok(endpoint.clone()), |socket| open(socket, None, 2 * id.0 + 1))?;
+    let dialing = sockets
+        .dialing
+        .map_or_else(|| Ok(endpoint.clone()), |socket| open(socket, None, 2 * id.0 + 1))?;
     Ok(LoopNetwork { endpoint, dialing, listener: TcpListener::from_std(sockets.tcp)? })
 }
 
@@ -180,7 +205,10 @@ fn node_config(
         boot_nonce,
         workers_count: config.processors,
         allocations: crate::ALLOCATIONS.get().copied(),
-        data_dir: std::path::absolute(&config.data_dir).unwrap_or(config.data_dir).display().to_string(),
+        data_dir: std::path::absolute(&config.data_dir)
+            .unwrap_or(config.data_dir)
+            .display()
+            .to_string(),
         has_set_aside,
         small_window_bytes: (window_bytes < endpoint::WINDOW_BYTES_MAX).then_some(window_bytes),
         limits: config.limits.node,
@@ -206,8 +234,9 @@ fn http_setup(
 
 /// Reads the files for browsers: those in the program, and those of a configured directory.
 fn web_files(config: &ServerConfig) -> Result<http::Files, StartError> {
-    let read =
-        |path: &PathBuf| http::Files::read(path).map_err(|error| StartError::WebFiles { path: path.clone(), error });
+    let read = |path: &PathBuf| {
+        http::Files::read(path).map_err(|error| StartError::WebFiles { path: path.clone(), error })
+    };
     config.web.dir.as_ref().map_or_else(|| Ok(http::Files::built_in()), read)
 }
 
@@ -228,7 +257,10 @@ fn open_storage(
         place: CellPlace::ALONE,
         incarnation: Actor::incarnation(entropy.next_u64()),
         cache_bytes: limits.page_cache_bytes,
-        wal: WalOptions { segment_bytes: segment_bytes(limits.wal_segment_bytes), secret: entropy.next_u64() },
+        wal: WalOptions {
+            segment_bytes: segment_bytes(limits.wal_segment_bytes),
+            secret: entropy.next_u64(),
+        },
         reserve_bytes: limits.reserve_bytes as u64,
         fanout: shoal_storage::Fanout::default(),
         compaction_bytes_min: COMPACTION_BYTES_MIN,
@@ -244,20 +276,24 @@ fn open_storage(
         let (done, results) = mpsc::unbounded_channel();
         (done, LoopStorage { threads: BTreeMap::new(), results })
     };
-    let (done, mut storage): (Vec<Completions>, Vec<_>) = (0..config.processors).map(of_loop).unzip();
+    let (done, mut storage): (Vec<Completions>, Vec<_>) =
+        (0..config.processors).map(of_loop).unzip();
     let owner = |cell: CellId| usize::from(WorkerId::of_cell(cell, config.processors).0);
     let start = |(disk, mut options): (DirectoryDisk, OpenOptions)| {
         let CellPlace { cell, count } = options.place;
         options.cache_bytes /= usize::from(count);
         options.wal.segment_bytes = segment_bytes(limits.wal_segment_bytes / usize::from(count));
-        StorageThreads::start(disk, options, done[owner(cell)].clone(), commits.clone()).map_err(|error| (cell, error))
+        StorageThreads::start(disk, options, done[owner(cell)].clone(), commits.clone())
+            .map_err(|error| (cell, error))
     };
     let started = match stores.iter().cloned().map(start).collect::<Result<Vec<_>, _>>() {
         Ok(started) => started,
         Err((damaged, error)) => (0..)
             .map(CellId)
             .zip(damage::closed_stores(&stores, damaged, error).map_err(refused)?)
-            .map(|(cell, (found, failure))| (StorageThreads::closed(cell, failure, done[owner(cell)].clone()), found))
+            .map(|(cell, (found, failure))| {
+                (StorageThreads::closed(cell, failure, done[owner(cell)].clone()), found)
+            })
             .collect(),
     };
 

@@ -28,7 +28,8 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 pub(super) fn start(collector: Uri, name: &str, now: Now) -> (mpsc::Sender<Span>, JoinHandle<()>) {
     let (finished, spans) = mpsc::channel(SPANS_COUNT_MAX);
     // The wall clock's time when `Instant` was 0.
-    let zero_ns = u128::from(now.wall.0) * 1_000_000 - now.instant.since(Instant::default()).as_nanos();
+    let zero_ns =
+        u128::from(now.wall.0) * 1_000_000 - now.instant.since(Instant::default()).as_nanos();
     (finished, spawn_local(run(collector, name.to_owned(), zero_ns, spans)))
 }
 
@@ -38,7 +39,9 @@ async fn run(collector: Uri, name: String, zero_ns: u128, mut spans: mpsc::Recei
     while spans.recv_many(&mut gathered, SPANS_COUNT_MAX).await > 0 {
         // Other spans of the same request usually follow soon.
         let _ = timeout(GATHER, async {
-            while gathered.len() < SPANS_COUNT_MAX && spans.recv_many(&mut gathered, SPANS_COUNT_MAX).await > 0 {}
+            while gathered.len() < SPANS_COUNT_MAX
+                && spans.recv_many(&mut gathered, SPANS_COUNT_MAX).await > 0
+            {}
         })
         .await;
         let spans: Vec<Json> = gathered.drain(..).map(|span| document(&span, zero_ns)).collect();
@@ -59,13 +62,15 @@ async fn run(collector: Uri, name: String, zero_ns: u128, mut spans: mpsc::Recei
 
 async fn send(collector: &Uri, body: &Json) -> Result<(), Error> {
     let url = Url::parse(&format!("{}/v1/traces", collector.to_string().trim_end_matches('/')))?;
-    let request = client(&url)?.post(url).header(CONTENT_TYPE, "application/json").body(body.to_string());
+    let request =
+        client(&url)?.post(url).header(CONTENT_TYPE, "application/json").body(body.to_string());
     let response = request.send().await.map_err(cause)?;
     if response.status().is_success() { Ok(()) } else { Err(response.status().to_string().into()) }
 }
 
 fn request(name: &str, spans: Vec<Json>) -> Json {
-    let resource = [("service.name", "shoal"), ("service.instance.id", name), ("service.version", VERSION)];
+    let resource =
+        [("service.name", "shoal"), ("service.instance.id", name), ("service.version", VERSION)];
     json!({ "resourceSpans": [{
         "resource": { "attributes": resource.map(|(key, value)| attribute(key, value)) },
         "scopeSpans": [{ "scope": { "name": "shoal", "version": VERSION }, "spans": spans }],

@@ -15,8 +15,8 @@ use p256::ecdsa::signature::Signer;
 use p256::ecdsa::{Signature, SigningKey as EcdsaKey};
 use rcgen::string::Ia5String;
 use rcgen::{
-    BasicConstraints, Error, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
-    PublicKeyData, SanType, SignatureAlgorithm, SigningKey, date_time_ymd,
+    BasicConstraints, Error, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm, SigningKey, date_time_ymd,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use sha2::{Digest, Sha256};
@@ -61,7 +61,11 @@ impl HttpsAuthority {
     }
 
     /// Issues a certificate with a fresh key for a node at these IP addresses and names.
-    pub(super) fn issue(&self, hosts: &BTreeSet<String>, now: WallTime) -> Result<Issued, TlsError> {
+    pub(super) fn issue(
+        &self,
+        hosts: &BTreeSet<String>,
+        now: WallTime,
+    ) -> Result<Issued, TlsError> {
         let mut params = named("Shoal node");
         params.subject_alt_names = hosts.iter().filter_map(|host| named_host(host)).collect();
         params.is_ca = IsCa::ExplicitNoCa;
@@ -75,7 +79,10 @@ impl HttpsAuthority {
 
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(TlsError::new)?;
         let leaf = params.signed_by(&key, &self.issuer).map_err(TlsError::new)?;
-        Ok(Issued { chain: vec![leaf.der().clone()], key: PrivatePkcs8KeyDer::from(key.serialize_der()).into() })
+        Ok(Issued {
+            chain: vec![leaf.der().clone()],
+            key: PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
+        })
     }
 }
 
@@ -85,7 +92,8 @@ fn named_host(host: &str) -> Option<SanType> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Some(SanType::IpAddress(address));
     }
-    let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    let is_name = !host.is_empty()
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     Ia5String::try_from(host).ok().filter(|_| is_name).map(SanType::DnsName)
 }
 
@@ -141,7 +149,8 @@ mod tests {
         assert_eq!(authority(1).pem(), authority(1).pem());
         assert_ne!(authority(1).pem(), authority(2).pem());
         // Golden: a change here would lock out every client that has the certificate.
-        let digest = Sha256::digest(CertificateDer::from_pem_slice(authority(1).pem().as_bytes()).unwrap());
+        let digest =
+            Sha256::digest(CertificateDer::from_pem_slice(authority(1).pem().as_bytes()).unwrap());
         assert_eq!(
             digest.iter().take(8).fold(String::new(), |hex, byte| format!("{hex}{byte:02x}")),
             "0eee4344611eee63"
@@ -151,13 +160,27 @@ mod tests {
     #[test]
     fn a_client_with_the_authority_accepts_every_name_and_address_of_a_node_and_no_other() {
         let now = WallTime(1_800_000_000_000);
-        let hosts = ["localhost", "::1", "db.example", "under_score", "192.0.2.1", "no name", "fe80::1%eth0", "ü", ""];
+        let hosts = [
+            "localhost",
+            "::1",
+            "db.example",
+            "under_score",
+            "192.0.2.1",
+            "no name",
+            "fe80::1%eth0",
+            "ü",
+            "",
+        ];
         let hosts = hosts.map(str::to_owned).into();
         let issued = authority(1).issue(&hosts, now).unwrap();
         let accepts = |byte: u8, name: &'static str| {
             let mut roots = RootCertStore::empty();
-            roots.add(CertificateDer::from_pem_slice(authority(byte).pem().as_bytes()).unwrap()).unwrap();
-            let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().unwrap();
+            roots
+                .add(CertificateDer::from_pem_slice(authority(byte).pem().as_bytes()).unwrap())
+                .unwrap();
+            let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
+                .build()
+                .unwrap();
             let name = ServerName::try_from(name).unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
             verifier.verify_server_cert(&issued.chain[0], &[], &name, &[], now).is_ok()

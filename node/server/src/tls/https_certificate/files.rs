@@ -41,7 +41,10 @@ impl HttpsFiles {
     /// Reads the certificate, and starts a task that follows its changes.
     pub(crate) fn follow(&self) -> Result<Arc<Followed>, TlsError> {
         let text = self.read()?;
-        let followed = Arc::new(Followed { files: self.clone(), shown: Mutex::new(Arc::new(self.parse(&text)?)) });
+        let followed = Arc::new(Followed {
+            files: self.clone(),
+            shown: Mutex::new(Arc::new(self.parse(&text)?)),
+        });
         spawn_local(Arc::clone(&followed).follow(LastContent { text: Ok(text), is_judged: true }));
         Ok(followed)
     }
@@ -52,7 +55,8 @@ impl HttpsFiles {
     }
 
     fn parse(&self, text: &Text) -> Result<CertifiedKey, TlsError> {
-        let chain = CertificateDer::pem_slice_iter(&text.certificate).collect::<Result<Vec<_>, _>>();
+        let chain =
+            CertificateDer::pem_slice_iter(&text.certificate).collect::<Result<Vec<_>, _>>();
         let chain = chain.map_err(|error| wrong(&self.certificate, error))?;
         if chain.is_empty() {
             return Err(wrong(&self.certificate, "no certificate in it; expected PEM"));
@@ -60,17 +64,27 @@ impl HttpsFiles {
 
         let key = PrivateKeyDer::from_pem_slice(&text.key).map_err(|error| {
             let is_missing = matches!(error, pem::Error::NoItemsFound);
-            let reason =
-                if is_missing { "no private key in it, or one with a passphrase".into() } else { error.to_string() };
+            let reason = if is_missing {
+                "no private key in it, or one with a passphrase".into()
+            } else {
+                error.to_string()
+            };
             wrong(&self.key, reason)
         })?;
 
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
             let certificate = &self.certificate;
             if matches!(error, Error::InconsistentKeys(_)) {
-                wrong(&self.key, format_args!("not the key of the certificate in {}", certificate.display()))
+                wrong(
+                    &self.key,
+                    format_args!("not the key of the certificate in {}", certificate.display()),
+                )
             } else {
-                let file = if matches!(error, Error::InvalidCertificate(_)) { certificate } else { &self.key };
+                let file = if matches!(error, Error::InvalidCertificate(_)) {
+                    certificate
+                } else {
+                    &self.key
+                };
                 wrong(file, error)
             }
         })
@@ -115,7 +129,8 @@ impl Followed {
             sleep(READ_AGAIN_AFTER).await;
             let files = self.files.clone();
             // Another thread reads the files, because a disk that hangs must not stop the node.
-            let read = spawn_blocking(move || files.read().map_err(|error| error.to_string())).await;
+            let read =
+                spawn_blocking(move || files.read().map_err(|error| error.to_string())).await;
             if read.is_ok_and(|text| seen.settles(text)) {
                 self.take(&seen.text);
             }
@@ -129,7 +144,9 @@ impl Followed {
                 *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificate);
                 info!(file = %self.files.certificate.display(), "HTTPS uses the new certificate");
             }
-            Err(error) => warn!(%error, "cannot reload the HTTPS certificate; the old one stays in use"),
+            Err(error) => {
+                warn!(%error, "cannot reload the HTTPS certificate; the old one stays in use")
+            }
         }
     }
 
@@ -169,7 +186,15 @@ mod tests {
     fn a_change_is_judged_once_when_two_readings_agree_on_it() {
         let read = |text: &str| Ok(Text { certificate: text.into(), key: Vec::new() });
         let mut seen = LastContent { text: read("a"), is_judged: true };
-        let readings = [("a", false), ("b", false), ("c", false), ("c", true), ("c", false), ("a", false), ("a", true)];
+        let readings = [
+            ("a", false),
+            ("b", false),
+            ("c", false),
+            ("c", true),
+            ("c", false),
+            ("a", false),
+            ("a", true),
+        ];
         for (index, (text, is_due)) in readings.into_iter().enumerate() {
             assert_eq!(seen.settles(read(text)), is_due, "reading {index}");
         }
@@ -180,7 +205,8 @@ mod tests {
     fn a_pair_that_cannot_be_used_leaves_the_last_one() {
         let files = HttpsFiles { certificate: "cert.pem".into(), key: "key.pem".into() };
         let first = text();
-        let followed = Followed { shown: Mutex::new(Arc::new(files.parse(&first).unwrap())), files };
+        let followed =
+            Followed { shown: Mutex::new(Arc::new(files.parse(&first).unwrap())), files };
         let shown = followed.shown();
         followed.take(&Ok(Text { certificate: text().certificate, key: text().key }));
         followed.take(&Err("gone".to_owned()));

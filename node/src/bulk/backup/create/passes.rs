@@ -64,13 +64,18 @@ async fn pause(backup: &mut impl PassSteps, jobs: usize) -> Result<bool, Failure
     let began = Instant::now();
     let is_whole = pass_until(backup, jobs, began + PAUSE_MAX).await;
 
-    let is_resumed = began.elapsed() < PAUSE_MAX && backup.command(PauseCommand::Resume).await.is_ok();
+    let is_resumed =
+        began.elapsed() < PAUSE_MAX && backup.command(PauseCommand::Resume).await.is_ok();
     let paused = if is_resumed { began.elapsed().min(PAUSE_MAX) } else { PAUSE_MAX };
     note(format_args!("note: paused new transactions for {} ms", paused.as_millis()));
     is_whole
 }
 
-async fn pass_until(backup: &mut impl PassSteps, jobs: usize, end: Instant) -> Result<bool, Failure> {
+async fn pass_until(
+    backup: &mut impl PassSteps,
+    jobs: usize,
+    end: Instant,
+) -> Result<bool, Failure> {
     while !backup.check(true).await? {
         if Instant::now() >= end {
             return Ok(false);
@@ -104,7 +109,9 @@ mod tests {
     impl PassSteps for BusyKeyspace {
         async fn check(&mut self, _: bool) -> Result<bool, Failure> {
             advance(self.round_trip).await;
-            Ok(self.paused_at.is_some_and(|at| at.elapsed() < PAUSE_MAX && self.saved_at > Some(at)))
+            Ok(self
+                .paused_at
+                .is_some_and(|at| at.elapsed() < PAUSE_MAX && self.saved_at > Some(at)))
         }
 
         async fn save_stale(&mut self, jobs: usize) -> Result<(), Failure> {
@@ -124,7 +131,8 @@ mod tests {
     }
 
     async fn outcome(round_trip: Duration) -> (bool, Vec<PauseCommand>) {
-        let mut backup = BusyKeyspace { round_trip, paused_at: None, saved_at: None, commands: Vec::new() };
+        let mut backup =
+            BusyKeyspace { round_trip, paused_at: None, saved_at: None, commands: Vec::new() };
         (run(&mut backup, 4).await.unwrap(), backup.commands)
     }
 

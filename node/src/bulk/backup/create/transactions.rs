@@ -31,18 +31,24 @@ struct CheckedKeyspace {
 }
 
 /// Adds the missing parts of transactions to a backup that has saved the `chosen` keyspaces.
-pub(super) async fn complete(backup: &RunningBackup<'_>, chosen: &[KeyspaceInfo]) -> Result<(), Failure> {
+pub(super) async fn complete(
+    backup: &RunningBackup<'_>,
+    chosen: &[KeyspaceInfo],
+) -> Result<(), Failure> {
     let consistent = chosen.iter().filter(|info| info.spec.kind.has_votes());
-    let mut ending = FinalPasses { backup, keyspaces: consistent.cloned().map(CheckedKeyspace::new).collect() };
+    let mut ending =
+        FinalPasses { backup, keyspaces: consistent.cloned().map(CheckedKeyspace::new).collect() };
     if ending.keyspaces.is_empty() || passes::run(&mut ending, backup.args.jobs.into()).await? {
         return Ok(());
     }
 
-    let names: Vec<_> = ending.stale().map(|keyspace| format!("`{}`", keyspace.info.name)).collect();
+    let names: Vec<_> =
+        ending.stale().map(|keyspace| format!("`{}`", keyspace.info.name)).collect();
     let names = names.join(", ");
     let seconds = PAUSE_MAX.as_secs();
-    let message =
-        format!("cannot save whole transactions of {names} within a pause of {seconds} s; no backup was added");
+    let message = format!(
+        "cannot save whole transactions of {names} within a pause of {seconds} s; no backup was added"
+    );
     Err(Failure::new(BACKUP, message).hint(HINT))
 }
 
@@ -60,7 +66,9 @@ impl PassSteps for FinalPasses<'_, '_> {
             if is_paused && *is_idle && !is_whole {
                 break;
             }
-            *stale = backup.in_keyspace(info, async |keyspace| stale_partitions(backup, &keyspace).await).await?;
+            *stale = backup
+                .in_keyspace(info, async |keyspace| stale_partitions(backup, &keyspace).await)
+                .await?;
             *is_idle &= stale.is_empty();
             is_whole &= stale.is_empty();
         }
@@ -76,7 +84,8 @@ impl PassSteps for FinalPasses<'_, '_> {
 
     async fn command(&mut self, command: PauseCommand) -> Result<(), Failure> {
         let client = self.backup.client;
-        let names: Vec<_> = self.keyspaces.iter().map(|keyspace| keyspace.info.name.clone()).collect();
+        let names: Vec<_> =
+            self.keyspaces.iter().map(|keyspace| keyspace.info.name.clone()).collect();
         match command {
             PauseCommand::Pause => {
                 // Otherwise an upload could take the time of the pause.
@@ -93,8 +102,13 @@ impl FinalPasses<'_, '_> {
     async fn add_new_keyspaces(&mut self) -> Result<(), Failure> {
         let client = self.backup.client;
         for info in insist(async || client.list_keyspaces().await).await? {
-            if info.spec.kind.has_votes() && self.keyspaces.iter().all(|known| known.info.id != info.id) {
-                note(format_args!("note: `{}` was created during the backup, and is saved, too", info.name));
+            if info.spec.kind.has_votes()
+                && self.keyspaces.iter().all(|known| known.info.id != info.id)
+            {
+                note(format_args!(
+                    "note: `{}` was created during the backup, and is saved, too",
+                    info.name
+                ));
                 // This makes the client forget a dropped keyspace of that name. Otherwise `in_keyspace` fails.
                 drop(client.show_keyspace(info.name.as_str()).await);
                 let mut saved = Saved::new(&info);
@@ -118,11 +132,17 @@ impl CheckedKeyspace {
 }
 
 /// Checks all partitions at once. Replicas respond from memory.
-async fn stale_partitions(backup: &RunningBackup<'_>, keyspace: &Keyspace) -> Result<Vec<u16>, Failure> {
+async fn stale_partitions(
+    backup: &RunningBackup<'_>,
+    keyspace: &Keyspace,
+) -> Result<Vec<u16>, Failure> {
     let checks = (0..PARTITIONS_COUNT).map(|index| async move {
-        let position: BackupPosition = backup.writer.lock().await.partition(index).position.parse().unwrap_or_default();
+        let position: BackupPosition =
+            backup.writer.lock().await.partition(index).position.parse().unwrap_or_default();
         let reader = keyspace.partition_reader(index, None);
-        insist(async || reader.has_intents(&position).await).await.map(|is_stale| is_stale.then_some(index))
+        insist(async || reader.has_intents(&position).await)
+            .await
+            .map(|is_stale| is_stale.then_some(index))
     });
     Ok(try_join_all(checks).await?.into_iter().flatten().collect())
 }

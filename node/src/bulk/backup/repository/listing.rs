@@ -17,7 +17,9 @@ use super::{BackupId, LOCKS, MANIFESTS, PARTS};
 
 /// Returns whether a path is exactly that of a manifest, a part or a lock.
 pub(super) fn is_own(path: &str) -> bool {
-    id_of_manifest(path).is_some() || number_of_part(path).is_some() || below(LOCKS, path).is_some_and(is_unique_name)
+    id_of_manifest(path).is_some()
+        || number_of_part(path).is_some()
+        || below(LOCKS, path).is_some_and(is_unique_name)
 }
 
 pub(super) fn id_of_manifest(path: &str) -> Option<BackupId> {
@@ -28,7 +30,8 @@ pub(super) fn id_of_manifest(path: &str) -> Option<BackupId> {
 pub(in crate::bulk::backup) fn number_of_part(path: &str) -> Option<u64> {
     let (folder, name) = path.rsplit_once('/')?;
     let (unique, suffix) = after_keyspace(name)?.split_once(".ndjson.zst")?;
-    let is_part = is_unique_name(unique) && matches!(suffix, "" | ".new" | ".damaged" | ".damaged.new");
+    let is_part =
+        is_unique_name(unique) && matches!(suffix, "" | ".new" | ".damaged" | ".damaged.new");
     number_of_folder(folder).filter(|_| is_part)
 }
 
@@ -59,11 +62,18 @@ pub(super) fn of_directory(root: &Path, folder: &str) -> io::Result<Vec<ObjectMe
         if number_of_folder(&path).is_some() {
             files.extend(of_directory(root, &path)?);
         } else if is_own(&path)
-            && let Some(file) = if_present(root.join(&path).metadata())?.filter(|found| found.is_file())
+            && let Some(file) =
+                if_present(root.join(&path).metadata())?.filter(|found| found.is_file())
         {
             let location = path.into();
             let last_modified = Default::default();
-            files.push(ObjectMeta { location, last_modified, size: file.len(), e_tag: None, version: None });
+            files.push(ObjectMeta {
+                location,
+                last_modified,
+                size: file.len(),
+                e_tag: None,
+                version: None,
+            });
         }
     }
     Ok(files)
@@ -71,7 +81,11 @@ pub(super) fn of_directory(root: &Path, folder: &str) -> io::Result<Vec<ObjectMe
 
 fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
+            Ok(None)
+        }
         result => result.map(Some),
     }
 }
@@ -97,31 +111,43 @@ impl ListingFilter {
             let key = entry.split_once("<Key>")?.1.split_once("</Key>")?.0;
             (!is_own(key.splitn(self.segments_count + 1, '/').last()?)).then_some(start)
         };
-        xml.split_inclusive("</Contents>").map(|entry| &entry[..before_stray(entry).unwrap_or(entry.len())]).collect()
+        xml.split_inclusive("</Contents>")
+            .map(|entry| &entry[..before_stray(entry).unwrap_or(entry.len())])
+            .collect()
     }
 }
 
 impl HttpConnector for ListingFilter {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(FilteredClient { client: ReqwestConnector::default().connect(options)?, filter: *self }))
+        Ok(HttpClient::new(FilteredClient {
+            client: ReqwestConnector::default().connect(options)?,
+            filter: *self,
+        }))
     }
 }
 
 impl HttpService for FilteredClient {
-    fn call<'a, 'future>(&'a self, request: HttpRequest) -> BoxFuture<'future, Result<HttpResponse, HttpError>>
+    fn call<'a, 'future>(
+        &'a self,
+        request: HttpRequest,
+    ) -> BoxFuture<'future, Result<HttpResponse, HttpError>>
     where
         'a: 'future,
         Self: 'future,
     {
         Box::pin(async move {
-            let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type=2"));
+            let is_listing =
+                request.uri().query().is_some_and(|query| query.contains("list-type=2"));
             let response = self.client.execute(request).await?;
             if !is_listing {
                 return Ok(response);
             }
             let (head, body) = response.into_parts();
             let xml = body.bytes().await?;
-            Ok(HttpResponse::from_parts(head, self.filter.apply(&String::from_utf8_lossy(&xml)).into()))
+            Ok(HttpResponse::from_parts(
+                head,
+                self.filter.apply(&String::from_utf8_lossy(&xml)).into(),
+            ))
         })
     }
 }
@@ -132,12 +158,28 @@ mod tests {
 
     #[test]
     fn a_listing_of_s3_loses_only_the_keys_of_other_programs() {
-        let own = ["backups/000001-20261231T090000Z.json.zst", "parts/000001/app.0123456789abcdef.ndjson.zst"];
-        let all = ["backups/", "backups/Icon&#13;", own[0], "parts//a", "parts/../\x01", own[1], "parts/&lt;Key&gt;"];
+        let own = [
+            "backups/000001-20261231T090000Z.json.zst",
+            "parts/000001/app.0123456789abcdef.ndjson.zst",
+        ];
+        let all = [
+            "backups/",
+            "backups/Icon&#13;",
+            own[0],
+            "parts//a",
+            "parts/../\x01",
+            own[1],
+            "parts/&lt;Key&gt;",
+        ];
         for (segments_count, prefix) in [(0, ""), (2, "of/ada&#39;s shop/")] {
             let xml = |keys: &[&str]| {
-                let entry = |key: &&str| format!("<Contents><Key>{prefix}{key}</Key><Size>1</Size></Contents>");
-                format!("<List><KeyCount>7</KeyCount>{}<Next/></List>", keys.iter().map(entry).collect::<String>())
+                let entry = |key: &&str| {
+                    format!("<Contents><Key>{prefix}{key}</Key><Size>1</Size></Contents>")
+                };
+                format!(
+                    "<List><KeyCount>7</KeyCount>{}<Next/></List>",
+                    keys.iter().map(entry).collect::<String>()
+                )
             };
             assert_eq!(ListingFilter { segments_count }.apply(&xml(&all)), xml(&own));
         }

@@ -25,7 +25,11 @@ impl FinishedBatches {
     pub(super) fn open(directory: PathBuf) -> Result<Self, Failure> {
         let fail = |error| Failure::file(&directory, &error);
         make_durable_directory(&directory).map_err(fail)?;
-        let taken = || fail(io::Error::other("another process is running the same restore; wait for it, or stop it"));
+        let taken = || {
+            fail(io::Error::other(
+                "another process is running the same restore; wait for it, or stop it",
+            ))
+        };
         let lock = lock_directory(&directory)?.ok_or_else(taken)?;
         let (count, lines) = match std::fs::read(directory.join(FINISHED)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
@@ -44,7 +48,8 @@ impl FinishedBatches {
         self.count = self.count + 1;
         self.lines = self.lines.and(lines);
         let bytes = serde_json::to_vec(&(self.count, self.lines)).map_err(io::Error::from)?;
-        let stored = write_durably(&self.directory.join(FINISHED), &bytes).and_then(|()| std::fs::remove_file(ledger));
+        let stored = write_durably(&self.directory.join(FINISHED), &bytes)
+            .and_then(|()| std::fs::remove_file(ledger));
         stored.map_err(|error| Failure::file(&self.directory, &error))
     }
 }

@@ -9,7 +9,11 @@ use crate::terminal::failure::{CONFIG, Failure};
 
 /// Returns the area for a new keyspace; `None` for the default one of this cluster.
 pub(super) fn area(saved: &KeyspaceContent, into: &KeyspaceName) -> Option<Area> {
-    let mut area = saved.settings.area.clone().filter(|area| area.name != Area::DEFAULT || area.is_confined)?;
+    let mut area = saved
+        .settings
+        .area
+        .clone()
+        .filter(|area| area.name != Area::DEFAULT || area.is_confined)?;
     // A copy must not tie the regions of its original to its own.
     if area.name == Area::DEFAULT || *into != saved.name {
         area.name = into.to_string();
@@ -18,7 +22,11 @@ pub(super) fn area(saved: &KeyspaceContent, into: &KeyspaceName) -> Option<Area>
 }
 
 /// Checks that the cluster has the regions of a keyspace that is to be created.
-pub(super) async fn check_new(client: &Client, saved: &KeyspaceContent, into: &KeyspaceName) -> Result<(), Failure> {
+pub(super) async fn check_new(
+    client: &Client,
+    saved: &KeyspaceContent,
+    into: &KeyspaceName,
+) -> Result<(), Failure> {
     let Some(area) = area(saved, into) else { return Ok(()) };
     let members = client.status().await?.members;
     for region in area.regions {

@@ -43,7 +43,9 @@ impl Applier<'_> {
                 let known = self.ledger().counted(id).cloned();
                 match known {
                     Some(Counted::Done) => {}
-                    Some(Counted::Bound(bound)) => sending.push((*at, *id, BoundOperation { w: self.w, ..*bound })),
+                    Some(Counted::Bound(bound)) => {
+                        sending.push((*at, *id, BoundOperation { w: self.w, ..*bound }))
+                    }
                     None => match self.bind(&lines[*at].place, &step.operation()).await? {
                         Ok(bound) => {
                             fresh.push((*id, bound.clone()));
@@ -62,18 +64,24 @@ impl Applier<'_> {
                 match response {
                     Ok(_) => done.push(id),
                     // A session ends early when the calendar catches up after an outage. This first attempt has stored nothing.
-                    Err(error @ Error::Request(RequestError::SessionExpired)) if fresh_ids.contains(&id) => {
+                    Err(error @ Error::Request(RequestError::SessionExpired))
+                        if fresh_ids.contains(&id) =>
+                    {
                         self.ledger().refused(id)?;
                         self.renew(Some(bound.grant)).await?;
                         tried[at] = Some(Tried::Again(error));
                     }
-                    Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {
+                    Err(Error::Request(
+                        RequestError::SessionExpired | RequestError::ForeignSession,
+                    )) => {
                         return Err(foreign_session());
                     }
                     // An earlier attempt may be stored, and later totals of the session include this addition.
                     Err(error) if is_the_lines(&error, self.is_restore) => {
-                        tried[at] =
-                            Some(Tried::refused(&error, format!("{}; the addition counts at most once", coded(&error))))
+                        tried[at] = Some(Tried::refused(
+                            &error,
+                            format!("{}; the addition counts at most once", coded(&error)),
+                        ))
                     }
                     Err(error) => note_error(&mut tried[at], Some(error), self.is_restore)?,
                 }
@@ -84,14 +92,26 @@ impl Applier<'_> {
     }
 
     /// Binds a counter operation in the shared session. The inner error means that the line is wrong.
-    async fn bind(&self, place: &Place, operation: &Operation) -> Result<Result<BoundOperation, String>, Failure> {
+    async fn bind(
+        &self,
+        place: &Place,
+        operation: &Operation,
+    ) -> Result<Result<BoundOperation, String>, Failure> {
         let now = Now { instant: Instant::default(), wall: self.client.time() };
         let spec = &self.keyspace.info().spec;
         let observed = &Observed::default();
         for _ in 0..SESSIONS_TRIED {
             let mut over = None;
             if let Some(session) = self.counting.borrow_mut().as_mut() {
-                let intent = Intent { place, spec, operation, observed, w: self.w, quorum: None, level: None };
+                let intent = Intent {
+                    place,
+                    spec,
+                    operation,
+                    observed,
+                    w: self.w,
+                    quorum: None,
+                    level: None,
+                };
                 match session.bind(now, &intent) {
                     Ok(bound) => {
                         // No operation in the ledger is taken out of the totals, so the next one need not wait for its outcome.
@@ -127,8 +147,11 @@ impl Applier<'_> {
 
 /// Creates the error for increments of an earlier run that this one cannot repeat.
 fn foreign_session() -> Failure {
-    Failure::new(CONFIG, "the cluster refuses the session in which the interrupted import has changed counters")
-        .hint("continue with a token of the same name as before; a session lasts for two days")
+    Failure::new(
+        CONFIG,
+        "the cluster refuses the session in which the interrupted import has changed counters",
+    )
+    .hint("continue with a token of the same name as before; a session lasts for two days")
 }
 
 /// Enough, even if a session ends between its creation and its first use.

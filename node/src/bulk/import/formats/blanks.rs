@@ -22,7 +22,9 @@ pub(super) type TableRow = (u64, Result<Vec<TableCell>, String>);
 pub(super) struct TableCell(pub(super) String, pub(super) Blank);
 
 /// How a cell is written, which matters only if it is empty.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
+)]
 pub(super) enum Blank {
     /// Every empty cell is null, also in quotes.
     #[serde(rename = "q")]
@@ -56,7 +58,13 @@ pub(super) struct TableRows<I> {
 impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
     pub(super) fn new(rows: I, shape: TableShape) -> Self {
         let ahead = RowQueue { file: SpooledTempFile::new(MEMORY_BYTES_MAX), start: 0, end: 0 };
-        Self { rows: rows.fuse(), shape, blanks: BTreeSet::new(), has_arrays: BTreeMap::new(), ahead }
+        Self {
+            rows: rows.fuse(),
+            shape,
+            blanks: BTreeSet::new(),
+            has_arrays: BTreeMap::new(),
+            ahead,
+        }
     }
 
     pub(super) fn next(&mut self) -> io::Result<Option<TableRow>> {
@@ -64,11 +72,16 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
     }
 
     /// Returns the content of a cell in the column at position `at`.
-    pub(super) fn content<'a>(&mut self, at: usize, cell: &'a TableCell) -> io::Result<RowCell<'a>> {
+    pub(super) fn content<'a>(
+        &mut self,
+        at: usize,
+        cell: &'a TableCell,
+    ) -> io::Result<RowCell<'a>> {
         let TableCell(text, blank) = cell;
         let (_, kind) = self.shape.columns[at];
         if kind == Some(ColumnType::Json) && text.trim() == "{}" {
-            let is_array = self.finds(|rows| rows.has_arrays.contains_key(&at))? && self.has_arrays[&at];
+            let is_array =
+                self.finds(|rows| rows.has_arrays.contains_key(&at))? && self.has_arrays[&at];
             return Ok(RowCell::Json(if is_array { "[]" } else { "{}" }));
         }
         if !text.is_empty() || kind.is_some_and(|kind| kind != ColumnType::Text) {
@@ -78,10 +91,14 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
         let is_text = match (self.shape.null, *blank) {
             (Some(null), blank) => blank < null,
             (None, Blank::Escaped) => false,
-            (None, Blank::Quoted) => kind.is_some() || self.finds(|rows| rows.blanks.last() > Some(&Blank::Quoted))?,
+            (None, Blank::Quoted) => {
+                kind.is_some() || self.finds(|rows| rows.blanks.last() > Some(&Blank::Quoted))?
+            }
             (None, Blank::Unquoted) => {
-                (self.shape.has_escapes && self.finds(|rows| rows.blanks.contains(&Blank::Escaped))?)
-                    || (kind.is_some() && !self.finds(|rows| rows.blanks.contains(&Blank::Quoted))?)
+                (self.shape.has_escapes
+                    && self.finds(|rows| rows.blanks.contains(&Blank::Escaped))?)
+                    || (kind.is_some()
+                        && !self.finds(|rows| rows.blanks.contains(&Blank::Quoted))?)
             }
         };
         Ok(RowCell::Json(if is_text { "\"\"" } else { "null" }))
@@ -91,9 +108,9 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
     fn finds(&mut self, is_found: impl Fn(&Self) -> bool) -> io::Result<bool> {
         while !is_found(self) {
             let Some(row) = self.read()? else { return Ok(false) };
-            self.ahead
-                .push(&row)
-                .map_err(|error| invalid(format!("cannot write a temporary file: {error}; {REMEDY}")))?;
+            self.ahead.push(&row).map_err(|error| {
+                invalid(format!("cannot write a temporary file: {error}; {REMEDY}"))
+            })?;
         }
         Ok(true)
     }
@@ -101,7 +118,9 @@ impl<I: Iterator<Item = io::Result<TableRow>>> TableRows<I> {
     fn read(&mut self) -> io::Result<Option<TableRow>> {
         let row = self.rows.next().transpose()?;
         let Some((_, Ok(cells))) = &row else { return Ok(row) };
-        for (at, (TableCell(text, blank), (has_name, kind))) in cells.iter().zip(&self.shape.columns).enumerate() {
+        for (at, (TableCell(text, blank), (has_name, kind))) in
+            cells.iter().zip(&self.shape.columns).enumerate()
+        {
             if text.is_empty() && *has_name {
                 self.blanks.insert(*blank);
             } else if *kind == Some(ColumnType::Json)

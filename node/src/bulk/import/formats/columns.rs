@@ -60,15 +60,20 @@ impl Columns {
     /// Returns the record for a JSON object.
     pub(super) fn record_of_object(&self, text: &str) -> Result<String, String> {
         let text = compact(text).map_err(|error| format!("this is not JSON: {}", said(&error)))?;
-        let ObjectMembers(members) = serde_json::from_str(&text).map_err(|_| "expected a JSON object".to_owned())?;
-        let cells: Vec<_> = members.iter().map(|(name, value)| (name.as_str(), RowCell::Json(value.get()))).collect();
+        let ObjectMembers(members) =
+            serde_json::from_str(&text).map_err(|_| "expected a JSON object".to_owned())?;
+        let cells: Vec<_> = members
+            .iter()
+            .map(|(name, value)| (name.as_str(), RowCell::Json(value.get())))
+            .collect();
         self.record(&cells)
     }
 
     /// Returns the record for a row, as one line of JSON.
     pub(super) fn record(&self, cells: &[(&str, RowCell<'_>)]) -> Result<String, String> {
         // All rows have equally many parts, so the last one is unambiguous as it is.
-        let mut parts = self.keys.iter().map(|name| key_part(name, cells)).collect::<Result<Vec<_>, _>>()?;
+        let mut parts =
+            self.keys.iter().map(|name| key_part(name, cells)).collect::<Result<Vec<_>, _>>()?;
         for part in parts.iter_mut().rev().skip(1) {
             *part = part.replace('\\', r"\\").replace(':', r"\:");
         }
@@ -89,7 +94,9 @@ impl Columns {
             match kind.filter(|kind| kind.merges()) {
                 Some(_) if content == "null" => {}
                 Some(_) => members.push(format!("{name}:{content}")),
-                None if is_map => members.push(format!(r#"{name}:{{"value":{{"json":{content}}}}}"#)),
+                None if is_map => {
+                    members.push(format!(r#"{name}:{{"value":{{"json":{content}}}}}"#))
+                }
                 None => members.push(format!("{name}:{content}")),
             }
         }
@@ -128,15 +135,21 @@ impl ColumnType {
             Self::Bool => truth?.to_string(),
             Self::Json => literals::json(text).ok_or("JSON or a collection literal")?,
             Self::Array if text == "{}" => "[]".to_owned(),
-            Self::Array => {
-                literals::json(text).filter(|json| json.starts_with('[')).ok_or("an array such as {a,b} or [1, 2]")?
-            }
-            Self::Counter => field("counter", text.parse::<i64>().map_err(|_| "a whole number of 64 bits")?.into()),
+            Self::Array => literals::json(text)
+                .filter(|json| json.starts_with('['))
+                .ok_or("an array such as {a,b} or [1, 2]")?,
+            Self::Counter => field(
+                "counter",
+                text.parse::<i64>().map_err(|_| "a whole number of 64 bits")?.into(),
+            ),
             Self::Flag => field("flag", truth?.into()),
             Self::Set if text.starts_with(['[', '{', '(']) => {
                 field("set", literals::elements(text).ok_or("a set such as {'a', 'b'} or [1, 2]")?)
             }
-            Self::Set => field("set", text.split([',', ';']).map(str::trim).filter(|one| !one.is_empty()).collect()),
+            Self::Set => field(
+                "set",
+                text.split([',', ';']).map(str::trim).filter(|one| !one.is_empty()).collect(),
+            ),
         })
     }
 }
@@ -154,7 +167,9 @@ impl RowCell<'_> {
     fn guessed(self) -> String {
         // A long run of digits is an id, and one such as `12e34` a code. Many readers of JSON would round them.
         let is_amount = |text: &str| {
-            is_number(text) && !text.contains(['e', 'E']) && (text.contains('.') || text.len() <= DIGITS_MAX)
+            is_number(text)
+                && !text.contains(['e', 'E'])
+                && (text.contains('.') || text.len() <= DIGITS_MAX)
         };
         match self {
             Self::Json(json) | Self::Text(json @ ("true" | "false")) => json.to_owned(),
@@ -165,7 +180,8 @@ impl RowCell<'_> {
 }
 
 fn key_part(name: &str, cells: &[(&str, RowCell<'_>)]) -> Result<String, String> {
-    let column = |name: &str| cells.iter().find(|(column, _)| *column == name).map(|(_, cell)| *cell);
+    let column =
+        |name: &str| cells.iter().find(|(column, _)| *column == name).map(|(_, cell)| *cell);
     let nested = || {
         let steps = path_steps(name);
         let (first, rest) = steps.split_first()?;
@@ -177,8 +193,11 @@ fn key_part(name: &str, cells: &[(&str, RowCell<'_>)]) -> Result<String, String>
         if let Some(id) = name.strip_suffix(".$oid") {
             return key_part(id, cells);
         }
-        let has_rows = cells.iter().any(|(_, cell)| matches!(cell, RowCell::Json(json) if json.contains("[{")));
-        let remedy = if has_rows { "; if the rows are inside one of them, name it with --rows" } else { "" };
+        let has_rows = cells
+            .iter()
+            .any(|(_, cell)| matches!(cell, RowCell::Json(json) if json.contains("[{")));
+        let remedy =
+            if has_rows { "; if the rows are inside one of them, name it with --rows" } else { "" };
         return Err(format!(
             "no `{name}` for --key; there are {}{remedy}",
             listed(cells.iter().map(|(name, _)| *name))
@@ -194,7 +213,9 @@ fn key_part(name: &str, cells: &[(&str, RowCell<'_>)]) -> Result<String, String>
 /// Splits a path: `a.b`, or a JSON Pointer (RFC 6901) such as `/a/b`, whose names can contain dots. `.` has no steps.
 pub(super) fn path_steps(path: &str) -> Vec<String> {
     match path.strip_prefix('/') {
-        Some(pointer) => pointer.split('/').map(|step| step.replace("~1", "/").replace("~0", "~")).collect(),
+        Some(pointer) => {
+            pointer.split('/').map(|step| step.replace("~1", "/").replace("~0", "~")).collect()
+        }
         None => path.split('.').filter(|step| !step.is_empty()).map(str::to_owned).collect(),
     }
 }
@@ -211,7 +232,10 @@ pub(super) fn member<'a>(json: &'a str, name: &str) -> Option<&'a str> {
 
 /// Lists names of columns for a message.
 pub(super) fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
-    excerpt(&names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "), 5 * EXCERPT_CHARS)
+    excerpt(
+        &names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "),
+        5 * EXCERPT_CHARS,
+    )
 }
 
 pub(super) fn is_number(text: &str) -> bool {
@@ -219,10 +243,13 @@ pub(super) fn is_number(text: &str) -> bool {
 }
 
 fn column_type(text: &str) -> Result<(String, ColumnType), String> {
-    let typed = text
-        .rsplit_once('=')
-        .and_then(|(name, kind)| Some((name.to_owned(), clap::ValueEnum::from_str(kind, true).ok()?)));
-    typed.ok_or_else(|| "expected COLUMN=TYPE, with text, number, bool, json, array, counter, set or flag".to_owned())
+    let typed = text.rsplit_once('=').and_then(|(name, kind)| {
+        Some((name.to_owned(), clap::ValueEnum::from_str(kind, true).ok()?))
+    });
+    typed.ok_or_else(|| {
+        "expected COLUMN=TYPE, with text, number, bool, json, array, counter, set or flag"
+            .to_owned()
+    })
 }
 
 /// The members of a JSON object, in their order.

@@ -11,15 +11,17 @@ use crate::bulk::import::decoding::invalid;
 
 /// Returns the member with the rows, if these are the members of a response of `_all_docs`.
 pub(super) fn rows_member(names: &[String]) -> Option<&'static str> {
-    let is_known = |name: &String| ["total_rows", "offset", "update_seq", "rows"].contains(&name.as_str());
+    let is_known =
+        |name: &String| ["total_rows", "offset", "update_seq", "rows"].contains(&name.as_str());
     (names.iter().all(is_known) && names.iter().any(|name| name == "rows")).then_some("rows")
 }
 
 /// Returns whether the first row of an input is one of CouchDB.
 pub(super) fn recognizes(row: &str) -> bool {
-    let is_listed =
-        member(row, "key").is_some_and(|key| member(row, "id") == Some(key)) && in_value(row, "rev").is_some();
-    let document = member(row, "doc").filter(|document| member(document, "_id") == member(row, "id"));
+    let is_listed = member(row, "key").is_some_and(|key| member(row, "id") == Some(key))
+        && in_value(row, "rev").is_some();
+    let document =
+        member(row, "doc").filter(|document| member(document, "_id") == member(row, "id"));
     is_listed || is_marker(row) || revision(row).or_else(|| revision(document?)).is_some()
 }
 
@@ -51,14 +53,18 @@ fn next_document(rows: &mut RowSource) -> io::Result<Option<InputRow>> {
         let Some((number, Ok(Some(row)))) = next else { return Ok(next) };
         let document = if member(&row, "_id").is_some() {
             Ok(Some(row))
-        } else if let Some(document) = member(&row, "doc").filter(|document| member(document, "_id").is_some()) {
+        } else if let Some(document) =
+            member(&row, "doc").filter(|document| member(document, "_id").is_some())
+        {
             Ok(Some(document.to_owned()))
         } else if in_value(&row, "deleted") == Some("true") || member(&row, "doc") == Some("null") {
             Ok(None)
         } else if is_marker(&row) {
             continue;
         } else if in_value(&row, "rev").is_some() {
-            return Err(invalid("the rows have no documents; request `_all_docs?include_docs=true`"));
+            return Err(invalid(
+                "the rows have no documents; request `_all_docs?include_docs=true`",
+            ));
         } else {
             Err("expected a document with `_id`; if the rows are inside this object, name them with --rows".to_owned())
         };
@@ -69,7 +75,8 @@ fn next_document(rows: &mut RowSource) -> io::Result<Option<InputRow>> {
 /// Returns whether couchbackup has written this row about itself.
 fn is_marker(row: &str) -> bool {
     member(row, "marker") == Some(r#""@cloudant/couchbackup:resume""#)
-        || (member(row, "name") == Some(r#""@cloudant/couchbackup""#) && member(row, "mode").is_some())
+        || (member(row, "name") == Some(r#""@cloudant/couchbackup""#)
+            && member(row, "mode").is_some())
 }
 
 fn in_value<'a>(row: &'a str, name: &str) -> Option<&'a str> {
@@ -79,7 +86,9 @@ fn in_value<'a>(row: &'a str, name: &str) -> Option<&'a str> {
 /// Returns how a revision compares with another one of its document. A descendant wins even if it is a deletion.
 fn rank<'a>(document: &'a str, other: &str) -> (bool, bool, Option<(u64, &'a str)>) {
     let history = member(document, "_revisions").and_then(|revisions| member(revisions, "ids"));
-    let descends = history.zip(revision(other)).is_some_and(|(ids, (_, hash))| ids.contains(&format!("\"{hash}\"")));
+    let descends = history
+        .zip(revision(other))
+        .is_some_and(|(ids, (_, hash))| ids.contains(&format!("\"{hash}\"")));
     (descends, is_live(document), revision(document))
 }
 
@@ -88,6 +97,7 @@ fn is_live(document: &str) -> bool {
 }
 
 fn revision(document: &str) -> Option<(u64, &str)> {
-    let (number, hash) = member(document, "_id").and(member(document, "_rev"))?.trim_matches('"').split_once('-')?;
+    let (number, hash) =
+        member(document, "_id").and(member(document, "_rev"))?.trim_matches('"').split_once('-')?;
     Some((number.parse().ok()?, hash))
 }

@@ -16,7 +16,9 @@ pub(super) fn rows_member(names: &[String]) -> Option<&str> {
 
 /// Returns the plain JSON of an item.
 pub(super) fn plain(item: &str) -> Result<String, String> {
-    content("M", item, 0).ok_or_else(|| "this is not DynamoDB's typed JSON; --format json keeps it as it is".to_owned())
+    content("M", item, 0).ok_or_else(|| {
+        "this is not DynamoDB's typed JSON; --format json keeps it as it is".to_owned()
+    })
 }
 
 fn attribute(json: &str, depth: usize) -> Option<String> {
@@ -33,16 +35,18 @@ fn content(tag: &str, json: &str, depth: usize) -> Option<String> {
         "NULL" if json == "true" => Some("null".to_owned()),
         "N" => serde_json::from_str::<String>(json).ok().filter(|digits| is_number(digits)),
         "L" | "SS" | "NS" | "BS" => {
-            let items = serde_json::from_str::<Vec<&RawValue>>(json).ok()?.into_iter().map(RawValue::get);
             let items =
-                items.map(|item| if tag == "L" { attribute(item, depth) } else { content(&tag[..1], item, depth) });
+                serde_json::from_str::<Vec<&RawValue>>(json).ok()?.into_iter().map(RawValue::get);
+            let items = items.map(|item| {
+                if tag == "L" { attribute(item, depth) } else { content(&tag[..1], item, depth) }
+            });
             Some(format!("[{}]", items.collect::<Option<Vec<_>>>()?.join(",")))
         }
         "M" => {
             let ObjectMembers(members) = serde_json::from_str(json).ok()?;
-            let members = members
-                .into_iter()
-                .map(|(name, value)| Some(format!("{}:{}", Value::from(name), attribute(value.get(), depth)?)));
+            let members = members.into_iter().map(|(name, value)| {
+                Some(format!("{}:{}", Value::from(name), attribute(value.get(), depth)?))
+            });
             Some(format!("{{{}}}", members.collect::<Option<Vec<_>>>()?.join(",")))
         }
         _ => None,
@@ -50,7 +54,13 @@ fn content(tag: &str, json: &str, depth: usize) -> Option<String> {
 }
 
 /// What DynamoDB and its tools write beside the items.
-const METADATA: [&str; 6] =
-    ["Count", "ScannedCount", "LastEvaluatedKey", "NextToken", "ConsumedCapacity", "ResponseMetadata"];
+const METADATA: [&str; 6] = [
+    "Count",
+    "ScannedCount",
+    "LastEvaluatedKey",
+    "NextToken",
+    "ConsumedCapacity",
+    "ResponseMetadata",
+];
 /// Twice what DynamoDB allows.
 const DEPTH_MAX: usize = 64;

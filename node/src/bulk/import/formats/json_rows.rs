@@ -59,7 +59,11 @@ impl<R: BufRead> JsonRows<R> {
                         self.open.push(Container::Member);
                     }
                 }
-                (_, None) => return Err(self.text.mistake("the array has no end; the file may be incomplete")),
+                (_, None) => {
+                    return Err(self
+                        .text
+                        .mistake("the array has no end; the file may be incomplete"));
+                }
                 (Some(Container::Array), Some(b',')) => self.text.advance()?,
                 (Some(Container::Array), Some(b']')) => {
                     self.text.advance()?;
@@ -71,7 +75,9 @@ impl<R: BufRead> JsonRows<R> {
                 }
                 (_, Some(b'{')) => {
                     let Some(step) = self.path.get(depth) else {
-                        break Ok(Some(self.text.value::<Box<RawValue>>(LINE_BYTES_MAX)?.get().to_owned()));
+                        break Ok(Some(
+                            self.text.value::<Box<RawValue>>(LINE_BYTES_MAX)?.get().to_owned(),
+                        ));
                     };
                     self.text.advance()?;
                     if !self.text.find_member(|name| name == step)? {
@@ -108,7 +114,8 @@ pub(super) fn first_names(head: &[u8]) -> Vec<String> {
 /// Returns whether a member of the object with which `head` begins is an array or an object.
 pub(super) fn is_nested(head: &[u8], member: &str) -> bool {
     let mut members = TrackedText::new(head.trim_ascii().strip_prefix(b"{").unwrap_or_default());
-    members.find_member(|name| name == member).unwrap_or(false) && matches!(members.next_token(), Ok(Some(b'[' | b'{')))
+    members.find_member(|name| name == member).unwrap_or(false)
+        && matches!(members.next_token(), Ok(Some(b'[' | b'{')))
 }
 
 /// A text that knows the position of its reader.
@@ -150,9 +157,9 @@ impl<R: BufRead> TrackedText<R> {
         let mut text = self.by_ref().take(bytes_max as u64);
         let value = T::deserialize(&mut serde_json::Deserializer::from_reader(&mut text));
         if text.limit() == 0 {
-            return Err(
-                self.mistake(&format!("the row is longer than {bytes_max} bytes; name the rows in it with --rows"))
-            );
+            return Err(self.mistake(&format!(
+                "the row is longer than {bytes_max} bytes; name the rows in it with --rows"
+            )));
         }
         value.map_err(|error| self.mistake(&reason_of(&error)))
     }
@@ -181,7 +188,8 @@ impl<R: Read> Read for TrackedText<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.text.read(buffer)?;
         for byte in &buffer[..read] {
-            (self.line, self.column) = if *byte == b'\n' { (self.line + 1, 0) } else { (self.line, self.column + 1) };
+            (self.line, self.column) =
+                if *byte == b'\n' { (self.line + 1, 0) } else { (self.line, self.column + 1) };
         }
         Ok(read)
     }

@@ -21,7 +21,8 @@ pub(super) fn json(text: &str) -> Option<String> {
 /// Returns the elements of a set or list, as a record has them. Booleans, and numbers that are no `i64`, become text.
 pub(super) fn elements(text: &str) -> Option<Value> {
     let json = json(text)?;
-    let items: Vec<&RawValue> = if json == "{}" { Vec::new() } else { serde_json::from_str(&json).ok()? };
+    let items: Vec<&RawValue> =
+        if json == "{}" { Vec::new() } else { serde_json::from_str(&json).ok()? };
     let element = |item: &str| match serde_json::from_str(item).ok()? {
         Value::Null | Value::Array(_) => None,
         Value::Number(number) if number.is_i64() => Some(number.into()),
@@ -33,7 +34,9 @@ pub(super) fn elements(text: &str) -> Option<Value> {
 
 /// Reads one value from the beginning of `rest`.
 fn term(rest: &mut &str, depth: usize) -> Option<String> {
-    if let Some((_, close)) = [('{', '}'), ('[', ']'), ('(', ')')].into_iter().find(|(open, _)| take(rest, *open)) {
+    if let Some((_, close)) =
+        [('{', '}'), ('[', ']'), ('(', ')')].into_iter().find(|(open, _)| take(rest, *open))
+    {
         return if depth < DEPTH_MAX { collection(rest, close, depth + 1) } else { None };
     }
     if take(rest, '\'') {

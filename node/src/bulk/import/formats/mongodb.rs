@@ -27,22 +27,36 @@ fn converted(json: &str, depth: usize) -> Result<String, String> {
         return Ok(json.to_owned());
     }
     if let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) {
-        let items: Result<Vec<_>, _> = items.into_iter().map(|item| converted(item.get(), depth + 1)).collect();
+        let items: Result<Vec<_>, _> =
+            items.into_iter().map(|item| converted(item.get(), depth + 1)).collect();
         return Ok(format!("[{}]", items?.join(",")));
     }
 
     let Ok(ObjectMembers(members)) = serde_json::from_str(json) else { return Ok(json.to_owned()) };
-    let members: Vec<_> = members.iter().map(|(name, value)| (name.as_str(), value.get())).collect();
+    let members: Vec<_> =
+        members.iter().map(|(name, value)| (name.as_str(), value.get())).collect();
     let plain = match members[..] {
-        [("$oid" | "$uuid" | "$symbol" | "$code", value)] => value.starts_with('"').then(|| value.to_owned()),
+        [("$oid" | "$uuid" | "$symbol" | "$code", value)] => {
+            value.starts_with('"').then(|| value.to_owned())
+        }
         [("$numberDouble" | "$numberDecimal", r#""NaN""# | r#""Infinity""# | r#""-Infinity""#)] => {
             Some(json.to_owned())
         }
-        [("$numberInt" | "$numberLong" | "$numberDouble" | "$numberDecimal", value)] => number(value),
-        [("$date", value)] => date_ms(value).map(|ms| date_json(ms).unwrap_or_else(|| json.to_owned())),
-        [("$binary", value)] => member(value, "base64").and_then(|bytes| binary(bytes, member(value, "subType")?)),
-        [("$binary", bytes), ("$type", subtype)] | [("$type", subtype), ("$binary", bytes)] => binary(bytes, subtype),
-        [("$timestamp" | "$regularExpression", value)] => value.starts_with('{').then(|| value.to_owned()),
+        [("$numberInt" | "$numberLong" | "$numberDouble" | "$numberDecimal", value)] => {
+            number(value)
+        }
+        [("$date", value)] => {
+            date_ms(value).map(|ms| date_json(ms).unwrap_or_else(|| json.to_owned()))
+        }
+        [("$binary", value)] => {
+            member(value, "base64").and_then(|bytes| binary(bytes, member(value, "subType")?))
+        }
+        [("$binary", bytes), ("$type", subtype)] | [("$type", subtype), ("$binary", bytes)] => {
+            binary(bytes, subtype)
+        }
+        [("$timestamp" | "$regularExpression", value)] => {
+            value.starts_with('{').then(|| value.to_owned())
+        }
         [("$undefined", "true")] => Some("null".to_owned()),
         _ => {
             let mut plain = Vec::new();
@@ -53,22 +67,36 @@ fn converted(json: &str, depth: usize) -> Result<String, String> {
         }
     };
     plain.ok_or_else(|| {
-        format!("invalid `{}` in MongoDB's Extended JSON; --format json keeps it as it is", members[0].0)
+        format!(
+            "invalid `{}` in MongoDB's Extended JSON; --format json keeps it as it is",
+            members[0].0
+        )
     })
 }
 
 /// Returns a number without its quotes. A decimal can be beyond the range of a double.
 fn number(json: &str) -> Option<String> {
     let digits = serde_json::from_str::<&RawValue>(json.trim_matches('"')).ok()?.get();
-    digits.starts_with(|first: char| first == '-' || first.is_ascii_digit()).then(|| digits.to_owned())
+    digits
+        .starts_with(|first: char| first == '-' || first.is_ascii_digit())
+        .then(|| digits.to_owned())
 }
 
 /// Returns a UUID in its usual form, and other bytes in base64.
 fn binary(json: &str, subtype: &str) -> Option<String> {
     let bytes = STANDARD.decode(serde_json::from_str::<String>(json).ok()?).ok()?;
-    let (Ok(uuid), r#""04""# | r#""4""#) = (<[u8; 16]>::try_from(bytes), subtype) else { return Some(json.to_owned()) };
+    let (Ok(uuid), r#""04""# | r#""4""#) = (<[u8; 16]>::try_from(bytes), subtype) else {
+        return Some(json.to_owned());
+    };
     let hex = format!("{:032x}", u128::from_be_bytes(uuid));
-    Some(format!("\"{}-{}-{}-{}-{}\"", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]))
+    Some(format!(
+        "\"{}-{}-{}-{}-{}\"",
+        &hex[..8],
+        &hex[8..12],
+        &hex[12..16],
+        &hex[16..20],
+        &hex[20..]
+    ))
 }
 
 /// Returns the milliseconds since 1970 for a number, or for a text such as `2023-11-14T15:13:20.5-07:00`.
@@ -80,23 +108,36 @@ fn date_ms(json: &str) -> Option<i64> {
     let (time, zone) = time.split_at(time.find(['Z', '+', '-'])?);
     let (time, fraction) = time.split_once('.').unwrap_or((time, ""));
     let (year, rest) = date.split_once('-')?;
-    let parts: Vec<u8> = rest.split('-').chain(time.split(':')).map(|part| part.parse().ok()).collect::<Option<_>>()?;
+    let parts: Vec<u8> = rest
+        .split('-')
+        .chain(time.split(':'))
+        .map(|part| part.parse().ok())
+        .collect::<Option<_>>()?;
     let [month, day, hour, minute, second] = parts[..] else { return None };
 
-    let date = Date::from_calendar_date(year.parse().ok()?, Month::try_from(month).ok()?, day).ok()?;
+    let date =
+        Date::from_calendar_date(year.parse().ok()?, Month::try_from(month).ok()?, day).ok()?;
     let local_s = date.with_hms(hour, minute, second).ok()?.assume_utc().unix_timestamp();
-    let offset: i64 =
-        if zone == "Z" { 0 } else { Some(zone.replace(':', "")).filter(|zone| zone.len() == 5)?.parse().ok()? };
+    let offset: i64 = if zone == "Z" {
+        0
+    } else {
+        Some(zone.replace(':', "")).filter(|zone| zone.len() == 5)?.parse().ok()?
+    };
     let ms: i64 = format!("{fraction:0<3.3}").parse().ok()?;
     Some((local_s - offset / 100 * 3_600 - offset % 100 * 60) * 1_000 + ms)
 }
 
 /// Returns a date as JavaScript writes it in JSON; `None` if its year does not have four digits.
 fn date_json(ms: i64) -> Option<String> {
-    let at =
-        OffsetDateTime::from_unix_timestamp(ms.div_euclid(1_000)).ok().filter(|at| (0..=9_999).contains(&at.year()))?;
+    let at = OffsetDateTime::from_unix_timestamp(ms.div_euclid(1_000))
+        .ok()
+        .filter(|at| (0..=9_999).contains(&at.year()))?;
     let (hour, minute, second) = at.to_hms();
-    Some(format!("\"{}T{hour:02}:{minute:02}:{second:02}.{:03}Z\"", at.date(), ms.rem_euclid(1_000)))
+    Some(format!(
+        "\"{}T{hour:02}:{minute:02}:{second:02}.{:03}Z\"",
+        at.date(),
+        ms.rem_euclid(1_000)
+    ))
 }
 
 /// More than the 100 levels that MongoDB allows.

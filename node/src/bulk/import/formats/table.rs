@@ -51,7 +51,11 @@ enum Escape {
 }
 
 /// Reads the header of a table whose first line is `first`, and returns the records of its rows.
-pub(super) fn records(text: impl BufRead + 'static, first: &str, options: &FormatOptions) -> io::Result<RowSource> {
+pub(super) fn records(
+    text: impl BufRead + 'static,
+    first: &str,
+    options: &FormatOptions,
+) -> io::Result<RowSource> {
     let table = &options.table;
     let columns = options.columns.clone();
     let has_header = !table.no_header && table.names.is_empty();
@@ -62,16 +66,27 @@ pub(super) fn records(text: impl BufRead + 'static, first: &str, options: &Forma
     };
     let unquoted: String = first.split(|c| quote.map(char::from) == Some(c)).step_by(2).collect();
     if unquoted.trim().contains('\r') {
-        return Err(invalid("the lines end with a carriage return only; convert the file with `tr '\\r' '\\n'`"));
+        return Err(invalid(
+            "the lines end with a carriage return only; convert the file with `tr '\\r' '\\n'`",
+        ));
     }
     let delimiter = match &table.delimiter {
         Some(delimiter) => delimiter.clone(),
         None if options.format == Some(InputFormat::Tsv) => "\t".to_owned(),
         None => guess_delimiter(&unquoted, has_header)?.into(),
     };
-    let doubts_quotes = table.quote.is_none() && table.escape == Some(Escape::Backslash) && delimiter == "\t";
-    let mut reader =
-        TableReader { text, delimiter, quote, doubts_quotes, escape: table.escape, line: 0, row: Vec::new(), at: 0 };
+    let doubts_quotes =
+        table.quote.is_none() && table.escape == Some(Escape::Backslash) && delimiter == "\t";
+    let mut reader = TableReader {
+        text,
+        delimiter,
+        quote,
+        doubts_quotes,
+        escape: table.escape,
+        line: 0,
+        row: Vec::new(),
+        at: 0,
+    };
 
     let Some((line, cells)) = reader.next()? else { return Ok(Box::new(|| Ok(None))) };
     let cells = cells.map_err(|reason| invalid(format!("line {line}: {reason}")))?;
@@ -82,12 +97,18 @@ pub(super) fn records(text: impl BufRead + 'static, first: &str, options: &Forma
         names => names.iter().map(|name| name.trim().to_owned()).collect(),
     };
     let first = (table.no_header || given != header).then_some((line, Ok(cells)));
-    let name = |(name, number): (&String, usize)| if name.is_empty() { number.to_string() } else { name.clone() };
+    let name = |(name, number): (&String, usize)| {
+        if name.is_empty() { number.to_string() } else { name.clone() }
+    };
     let names: Vec<_> = given.iter().zip(1..).map(name).collect();
     check_names(&names, &columns)?;
 
     let shape = TableShape {
-        columns: given.iter().zip(&names).map(|(given, name)| (!given.is_empty(), columns.type_of(name))).collect(),
+        columns: given
+            .iter()
+            .zip(&names)
+            .map(|(given, name)| (!given.is_empty(), columns.type_of(name)))
+            .collect(),
         null: table.null,
         has_escapes: table.escape == Some(Escape::Backslash),
     };
@@ -100,7 +121,11 @@ pub(super) fn records(text: impl BufRead + 'static, first: &str, options: &Forma
             Err(reason) => return Ok(Some((line, Err(reason)))),
         };
         let mut used = Vec::new();
-        for (at, cell) in cells.iter().enumerate().filter(|(at, cell)| !given[*at].is_empty() || !cell.0.is_empty()) {
+        for (at, cell) in cells
+            .iter()
+            .enumerate()
+            .filter(|(at, cell)| !given[*at].is_empty() || !cell.0.is_empty())
+        {
             used.push((names[at].as_str(), rows.content(at, cell)?));
         }
         Ok(Some((line, columns.record(&used).map(Some))))
@@ -120,8 +145,12 @@ fn guess_delimiter(first: &str, has_header: bool) -> io::Result<char> {
     let found: Vec<_> = DELIMITERS.into_iter().filter(|one| first.contains(*one)).collect();
     match found[..] {
         [one] | [one @ '\t', ..] => Ok(one),
-        _ if has_header => Ok(found.into_iter().max_by_key(|one| first.matches(*one).count()).unwrap_or(',')),
-        _ => Err(invalid("cannot detect the delimiter from the first line; name it with --delimiter")),
+        _ if has_header => {
+            Ok(found.into_iter().max_by_key(|one| first.matches(*one).count()).unwrap_or(','))
+        }
+        _ => Err(invalid(
+            "cannot detect the delimiter from the first line; name it with --delimiter",
+        )),
     }
 }
 
@@ -130,14 +159,25 @@ fn check_names(names: &[String], columns: &Columns) -> io::Result<()> {
     if columns.keys.is_empty() {
         return Err(needs_key(all()));
     }
-    let keys = columns.keys.iter().filter(|key| !path_steps(key).first().is_some_and(|name| names.contains(name)));
-    if let Some(missing) = keys.chain(columns.types.iter().map(|(name, _)| name)).find(|name| !names.contains(name)) {
-        let remedy = "if these are not its names, use --delimiter, --skip-lines, --columns or --no-header";
-        return Err(invalid(format!("the table has no column `{missing}`, but {}; {remedy}", listed(all()))));
+    let keys = columns
+        .keys
+        .iter()
+        .filter(|key| !path_steps(key).first().is_some_and(|name| names.contains(name)));
+    if let Some(missing) =
+        keys.chain(columns.types.iter().map(|(name, _)| name)).find(|name| !names.contains(name))
+    {
+        let remedy =
+            "if these are not its names, use --delimiter, --skip-lines, --columns or --no-header";
+        return Err(invalid(format!(
+            "the table has no column `{missing}`, but {}; {remedy}",
+            listed(all())
+        )));
     }
     let remedy = "give other names with --skip-lines 1 --columns NAME,...";
     match names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
-        Some((at, name)) => Err(invalid(format!("column {} of the header repeats `{name}`; {remedy}", at + 1))),
+        Some((at, name)) => {
+            Err(invalid(format!("column {} of the header repeats `{name}`; {remedy}", at + 1)))
+        }
         None => Ok(()),
     }
 }
@@ -145,7 +185,9 @@ fn check_names(names: &[String], columns: &Columns) -> io::Result<()> {
 fn delimiter(text: &str) -> Result<String, &'static str> {
     match text {
         "\\t" | "tab" => Ok("\t".to_owned()),
-        _ if text.is_empty() || text.contains(['\n', '\r']) => Err("expected characters other than line ends"),
+        _ if text.is_empty() || text.contains(['\n', '\r']) => {
+            Err("expected characters other than line ends")
+        }
         _ => Ok(text.to_owned()),
     }
 }
@@ -183,7 +225,11 @@ impl<R: BufRead> TableReader<R> {
             let mut cells = Vec::new();
             loop {
                 let column = cells.len() + 1;
-                cells.push(self.cell().map_err(|error| invalid(format!("line {line}, column {column}: {error}")))?);
+                cells.push(
+                    self.cell().map_err(|error| {
+                        invalid(format!("line {line}, column {column}: {error}"))
+                    })?,
+                );
                 if !self.row[self.at..].starts_with(self.delimiter.as_bytes()) {
                     break;
                 }
@@ -204,9 +250,12 @@ impl<R: BufRead> TableReader<R> {
 
     /// Adds a line to the row. Returns false at the end of the text.
     fn read_line(&mut self) -> io::Result<bool> {
-        let count = self.text.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut self.row)?;
+        let count =
+            self.text.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut self.row)?;
         if self.row.len() > LINE_BYTES_MAX {
-            return Err(invalid(format!("a row is longer than {LINE_BYTES_MAX} bytes; {QUOTE_REMEDY}")));
+            return Err(invalid(format!(
+                "a row is longer than {LINE_BYTES_MAX} bytes; {QUOTE_REMEDY}"
+            )));
         }
         if !self.row.ends_with(b"\n") {
             self.row.push(b'\n');
@@ -216,29 +265,41 @@ impl<R: BufRead> TableReader<R> {
     }
 
     fn is_cell_end(&self, at: usize) -> bool {
-        matches!(self.row[at..], [b'\n'] | [b'\r', b'\n']) || self.row[at..].starts_with(self.delimiter.as_bytes())
+        matches!(self.row[at..], [b'\n'] | [b'\r', b'\n'])
+            || self.row[at..].starts_with(self.delimiter.as_bytes())
     }
 
     /// Reads a cell, up to the delimiter or line end after it.
     fn cell(&mut self) -> io::Result<(Vec<u8>, Blank)> {
-        if self.row[self.at..].starts_with(b"\\N") && self.is_cell_end(self.at + 2) && self.has_escapes()? {
+        if self.row[self.at..].starts_with(b"\\N")
+            && self.is_cell_end(self.at + 2)
+            && self.has_escapes()?
+        {
             self.at += 2;
             return Ok((Vec::new(), Blank::Escaped));
         }
         let quote = self.quote.filter(|quote| self.row[self.at] == *quote);
         if quote.is_some() && self.doubts_quotes {
-            return Err(invalid("the cell begins with a quote; choose --quote none or --quote double"));
+            return Err(invalid(
+                "the cell begins with a quote; choose --quote none or --quote double",
+            ));
         }
         self.at += usize::from(quote.is_some());
 
         let mut cell = Vec::new();
         loop {
             if self.at == self.row.len() && !self.read_line()? {
-                let what = if quote.is_some() { "the quote is never closed" } else { "the last line end is escaped" };
+                let what = if quote.is_some() {
+                    "the quote is never closed"
+                } else {
+                    "the last line end is escaped"
+                };
                 return Err(invalid(format!("{what}; {QUOTE_REMEDY}")));
             }
             let (byte, length) = match self.row[self.at..] {
-                _ if quote.is_none() && self.is_cell_end(self.at) => return Ok((cell, Blank::Unquoted)),
+                _ if quote.is_none() && self.is_cell_end(self.at) => {
+                    return Ok((cell, Blank::Unquoted));
+                }
                 [b'\\', b'"', ..] if quote.is_none() && self.has_escapes()? => (b'"', 2),
                 [b'\\', next, ..] if self.escape == Some(Escape::Backslash) => {
                     self.unescaped(next).map_or((b'\\', 1), |byte| (byte, 2))
@@ -261,17 +322,24 @@ impl<R: BufRead> TableReader<R> {
 
     /// Returns whether something that looks like an escape is one. Only the user can tell.
     fn has_escapes(&self) -> io::Result<bool> {
-        let unknown = || invalid("the table seems to have escapes; choose --escape backslash or --escape none");
+        let unknown = || {
+            invalid("the table seems to have escapes; choose --escape backslash or --escape none")
+        };
         self.escape.map(|escape| escape == Escape::Backslash).ok_or_else(unknown)
     }
 
     /// Returns what a backslash and this byte stand for; `None` if they are no escape, and both stay.
     fn unescaped(&self, byte: u8) -> Option<u8> {
-        let control = b"0btnvfrZ".iter().position(|letter| *letter == byte).map(|at| b"\0\x08\t\n\x0b\x0c\r\x1a"[at]);
-        control.or((b"\\\"'\n\r".contains(&byte) || self.delimiter.as_bytes().contains(&byte)).then_some(byte))
+        let control = b"0btnvfrZ"
+            .iter()
+            .position(|letter| *letter == byte)
+            .map(|at| b"\0\x08\t\n\x0b\x0c\r\x1a"[at]);
+        control.or((b"\\\"'\n\r".contains(&byte) || self.delimiter.as_bytes().contains(&byte))
+            .then_some(byte))
     }
 }
 
 /// The delimiters that are recognized. A tab always wins; of others that are equally frequent, the later one.
 pub(super) const DELIMITERS: [char; 4] = ['\t', '|', ';', ','];
-const QUOTE_REMEDY: &str = "try --escape backslash, --quote none or --delimiter, or write a quote inside a cell twice";
+const QUOTE_REMEDY: &str =
+    "try --escape backslash, --quote none or --delimiter, or write a quote inside a cell twice";

@@ -6,8 +6,10 @@ use super::columns::member;
 use super::*;
 
 fn open(text: impl Read + 'static, options: &str) -> io::Result<Box<dyn Read>> {
-    let words = format!("import {options} {}", if options.contains("--key") { "" } else { "--key id" });
-    let matches = FormatOptions::augment_args(Command::new("import")).try_get_matches_from(words.split_whitespace());
+    let words =
+        format!("import {options} {}", if options.contains("--key") { "" } else { "--key id" });
+    let matches = FormatOptions::augment_args(Command::new("import"))
+        .try_get_matches_from(words.split_whitespace());
     Ok(lines(Box::new(text), &FormatOptions::from_arg_matches(&matches.unwrap()).unwrap())?.0)
 }
 
@@ -19,8 +21,9 @@ fn converted(text: &str, options: &str) -> Result<Vec<String>, String> {
 
 /// Returns the value of each record, and the other lines as they are.
 fn values(text: &str, options: &str) -> String {
-    let value =
-        |line: &String| member(line, "value").and_then(|value| member(value, "json")).unwrap_or(line).to_owned();
+    let value = |line: &String| {
+        member(line, "value").and_then(|value| member(value, "json")).unwrap_or(line).to_owned()
+    };
     converted(text, options).unwrap().iter().map(value).collect()
 }
 
@@ -31,7 +34,9 @@ fn every_format_gives_the_same_record() {
     let csv = "id,zip,say,n,ok,no\r\n7,01067,\"a,\"\"b\"\"\",1.50,true,\"\"\r\n";
     let separated = |by: &str| "id zip say n ok no\n7 01067 a,\"b\" 1.50 true ".replace(' ', by);
     let pretty = object.replace('{', "{\n");
-    for text in [object, &format!("[\n{pretty}\n]"), &pretty, csv, &separated("\t"), &separated(";")] {
+    for text in
+        [object, &format!("[\n{pretty}\n]"), &pretty, csv, &separated("\t"), &separated(";")]
+    {
         assert_eq!(converted(text, "").unwrap().concat(), record, "{text}");
     }
 }
@@ -55,7 +60,10 @@ fn counters_sets_and_flags_make_a_row_a_map() {
     let expected = r#"{"key":"a","type":"map","value":{"id":{"value":{"json":"a"}},"n":{"type":"counter","value":-3},
             "tags":{"type":"set","value":["x","y"]},"on":{"type":"flag","value":true}}}"#;
     assert_eq!(record("id,n,tags,on\na,-3,x; y,Yes"), JsonRecord::parse(expected).unwrap());
-    assert_eq!(record(r#"{"id":"a","n":-3,"tags":["x","y"],"on":true}"#), JsonRecord::parse(expected).unwrap());
+    assert_eq!(
+        record(r#"{"id":"a","n":-3,"tags":["x","y"],"on":true}"#),
+        JsonRecord::parse(expected).unwrap()
+    );
 }
 
 #[test]
@@ -109,7 +117,10 @@ fn escapes_and_collection_literals_are_read() {
             r#"{"it's":[1.50,true],"2":{"x":[null,"a}"]}}"#,
         ),
     ] {
-        assert_eq!(values(&format!("id|a\n1|{cell}"), options), format!(r#"{{"id":1,"a":{json}}}"#));
+        assert_eq!(
+            values(&format!("id|a\n1|{cell}"), options),
+            format!(r#"{{"id":1,"a":{json}}}"#)
+        );
     }
     for (cell, elements) in [
         ("{'a, b', ''}", r#"["a, b",""]"#),
@@ -120,7 +131,8 @@ fn escapes_and_collection_literals_are_read() {
         let record = values(&format!("id|a\n1|{cell}"), "--type a=set");
         assert!(record.contains(elements), "{record}");
     }
-    for cell in ["{'a'", "{'a' 'b'}", "{'a': 1}", "{a,,b}", "{a}b", "{NULL}", &"{".repeat(100_000)] {
+    for cell in ["{'a'", "{'a' 'b'}", "{'a': 1}", "{a,,b}", "{a}b", "{NULL}", &"{".repeat(100_000)]
+    {
         assert!(values(&format!("id|a\n1|{cell}"), "--type a=set").starts_with(REFUSED), "{cell}");
     }
 }
@@ -129,7 +141,10 @@ fn escapes_and_collection_literals_are_read() {
 fn paths_lead_to_the_rows_and_to_the_key() {
     let text = r#"{"n":-1e3,"x":{"a":[]},"a":[{"b.c":{"u":{"ids":[7]}},"z":1},{"b.c":[{"u":{"ids":[8]}}]}],"m":2}"#;
     let lines = converted(&text.repeat(2), "--rows /a/b.c --key u.ids.0").unwrap();
-    assert_eq!(lines.iter().filter_map(|line| member(line, "key")).collect::<String>(), r#""7""8""7""8""#);
+    assert_eq!(
+        lines.iter().filter_map(|line| member(line, "key")).collect::<String>(),
+        r#""7""8""7""8""#
+    );
     for end in 1..text.len() {
         assert!(converted(&text[..end], "--rows /a/b.c").is_err(), "{}", &text[..end]);
     }
@@ -139,7 +154,10 @@ fn paths_lead_to_the_rows_and_to_the_key() {
 fn the_rows_of_a_document_come_before_its_end() {
     let endless = pieces(|| Ok(Some(br#"{"id":{"N":"1"}},"#.repeat(1_000))));
     let lines = open(Cursor::new(r#"{"Items":["#).chain(endless), "").unwrap();
-    assert_eq!(BufReader::new(lines).lines().next().unwrap().unwrap(), r#"{"key":"1","value":{"json":{"id":1}}}"#);
+    assert_eq!(
+        BufReader::new(lines).lines().next().unwrap().unwrap(),
+        r#"{"key":"1","value":{"json":{"id":1}}}"#
+    );
 }
 
 #[test]
@@ -175,8 +193,7 @@ fn only_the_winning_revisions_of_live_documents_are_read_from_couchdb() {
 
 #[test]
 fn a_deletion_wins_over_its_ancestor() {
-    let revisions =
-        r#"[{"_id":"a","_rev":"1-x"},{"_id":"a","_rev":"2-y","_deleted":true,"_revisions":{"ids":["y","x"]}}]"#;
+    let revisions = r#"[{"_id":"a","_rev":"1-x"},{"_id":"a","_rev":"2-y","_deleted":true,"_revisions":{"ids":["y","x"]}}]"#;
     assert_eq!(values(revisions, "--key _id"), "--");
 }
 
@@ -225,7 +242,9 @@ fn different_parts_give_different_keys() {
 /// Returns the JSON of each cell in a column.
 fn column(cells: &[&str], options: &str) -> Vec<String> {
     let lines = converted(&format!("id|a|\n1|{}|", cells.join("|\n1|")), options).unwrap();
-    let cell = |line: &String| ["value", "json", "a"].into_iter().try_fold(line.as_str(), member).map(str::to_owned);
+    let cell = |line: &String| {
+        ["value", "json", "a"].into_iter().try_fold(line.as_str(), member).map(str::to_owned)
+    };
     lines.iter().filter_map(cell).collect()
 }
 
@@ -257,9 +276,14 @@ fn an_empty_cell_is_read_by_the_other_rows_in_any_order() {
 #[test]
 fn extended_json_of_mongodb_becomes_plain_in_any_row_and_at_any_depth() {
     let date = r#""2023-11-14T22:13:20.500Z""#;
-    let rows = |value: &str| format!("{{\"id\":1}}\n{{\"id\":2,\"_id\":2,\"a\":[{{\"b\":{value}}}]}}");
-    let kept =
-        [r#"{"$numberDouble":"NaN"}"#, r#"{"$minKey":1}"#, r#"{"$date":9223372036854775807}"#, r#"{"$oid":"a","b":1}"#];
+    let rows =
+        |value: &str| format!("{{\"id\":1}}\n{{\"id\":2,\"_id\":2,\"a\":[{{\"b\":{value}}}]}}");
+    let kept = [
+        r#"{"$numberDouble":"NaN"}"#,
+        r#"{"$minKey":1}"#,
+        r#"{"$date":9223372036854775807}"#,
+        r#"{"$oid":"a","b":1}"#,
+    ];
     let changed = [
         (r#"{ "$numberInt" : "-5" }"#, "-5"),
         (r#"{"$numberLong":"9223372036854775807"}"#, "9223372036854775807"),
@@ -280,16 +304,22 @@ fn extended_json_of_mongodb_becomes_plain_in_any_row_and_at_any_depth() {
         (r#"{"$undefined":true}"#, "null"),
     ];
     for (typed, plain) in changed.into_iter().chain(kept.map(|json| (json, json))) {
-        for (options, value) in [("", plain), ("--format mongodb", plain), ("--format json", typed)] {
+        for (options, value) in [("", plain), ("--format mongodb", plain), ("--format json", typed)]
+        {
             assert_eq!(values(&rows(typed), options), rows(value).replace(['\n', ' '], ""));
         }
     }
-    for invalid in [r#"{"$numberInt":"1,2"}"#, r#"{"$date":"2023-02-30T00:00:00Z"}"#, r#"{"$oid":1}"#] {
+    for invalid in
+        [r#"{"$numberInt":"1,2"}"#, r#"{"$date":"2023-02-30T00:00:00Z"}"#, r#"{"$oid":1}"#]
+    {
         assert!(values(&rows(invalid), "").contains("--format json"), "{invalid}");
     }
     let own = r#"{"id":1,"a":{"$code":"b"}}"#;
     assert_eq!([values(own, ""), values(own, "--format mongodb")], [own, r#"{"id":1,"a":"b"}"#]);
     for options in ["--key _id", "--key _id.$oid"] {
-        assert_eq!(values(r#"[{"_id":7},{"_id":{"$oid":"ab"}}]"#, options), r#"{"_id":7}{"_id":"ab"}"#);
+        assert_eq!(
+            values(r#"[{"_id":7},{"_id":{"$oid":"ab"}}]"#, options),
+            r#"{"_id":7}{"_id":"ab"}"#
+        );
     }
 }

@@ -25,7 +25,8 @@ pub(in crate::bulk::import) fn beside<'a>(
     let mut rewritten = BTreeSet::new();
     for mut step in steps {
         step.stage += REPLACEMENT_STAGE + 1;
-        let (Operation::Replace { value } | Operation::AddSibling { value }) = &step.innermost else {
+        let (Operation::Replace { value } | Operation::AddSibling { value }) = &step.innermost
+        else {
             all.push(step);
             continue;
         };
@@ -48,13 +49,21 @@ pub(in crate::bulk::import) fn beside<'a>(
             }
 
             // A replacement would also remove a counter or a set that shows by itself. A reset removes one kind of edits and its bases.
-            let (copies, removal) = if views.iter().any(|view| matches!(view, View::Counter(_) | View::Set(_))) {
-                (present, Some(if value.integer().is_some() { Operation::CounterReset } else { Operation::SetClear }))
-            } else if let Some((last, others)) = present.split_last() {
-                (others, Some(Operation::Replace { value: last.clone() }))
-            } else {
-                (present, None)
-            };
+            let (copies, removal) =
+                if views.iter().any(|view| matches!(view, View::Counter(_) | View::Set(_))) {
+                    (
+                        present,
+                        Some(if value.integer().is_some() {
+                            Operation::CounterReset
+                        } else {
+                            Operation::SetClear
+                        }),
+                    )
+                } else if let Some((last, others)) = present.split_last() {
+                    (others, Some(Operation::Replace { value: last.clone() }))
+                } else {
+                    (present, None)
+                };
             replaces = removal.is_none();
             if rewritten.insert(path) {
                 let here = |stage: u32, operation: Operation| ImportStep {
@@ -62,12 +71,17 @@ pub(in crate::bulk::import) fn beside<'a>(
                     is_hidden,
                     ..ImportStep::new(Rc::clone(&step.path), operation)
                 };
-                all.extend(copies.iter().map(|copy| here(0, Operation::AddSibling { value: copy.clone() })));
+                all.extend(
+                    copies
+                        .iter()
+                        .map(|copy| here(0, Operation::AddSibling { value: copy.clone() })),
+                );
                 all.extend(removal.map(|removal| here(REPLACEMENT_STAGE, removal)));
             }
         }
 
-        step.innermost = if replaces { Operation::Replace { value } } else { Operation::AddSibling { value } };
+        step.innermost =
+            if replaces { Operation::Replace { value } } else { Operation::AddSibling { value } };
         all.push(step);
     }
     Ok(all)
@@ -75,7 +89,9 @@ pub(in crate::bulk::import) fn beside<'a>(
 
 fn views_at<'a>(there: &'a View, path: &[&str]) -> Option<&'a [View]> {
     path.iter().try_fold(types_of(there), |views, field| {
-        let found = views.iter().find_map(|view| if let View::Map(fields) = view { fields.get(*field) } else { None });
+        let found = views
+            .iter()
+            .find_map(|view| if let View::Map(fields) = view { fields.get(*field) } else { None });
         found.map(Vec::as_slice)
     })
 }

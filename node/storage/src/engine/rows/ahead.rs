@@ -87,14 +87,17 @@ impl ReadAhead {
             let (range, _) = level.find(&snapshot.ranges, key.position())?;
             // The table is small, and mostly cached. If it is not, the siblings of the range will be missing, too.
             if read_ahead::is_offered() {
-                let (parent, _) = Level { number: 2, ..level }.find(&snapshot.ranges, key.position())?;
+                let (parent, _) =
+                    Level { number: 2, ..level }.find(&snapshot.ranges, key.position())?;
                 parent.summary.map(|_| level.within(&snapshot.ranges, &parent.span)).transpose()?;
             }
 
             let totals = Totals { bytes: *bytes as u64, ..Totals::default() };
             if is_new && fanout.ranked(&snapshot.objects.digest_key, key, totals).rank > 0 {
                 // A range is checked before it splits.
-                rows_within(&snapshot.rows, level.partition, &range.span, |_, value| Ok(spend(&left, value.len())))?;
+                rows_within(&snapshot.rows, level.partition, &range.span, |_, value| {
+                    Ok(spend(&left, value.len()))
+                })?;
             }
             Ok(())
         });
@@ -103,40 +106,56 @@ impl ReadAhead {
     /// Makes a step in a loop that has these entries of the expiries left.
     pub(super) fn expiries<T>(&mut self, rest: &[(Vec<u8>, T)]) {
         let next = |count| rest.iter().take(count).map(|(entry, _)| entry.clone()).collect();
-        self.each(next, |snapshot, entry: &Vec<u8>| snapshot.expiries.get(entry.as_slice()).map(drop).map_err(failed));
+        self.each(next, |snapshot, entry: &Vec<u8>| {
+            snapshot.expiries.get(entry.as_slice()).map(drop).map_err(failed)
+        });
     }
 
     /// Makes a step in a loop that has these index entries left.
     pub(super) fn entries(&mut self, rest: &[Vec<u8>]) {
         let next = |count| rest.iter().take(count).cloned().collect();
-        self.each(next, |snapshot, entry: &Vec<u8>| snapshot.indexes.get(entry.as_slice()).map(drop).map_err(failed));
+        self.each(next, |snapshot, entry: &Vec<u8>| {
+            snapshot.indexes.get(entry.as_slice()).map(drop).map_err(failed)
+        });
     }
 
     /// Makes a step in an ordered pass that has reached the row `key`, and stops at `end`.
     pub(super) fn rows(&mut self, key: &[u8], end: Bound<&[u8]>, left: RowsLeft) {
-        let Some((partition, position)) = split_partition(key).filter(|_| read_ahead::is_offered()) else { return };
+        let Some((partition, position)) = split_partition(key).filter(|_| read_ahead::is_offered())
+        else {
+            return;
+        };
         let end = match end {
-            Included(end) | Excluded(end) => end.strip_prefix(&key[..PARTITION_BYTES]).map(Bytes::copy_from_slice),
+            Included(end) | Excluded(end) => {
+                end.strip_prefix(&key[..PARTITION_BYTES]).map(Bytes::copy_from_slice)
+            }
             Unbounded => None,
         };
         let here = Bytes::copy_from_slice(position);
-        let (from, to) = if left.reverse { (end.unwrap_or_default(), Some(here)) } else { (here, end) };
+        let (from, to) =
+            if left.reverse { (end.unwrap_or_default(), Some(here)) } else { (here, end) };
         self.spans(partition, &[KeySpan { from, to }], left);
     }
 
     /// Makes a step in an ordered pass that has these spans left.
     pub(super) fn spans(&mut self, partition: Partition, spans: &[KeySpan], left: RowsLeft) {
         let Some(first) = spans.first().filter(|_| read_ahead::is_offered()) else { return };
-        let is_before = |end: &Bytes| if left.reverse { first.ends_after(end) } else { first.from < *end };
-        let is_fetched =
-            self.fetched.as_ref().is_some_and(|(of, end)| *of == partition && end.as_ref().is_none_or(is_before));
+        let is_before =
+            |end: &Bytes| if left.reverse { first.ends_after(end) } else { first.from < *end };
+        let is_fetched = self
+            .fetched
+            .as_ref()
+            .is_some_and(|(of, end)| *of == partition && end.as_ref().is_none_or(is_before));
         let Some(snapshot) = self.snapshot.upgrade().filter(|_| !is_fetched) else { return };
 
         let parts = snapshot.divide(partition, spans, left).unwrap_or_default();
-        let end =
-            parts.last().and_then(|(last, _)| if left.reverse { Some(last.from.clone()) } else { last.to.clone() });
+        let end = parts.last().and_then(|(last, _)| {
+            if left.reverse { Some(last.from.clone()) } else { last.to.clone() }
+        });
         self.fetched = Some((partition, end));
-        read_ahead::fetch(parts, move |(span, left)| _ = snapshot.fetch_span(partition, span, *left));
+        read_ahead::fetch(parts, move |(span, left)| {
+            _ = snapshot.fetch_span(partition, span, *left)
+        });
     }
 }
 
@@ -149,9 +168,12 @@ impl Snapshot {
     pub(super) fn fetch_row(&self, key: &RowKey, left: &AtomicUsize) -> Result<bool, StoreFailure> {
         let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else {
             // The neighbors of an absent key are checked, and can be in other pages.
-            return Search::ascending(SealedKind::Row, key.as_bytes()).run(&self.rows, |_, _| Ok(false)).map(|_| false);
+            return Search::ascending(SealedKind::Row, key.as_bytes())
+                .run(&self.rows, |_, _| Ok(false))
+                .map(|_| false);
         };
-        let row = Row::decode(key.as_bytes(), value.value()).filter(|row| spend(left, row.size.plain));
+        let row =
+            Row::decode(key.as_bytes(), value.value()).filter(|row| spend(left, row.size.plain));
         row.map_or(Ok(()), |row| self.objects.fetch(key.as_bytes(), &row)).map(|()| true)
     }
 
@@ -166,11 +188,17 @@ impl Snapshot {
         let mut parts = Vec::new();
         for span in spans.iter().take(RANGES_MAX) {
             let mut next = if left.reverse { span.to.clone() } else { Some(span.from.clone()) };
-            while let Some(mut position) = next.filter(|_| parts.len() < RANGES_MAX && left.count.min(left.bytes) > 0) {
+            while let Some(mut position) =
+                next.filter(|_| parts.len() < RANGES_MAX && left.count.min(left.bytes) > 0)
+            {
                 if left.reverse {
-                    let mut cursor = self.ranges.upper_bound(Excluded(&level.key(&position)[..])).map_err(failed)?;
+                    let mut cursor = self
+                        .ranges
+                        .upper_bound(Excluded(&level.key(&position)[..]))
+                        .map_err(failed)?;
                     let before = cursor.prev().map_err(failed)?;
-                    position = before.and_then(|(key, _)| level.position(key.value())).unwrap_or_default();
+                    position =
+                        before.and_then(|(key, _)| level.position(key.value())).unwrap_or_default();
                 }
                 let (range, _) = level.find(&self.ranges, &position)?;
                 let Some(part) = range.span.intersection(span) else { break };
@@ -186,23 +214,35 @@ impl Snapshot {
         Ok(parts)
     }
 
-    fn fetch_span(&self, partition: Partition, span: &KeySpan, mut left: RowsLeft) -> Result<(), StoreFailure> {
+    fn fetch_span(
+        &self,
+        partition: Partition,
+        span: &KeySpan,
+        mut left: RowsLeft,
+    ) -> Result<(), StoreFailure> {
         let prefix = encode_partition(partition);
-        let start = [&prefix, &span.to.as_ref().filter(|_| left.reverse).unwrap_or(&span.from)[..]].concat();
+        let start = [&prefix, &span.to.as_ref().filter(|_| left.reverse).unwrap_or(&span.from)[..]]
+            .concat();
         let start = if left.reverse { Excluded(&start[..]) } else { Included(&start[..]) };
-        let found = Search { kind: SealedKind::Row, start, reverse: left.reverse }.run(&self.rows, |key, value| {
-            let is_within = key.strip_prefix(&prefix).is_some_and(|position| span.contains(position));
-            let Some(row) = Row::decode(key, value).filter(|_| is_within) else { return Ok(false) };
-            if left.with_pieces {
-                self.objects.fetch(key, &row)?;
-            }
-            if left.with_feed {
-                self.feed.get(feed_key(partition, row.lsn).as_slice()).map_err(failed)?;
-            }
-            left.count = left.count.saturating_sub(1);
-            left.bytes = left.bytes.saturating_sub(row.size.plain);
-            Ok(left.count.min(left.bytes) > 0)
-        });
+        let found = Search { kind: SealedKind::Row, start, reverse: left.reverse }.run(
+            &self.rows,
+            |key, value| {
+                let is_within =
+                    key.strip_prefix(&prefix).is_some_and(|position| span.contains(position));
+                let Some(row) = Row::decode(key, value).filter(|_| is_within) else {
+                    return Ok(false);
+                };
+                if left.with_pieces {
+                    self.objects.fetch(key, &row)?;
+                }
+                if left.with_feed {
+                    self.feed.get(feed_key(partition, row.lsn).as_slice()).map_err(failed)?;
+                }
+                left.count = left.count.saturating_sub(1);
+                left.bytes = left.bytes.saturating_sub(row.size.plain);
+                Ok(left.count.min(left.bytes) > 0)
+            },
+        );
         found.map(drop)
     }
 }
@@ -220,7 +260,8 @@ pub(super) fn named_rows(
 
 /// Takes `bytes` from those that are `left`, and returns whether any were.
 fn spend(left: &AtomicUsize, bytes: usize) -> bool {
-    left.fetch_update(Relaxed, Relaxed, |left| (left > 0).then(|| left.saturating_sub(bytes))).is_ok()
+    left.fetch_update(Relaxed, Relaxed, |left| (left > 0).then(|| left.saturating_sub(bytes)))
+        .is_ok()
 }
 
 /// Most ranges that are fetched at once: several for each thread, because their lengths differ.

@@ -33,14 +33,20 @@ impl Census {
         if self.calls_count.is_multiple_of(REUSES_MAX) {
             self.measured.clear();
         }
-        let data =
-            partitions.iter().filter(|(_, counts)| counts.hints == 0 && counts.plain_bytes >= PARTITION_BYTES_MIN);
-        let mut sizes: Vec<_> = data.map(|(partition, counts)| (Reverse(counts.plain_bytes), *partition)).collect();
+        let data = partitions
+            .iter()
+            .filter(|(_, counts)| counts.hints == 0 && counts.plain_bytes >= PARTITION_BYTES_MIN);
+        let mut sizes: Vec<_> =
+            data.map(|(partition, counts)| (Reverse(counts.plain_bytes), *partition)).collect();
         sizes.sort_unstable();
 
         let mut largest = Vec::new();
         for (Reverse(bytes), partition) in sizes.into_iter().take(PARTITIONS_MAX) {
-            if self.measured.get(&partition).is_none_or(|(then, _)| then.abs_diff(bytes) > bytes / PRECISION) {
+            if self
+                .measured
+                .get(&partition)
+                .is_none_or(|(then, _)| then.abs_diff(bytes) > bytes / PRECISION)
+            {
                 self.measured.insert(partition, (bytes, measure(snapshot, partition)?));
             }
             largest.extend(self.measured[&partition].1.clone());
@@ -49,9 +55,13 @@ impl Census {
     }
 }
 
-fn measure(snapshot: &Snapshot, partition: Partition) -> Result<Option<SizedCollection>, StoreFailure> {
-    let collection_at =
-        |position: &[u8]| RowKey::at(partition, position).map(|key| (key.keyspace(), key.place().collection));
+fn measure(
+    snapshot: &Snapshot,
+    partition: Partition,
+) -> Result<Option<SizedCollection>, StoreFailure> {
+    let collection_at = |position: &[u8]| {
+        RowKey::at(partition, position).map(|key| (key.keyspace(), key.place().collection))
+    };
     let root = snapshot.root(partition)?;
     let small_bytes = root.range.bytes / PRECISION;
 
@@ -59,7 +69,9 @@ fn measure(snapshot: &Snapshot, partition: Partition) -> Result<Option<SizedColl
     let mut sums = BTreeMap::<_, (u64, u64)>::new();
     while let Some((level, range)) = open.pop() {
         let last = range.span.to.as_deref().and_then(collection_at);
-        if let Some(collection) = collection_at(&range.span.from).filter(|first| Some(first) == last.as_ref()) {
+        if let Some(collection) =
+            collection_at(&range.span.from).filter(|first| Some(first) == last.as_ref())
+        {
             let (bytes, rows_count) = sums.entry(collection).or_default();
             *bytes += range.bytes;
             *rows_count += range.rows_count;
@@ -70,7 +82,8 @@ fn measure(snapshot: &Snapshot, partition: Partition) -> Result<Option<SizedColl
     }
 
     // Under the layout `key`, the name is empty.
-    let largest = sums.into_iter().filter(|((_, name), _)| !name.is_empty()).max_by_key(|(_, sum)| *sum);
+    let largest =
+        sums.into_iter().filter(|((_, name), _)| !name.is_empty()).max_by_key(|(_, sum)| *sum);
     Ok(largest.map(|((keyspace, collection), (bytes, rows_count))| SizedCollection {
         keyspace,
         collection,

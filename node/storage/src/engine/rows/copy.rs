@@ -10,7 +10,9 @@
 use std::borrow::Cow;
 use std::ops::Bound::Unbounded;
 
-use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle};
+use redb::{
+    Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle,
+};
 
 use crate::effect::StoreFailure;
 use crate::engine::read_ahead::{self, Window};
@@ -26,7 +28,9 @@ use super::snapshot::ReadBytes;
 use super::sorted::{KeyValue, write_sorted};
 use super::strays::Search;
 use super::transaction::{Transaction, Usage, merge_state, split_numbers};
-use super::{COUNTS, EXPIRIES, FEED, INDEXES, Pairs, QUARANTINE, RANGES, ROW_COUNTS, ROWS, RowsWriter};
+use super::{
+    COUNTS, EXPIRIES, FEED, INDEXES, Pairs, QUARANTINE, RANGES, ROW_COUNTS, ROWS, RowsWriter,
+};
 
 #[derive(Debug)]
 pub(super) struct RowsCopy {
@@ -72,7 +76,10 @@ impl RowsCopy {
     pub(super) fn begin(database: Database, source: u64, run: Run) -> Result<Self, StoreFailure> {
         let copy = Self { database, source, run, next: FIRST, followed: 0 };
         let transaction = Transaction::begin(&copy.database)?;
-        TABLES.iter().try_for_each(|(table, _)| transaction.open_table(*table).map(drop)).map_err(failed)?;
+        TABLES
+            .iter()
+            .try_for_each(|(table, _)| transaction.open_table(*table).map(drop))
+            .map_err(failed)?;
         copy.commit(transaction)?;
         Ok(copy)
     }
@@ -87,7 +94,10 @@ impl RowsCopy {
 
     /// Repeats the last commit of the source, if a crash has kept it from the copy.
     pub(super) fn catch_up(&mut self, from: &RowsWriter) -> Result<(), StoreFailure> {
-        if self.next == FIRST || self.followed == from.usage().commits || StorageRule::CopiesCatchUp.is_broken() {
+        if self.next == FIRST
+            || self.followed == from.usage().commits
+            || StorageRule::CopiesCatchUp.is_broken()
+        {
             return Ok(());
         }
         let note = read_note(&from.database, CHANGED)?;
@@ -108,7 +118,11 @@ impl RowsCopy {
     }
 
     /// Copies the next entries, about `bytes_max` of them.
-    fn take_chunk(&mut self, from: &RowsWriter, bytes_max: usize) -> Result<CopiedChunk, StoreFailure> {
+    fn take_chunk(
+        &mut self,
+        from: &RowsWriter,
+        bytes_max: usize,
+    ) -> Result<CopiedChunk, StoreFailure> {
         let transaction = Transaction::begin(&self.database)?;
         let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
         let mut left = bytes_max;
@@ -121,8 +135,8 @@ impl RowsCopy {
                 return Ok(CopiedChunk::Stray(TableKey { table, key }));
             }
             if Some(table) == followed_table(FEED)
-                && let Ok(Some(key)) =
-                    Search::ascending(SealedKind::Feed, &start).run(&source, |key, _| Ok(self.has_passed(table, key)))
+                && let Ok(Some(key)) = Search::ascending(SealedKind::Feed, &start)
+                    .run(&source, |key, _| Ok(self.has_passed(table, key)))
             {
                 return Ok(CopiedChunk::FeedStray(key));
             }
@@ -145,7 +159,10 @@ impl RowsCopy {
         let table = self.next.table;
         let is_contiguous = TABLES[usize::from(table)].1 == Some(0);
         let least = if is_contiguous { prefix(self.run.start) } else { Vec::new() };
-        let start = std::mem::replace(&mut self.next, TableKey { table: table + 1, key: Vec::new() }).key.max(least);
+        let start =
+            std::mem::replace(&mut self.next, TableKey { table: table + 1, key: Vec::new() })
+                .key
+                .max(least);
 
         read_ahead::decline();
         let mut pairs = Vec::new();
@@ -156,7 +173,9 @@ impl RowsCopy {
             let key = key.value();
             // A damaged key can be out of order. As a cursor it would skip entries, or return to earlier ones.
             let following = entries.peek().and_then(|entry| entry.as_ref().ok());
-            let is_in_order = *start < *key && *last < *key && following.is_none_or(|(next, _)| key < next.value());
+            let is_in_order = *start < *key
+                && *last < *key
+                && following.is_none_or(|(next, _)| key < next.value());
             if is_in_order && is_contiguous && ordinal(key) >= self.run.end {
                 break;
             }
@@ -169,7 +188,8 @@ impl RowsCopy {
             }
             key.clone_into(&mut last);
             let pair = StoredPair { key: key.to_vec(), value: value.value().to_vec() };
-            let factor = if table != ROWS_TABLE && read_ahead::is_offered() { COLD_FACTOR } else { 1 };
+            let factor =
+                if table != ROWS_TABLE && read_ahead::is_offered() { COLD_FACTOR } else { 1 };
             *left = left.saturating_sub(factor * (pair.bytes(table) + PAIR_BYTES));
             pairs.push(pair);
         }
@@ -196,8 +216,14 @@ impl RowsCopy {
             let mut window = Window::default();
             while let Some(TableKey { key, .. }) = keys.next() {
                 if let Some(count) = window.step() {
-                    let own = self.database.begin_read().map_err(failed)?.open_table(definition).map_err(failed)?;
-                    let next = keys.clone().take(count).map(|changed| changed.key.clone()).collect();
+                    let own = self
+                        .database
+                        .begin_read()
+                        .map_err(failed)?
+                        .open_table(definition)
+                        .map_err(failed)?;
+                    let next =
+                        keys.clone().take(count).map(|changed| changed.key.clone()).collect();
                     read_ahead::fetch(next, move |key: &Vec<u8>| {
                         if table == ROWS_TABLE {
                             _ = stray(table, &own, key, |found| found == key);
@@ -209,15 +235,24 @@ impl RowsCopy {
                 // The wait for this page starts the read-ahead.
                 target.get(key.as_slice()).map_err(failed)?;
                 let is_key = |found: &[u8]| found == key;
-                if stray(table, &source, key, is_key)?.or(stray(table, &target, key, is_key)?).is_some() {
+                if stray(table, &source, key, is_key)?
+                    .or(stray(table, &target, key, is_key)?)
+                    .is_some()
+                {
                     return Err(unusable());
                 }
                 let value = source.get(key.as_slice()).map_err(failed)?;
                 pairs.push((key.clone(), value.map(|value| value.value().to_vec())));
             }
             drop(target);
-            remove(&transaction, table, pairs.iter().filter(|pair| pair.1.is_none()).map(|pair| &pair.0[..]))?;
-            let kept = pairs.into_iter().filter_map(|(key, value)| Some(StoredPair { key, value: value? }));
+            remove(
+                &transaction,
+                table,
+                pairs.iter().filter(|pair| pair.1.is_none()).map(|pair| &pair.0[..]),
+            )?;
+            let kept = pairs
+                .into_iter()
+                .filter_map(|(key, value)| Some(StoredPair { key, value: value? }));
             put(&transaction, from, table, &kept.collect::<Vec<_>>())?;
         }
         self.followed = from.usage().commits;
@@ -225,19 +260,27 @@ impl RowsCopy {
     }
 
     /// Gives a complete copy the state of its source, and returns it as the file `number`. It takes `file_bytes` on the disk.
-    pub(super) fn finish(self, from: &RowsWriter, number: u64, file_bytes: u64) -> Result<Database, StoreFailure> {
+    pub(super) fn finish(
+        self,
+        from: &RowsWriter,
+        number: u64,
+        file_bytes: u64,
+    ) -> Result<Database, StoreFailure> {
         let mut transaction = Transaction::begin(&self.database)?;
         merge_state(&transaction, from)?;
         // Entries that were removed during the copy have left free pages, which are no overhead.
         let overhead_bytes = file_bytes.saturating_sub(transaction.usage.peak_bytes);
-        transaction.usage = Usage { number, commits: from.usage().commits, overhead_bytes, ..transaction.usage };
+        transaction.usage =
+            Usage { number, commits: from.usage().commits, overhead_bytes, ..transaction.usage };
         transaction.commit()?;
         Ok(self.database)
     }
 
     fn has_passed(&self, table: u8, key: &[u8]) -> bool {
-        let is_in_run = |offset: usize| self.run.contains(&ordinal(key.get(offset..).unwrap_or_default()));
-        (table, key) < (self.next.table, &self.next.key[..]) && TABLES[usize::from(table)].1.is_none_or(is_in_run)
+        let is_in_run =
+            |offset: usize| self.run.contains(&ordinal(key.get(offset..).unwrap_or_default()));
+        (table, key) < (self.next.table, &self.next.key[..])
+            && TABLES[usize::from(table)].1.is_none_or(is_in_run)
     }
 
     fn commit(&self, transaction: Transaction) -> Result<(), StoreFailure> {
@@ -282,22 +325,33 @@ impl RowsWriter {
     }
 
     /// Runs `work` on the copies. If it fails, they are given up and the store goes on, because this file has everything.
-    pub(super) fn with_copies<T>(&self, work: impl FnOnce(&mut Vec<RowsCopy>) -> Result<T, StoreFailure>) -> Option<T> {
+    pub(super) fn with_copies<T>(
+        &self,
+        work: impl FnOnce(&mut Vec<RowsCopy>) -> Result<T, StoreFailure>,
+    ) -> Option<T> {
         let done = guarded(|| {
             let mut copies = self.copies.take();
             let done = work(&mut copies)?;
             self.copies.replace(copies);
             Ok(done)
         });
-        done.inspect_err(|failure| tracing::warn!(%failure, "compaction failed; the old rows file stays in use")).ok()
+        done.inspect_err(
+            |failure| tracing::warn!(%failure, "compaction failed; the old rows file stays in use"),
+        )
+        .ok()
     }
 
     /// Commits a transaction together with the keys that the copies must repeat, and repeats them.
-    pub(super) fn commit_with_copies(&self, mut transaction: Transaction) -> Result<(), StoreFailure> {
+    pub(super) fn commit_with_copies(
+        &self,
+        mut transaction: Transaction,
+    ) -> Result<(), StoreFailure> {
         let mut copies = self.copies.take();
         copies.retain(|_| !transaction.has_unknown_change.get());
         let mut changed = transaction.changed.take().unwrap_or_default().into_inner();
-        changed.retain(|changed| copies.iter().any(|copy| copy.has_passed(changed.table, &changed.key)));
+        changed.retain(|changed| {
+            copies.iter().any(|copy| copy.has_passed(changed.table, &changed.key))
+        });
         changed.sort_unstable();
         changed.dedup();
         if copies.is_empty() {
@@ -309,7 +363,9 @@ impl RowsWriter {
         self.publish()?;
 
         self.copies.replace(copies);
-        self.with_copies(|copies| copies.iter_mut().try_for_each(|copy| copy.follow(self, &changed)));
+        self.with_copies(|copies| {
+            copies.iter_mut().try_for_each(|copy| copy.follow(self, &changed))
+        });
         Ok(())
     }
 
@@ -326,7 +382,8 @@ impl RowsWriter {
     pub(super) fn absorb(&self, from: &Self, number: u64) -> Result<(), StoreFailure> {
         let mut transaction = Transaction::begin(&self.database)?;
         for table in absorbed_tables() {
-            let mut target = transaction.open_table(TABLES[usize::from(table)].0).map_err(failed)?;
+            let mut target =
+                transaction.open_table(TABLES[usize::from(table)].0).map_err(failed)?;
             for entry in from.table(table)?.iter().map_err(failed)? {
                 let (key, value) = entry.map_err(failed)?;
                 target.insert(key.value(), value.value()).map_err(failed)?;
@@ -341,7 +398,11 @@ impl RowsWriter {
     }
 
     fn table(&self, table: u8) -> Result<ReadBytes, StoreFailure> {
-        self.database.begin_read().map_err(failed)?.open_table(TABLES[usize::from(table)].0).map_err(failed)
+        self.database
+            .begin_read()
+            .map_err(failed)?
+            .open_table(TABLES[usize::from(table)].0)
+            .map_err(failed)
     }
 }
 
@@ -361,10 +422,16 @@ fn stray(
 }
 
 /// Writes sorted entries. Rows bring their pieces and dictionaries.
-fn put(transaction: &Transaction, from: &RowsWriter, table: u8, pairs: &[StoredPair]) -> Result<(), StoreFailure> {
+fn put(
+    transaction: &Transaction,
+    from: &RowsWriter,
+    table: u8,
+    pairs: &[StoredPair],
+) -> Result<(), StoreFailure> {
     let mut target = transaction.open_table(TABLES[usize::from(table)].0).map_err(failed)?;
-    let mut objects =
-        (table == ROWS_TABLE).then(|| Objects::for_writing(transaction, &Codec::default())).transpose()?;
+    let mut objects = (table == ROWS_TABLE)
+        .then(|| Objects::for_writing(transaction, &Codec::default()))
+        .transpose()?;
     let source = from.reader().snapshot();
     let written = write_sorted(
         &mut target,
@@ -381,10 +448,15 @@ fn put(transaction: &Transaction, from: &RowsWriter, table: u8, pairs: &[StoredP
     written.map(drop)
 }
 
-fn remove<'a>(transaction: &Transaction, table: u8, keys: impl Iterator<Item = &'a [u8]>) -> Result<(), StoreFailure> {
+fn remove<'a>(
+    transaction: &Transaction,
+    table: u8,
+    keys: impl Iterator<Item = &'a [u8]>,
+) -> Result<(), StoreFailure> {
     let mut target = transaction.open_table(TABLES[usize::from(table)].0).map_err(failed)?;
-    let mut objects =
-        (table == ROWS_TABLE).then(|| Objects::for_writing(transaction, &Codec::default())).transpose()?;
+    let mut objects = (table == ROWS_TABLE)
+        .then(|| Objects::for_writing(transaction, &Codec::default()))
+        .transpose()?;
     for key in keys {
         if let Some((old, objects)) = target.remove(key).map_err(failed)?.zip(objects.as_mut()) {
             objects.remove(key, old.value())?;
@@ -393,7 +465,12 @@ fn remove<'a>(transaction: &Transaction, table: u8, keys: impl Iterator<Item = &
     Ok(())
 }
 
-fn put_note(transaction: &Transaction, name: &str, numbers: &[u64], keys: &[TableKey]) -> Result<(), StoreFailure> {
+fn put_note(
+    transaction: &Transaction,
+    name: &str,
+    numbers: &[u64],
+    keys: &[TableKey],
+) -> Result<(), StoreFailure> {
     let mut body: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
     for TableKey { table, key } in keys {
         body.extend_from_slice(&(key.len() as u64).to_be_bytes());
@@ -401,13 +478,21 @@ fn put_note(transaction: &Transaction, name: &str, numbers: &[u64], keys: &[Tabl
         body.extend_from_slice(key);
     }
     let sealed = seal(SealedKind::State, name.as_bytes(), &[&body]);
-    transaction.raw.open_table(NOTES).map_err(failed)?.insert(name, sealed.as_slice()).map(drop).map_err(failed)
+    transaction
+        .raw
+        .open_table(NOTES)
+        .map_err(failed)?
+        .insert(name, sealed.as_slice())
+        .map(drop)
+        .map_err(failed)
 }
 
 fn read_note(database: &Database, name: &str) -> Result<Vec<u8>, StoreFailure> {
     let notes = database.begin_read().map_err(failed)?.open_table(NOTES).map_err(failed)?;
     let sealed = notes.get(name).map_err(failed)?.ok_or_else(unusable)?;
-    unseal(SealedKind::State, name.as_bytes(), sealed.value()).map(<[u8]>::to_vec).ok_or_else(unusable)
+    unseal(SealedKind::State, name.as_bytes(), sealed.value())
+        .map(<[u8]>::to_vec)
+        .ok_or_else(unusable)
 }
 
 pub(super) fn unusable() -> StoreFailure {
@@ -434,8 +519,15 @@ impl StoredPair {
 
 /// Returns the index of a table in `TABLES`; `None` for the pieces, which are copied with their rows.
 pub(super) fn followed_table(table: Pairs) -> Option<u8> {
-    let index = (0..).zip(TABLES).find(|(_, (known, _))| known.name() == table.name()).map(|(index, _)| index);
-    assert!(index.is_some() || table.name() == ROW_PIECES.name(), "a copy would leave out `{}`", table.name());
+    let index = (0..)
+        .zip(TABLES)
+        .find(|(_, (known, _))| known.name() == table.name())
+        .map(|(index, _)| index);
+    assert!(
+        index.is_some() || table.name() == ROW_PIECES.name(),
+        "a copy would leave out `{}`",
+        table.name()
+    );
     index
 }
 

@@ -48,7 +48,11 @@ impl Snapshot {
     }
 
     /// Reads a page. `is_of_cut`: this is the snapshot that the request names.
-    pub(crate) fn tree_page(&self, request: &PageRequest, is_of_cut: bool) -> Result<TreeResult, StoreFailure> {
+    pub(crate) fn tree_page(
+        &self,
+        request: &PageRequest,
+        is_of_cut: bool,
+    ) -> Result<TreeResult, StoreFailure> {
         let have = request.have.as_deref().map(|have| have.as_chunks::<8>().0);
         let mut page = GrowingPage {
             have: have.map(|have| have.iter().copied().zip(0..).collect()),
@@ -67,8 +71,11 @@ impl Snapshot {
             if request.level == 0 {
                 ahead.spans(request.partition, rest, RowsLeft::of_bytes(page.bytes_left));
             } else {
-                let starts = |count| rest.iter().take(count).map(|span| span.from.clone()).collect();
-                ahead.each(starts, move |snapshot, from: &Bytes| level.find(&snapshot.ranges, from).map(drop));
+                let starts =
+                    |count| rest.iter().take(count).map(|span| span.from.clone()).collect();
+                ahead.each(starts, move |snapshot, from: &Bytes| {
+                    level.find(&snapshot.ranges, from).map(drop)
+                });
             }
             next = match request.level {
                 _ if page.bytes_left == 0 => Some(span.from.clone()),
@@ -78,8 +85,12 @@ impl Snapshot {
         }
 
         let content = match (have, request.level) {
-            (None, _) => PageContent::Hashes { hashes: page.hashes.into(), positions: page.positions },
-            (Some(_), 0) => PageContent::Rows { packed: pack_rows(&page.rows), matched: page.matched.into() },
+            (None, _) => {
+                PageContent::Hashes { hashes: page.hashes.into(), positions: page.positions }
+            }
+            (Some(_), 0) => {
+                PageContent::Rows { packed: pack_rows(&page.rows), matched: page.matched.into() }
+            }
             (Some(_), _) => PageContent::Ranges(page.ranges),
         };
         let GrowingPage { is_damaged, suspects, .. } = page;
@@ -94,20 +105,29 @@ impl Snapshot {
         span: &KeySpan,
         page: &mut GrowingPage,
     ) -> Result<Option<Bytes>, StoreFailure> {
-        let read = self.ranges(request.partition, request.level, span, page.bytes_left.div_ceil(RANGE_BYTES))?;
+        let read = self.ranges(
+            request.partition,
+            request.level,
+            span,
+            page.bytes_left.div_ceil(RANGE_BYTES),
+        )?;
         page.suspects.extend(read.suspects);
         for range in read.ranges {
             let Some(clipped) = range.span.intersection(span) else { continue };
             if page.bytes_left == 0 {
                 return Ok(Some(clipped.from));
             }
-            page.bytes_left = page.bytes_left.saturating_sub(RANGE_BYTES.max(2 * clipped.from.len()));
+            page.bytes_left =
+                page.bytes_left.saturating_sub(RANGE_BYTES.max(2 * clipped.from.len()));
 
             match (&page.have, range_hash(&range)) {
                 (None, hash) => page.hashes.extend(hash.into_iter().flatten()),
                 (Some(have), Some(hash)) if have.contains_key(&hash) => {}
-                (Some(_), _) if range.span.from < span.from && StorageRule::PagesCoverSpans.is_broken() => {}
-                (Some(_), _) => page.ranges.push((clipped, Amount { keys: range.rows_count, bytes: range.bytes })),
+                (Some(_), _)
+                    if range.span.from < span.from && StorageRule::PagesCoverSpans.is_broken() => {}
+                (Some(_), _) => page
+                    .ranges
+                    .push((clipped, Amount { keys: range.rows_count, bytes: range.bytes })),
             }
         }
         page.bytes_left = page.bytes_left.saturating_sub(SPAN_BYTES);
@@ -137,7 +157,9 @@ impl Snapshot {
                 }
                 Some(Some(index)) => page.matched[index / 8] |= 1 << (index % 8),
                 // A whole range can be too much for a narrow link.
-                Some(None) if sent_bytes > request.bytes_max as usize => return Ok(Some(position())),
+                Some(None) if sent_bytes > request.bytes_max as usize => {
+                    return Ok(Some(position()));
+                }
                 Some(None) => {
                     sent_bytes += row.object.len();
                     let fits = row.object.len() <= PAGE_OBJECT_BYTES_MAX as usize;
@@ -153,7 +175,10 @@ impl Snapshot {
 /// further bound would match by the part before it, and the rows after it would be missed.
 fn range_hash(TreeRange { span, hash, .. }: &TreeRange) -> Option<ShortHash> {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(&(*hash)?.to_le_bytes()).update(&(span.from.len() as u64).to_le_bytes()).update(&span.from);
+    hasher
+        .update(&(*hash)?.to_le_bytes())
+        .update(&(span.from.len() as u64).to_le_bytes())
+        .update(&span.from);
     if !StorageRule::HashesCoverBounds.is_broken() {
         hasher.update(span.to.as_deref().unwrap_or_default());
     }

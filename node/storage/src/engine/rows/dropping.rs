@@ -65,7 +65,8 @@ impl RemovedRow {
             object.as_ref(),
             header.and_then(|row| row.ends_at),
         );
-        let entries = indexes.entries(&row.key, object.as_ref().filter(|_| header.is_some_and(|row| !row.partial)));
+        let entries = indexes
+            .entries(&row.key, object.as_ref().filter(|_| header.is_some_and(|row| !row.partial)));
         Ok(Self { facts, entries, key: row.key, totals: row.totals })
     }
 }
@@ -80,8 +81,14 @@ impl RowsWriter {
         let DropRows { extent, through, ref from, .. } = *work;
         let partition = extent.partition;
         let prefix = &extent.prefix();
-        let is_unwanted = |key: &[u8], value: &[u8]| Row::decode(key, value).is_none_or(|row| row.lsn <= through);
-        let removal = Removal { partition, prefix, start: from.as_ref().unwrap_or(prefix), is_unwanted: &is_unwanted };
+        let is_unwanted =
+            |key: &[u8], value: &[u8]| Row::decode(key, value).is_none_or(|row| row.lsn <= through);
+        let removal = Removal {
+            partition,
+            prefix,
+            start: from.as_ref().unwrap_or(prefix),
+            is_unwanted: &is_unwanted,
+        };
         let drops = self.reader().at().drops + 1;
         let bounds = self.bounds;
 
@@ -97,8 +104,8 @@ impl RowsWriter {
             let oldest = feed::oldest(&tables.feed, partition)?;
             let next = remove_rows(tables, &removal, bounds, &mut chunk)?;
             // The feed can take more steps than the rows.
-            let is_trimming =
-                feed::oldest(&tables.feed, partition)?.is_some_and(|lsn| Some(lsn) != oldest && lsn <= through);
+            let is_trimming = feed::oldest(&tables.feed, partition)?
+                .is_some_and(|lsn| Some(lsn) != oldest && lsn <= through);
             Ok(next.or_else(|| is_trimming.then(|| removal.start.to_vec())))
         })?;
         throttle(CommittedChunk::of(&chunk, from.is_none()));
@@ -115,7 +122,11 @@ pub(super) fn remove_rows(
     chunk: &mut WriteVolume,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
     let partition = removal.partition;
-    tables.remove_strays(removal.start, successor(removal.prefix.to_vec()).as_deref(), bounds.rows_max)?;
+    tables.remove_strays(
+        removal.start,
+        successor(removal.prefix.to_vec()).as_deref(),
+        bounds.rows_max,
+    )?;
     let indexes = indexes_of(tables, partition)?;
     let mut gone = Vec::new();
     let next = extract(&mut tables.rows, removal, |key, value| {
@@ -156,7 +167,10 @@ pub(super) fn remove_ended(
     Ok(())
 }
 
-fn indexes_of(tables: &mut RowTables<'_>, partition: Partition) -> Result<KeptIndexes, StoreFailure> {
+fn indexes_of(
+    tables: &mut RowTables<'_>,
+    partition: Partition,
+) -> Result<KeptIndexes, StoreFailure> {
     tables.kept_indexes(std::iter::once(Extent { partition, keyspace: None }), &Indexes::new())
 }
 
@@ -170,16 +184,22 @@ fn forget(
 ) -> Result<(), StoreFailure> {
     let removed = gone.iter().flat_map(|row| &row.entries).cloned().collect();
     tables.change_entries(EntryChanges { removed, added: Vec::new() })?;
-    let facts = gone.iter().map(|row| FactsChange { key: &row.key, before: Some(row.facts), after: None });
+    let facts =
+        gone.iter().map(|row| FactsChange { key: &row.key, before: Some(row.facts), after: None });
     chunk.feed_bytes += row_counts::update(tables, partition, facts)?;
-    let changes =
-        gone.iter().map(|row| TreeChange { key: row.key.clone(), before: row.totals, after: Summary::default() });
+    let changes = gone.iter().map(|row| TreeChange {
+        key: row.key.clone(),
+        before: row.totals,
+        after: Summary::default(),
+    });
     tables.tree.changes.extend(changes);
 
     let mut counts = partition_counts::load(tables, partition)?;
     counts.rows = counts.rows.saturating_sub(gone.len() as u64);
-    counts.bytes = counts.bytes.saturating_sub(gone.iter().map(|row| row.facts.row_counts.bytes).sum());
-    chunk.feed_bytes += feed::trim(tables, partition, counts, Trim::after(&counts, 0, bounds, DiskSpace::Enough))?;
+    counts.bytes =
+        counts.bytes.saturating_sub(gone.iter().map(|row| row.facts.row_counts.bytes).sum());
+    chunk.feed_bytes +=
+        feed::trim(tables, partition, counts, Trim::after(&counts, 0, bounds, DiskSpace::Enough))?;
     Ok(())
 }
 
@@ -190,7 +210,8 @@ fn extract(
     mut is_full: impl FnMut(&[u8], &[u8]) -> Result<bool, StoreFailure>,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
     let end = successor(removal.prefix.to_vec());
-    let range = (Bound::Included(removal.start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+    let range =
+        (Bound::Included(removal.start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
     let mut next = None;
     // Calling `remove` for each row would write the same page many times.
     let mut rows = rows.extract_from_if::<&[u8], _>(range, removal.is_unwanted).map_err(failed)?;

@@ -33,7 +33,8 @@ pub(super) struct LedgerLap {
 impl LedgerLap {
     /// Returns whether the next lap may begin. A lap lasts a millisecond for each entry, so a few values are listed again soon.
     fn has_ended(&self, by: WallTime) -> bool {
-        !self.is_behind && by.0.abs_diff(self.began.0) >= self.listed_count.clamp(LAP_MS_MIN, LAP_MS_MAX)
+        !self.is_behind
+            && by.0.abs_diff(self.began.0) >= self.listed_count.clamp(LAP_MS_MIN, LAP_MS_MAX)
     }
 }
 
@@ -45,7 +46,9 @@ impl RowsWriter {
 
         let mut stale = Vec::new();
         let mut bytes = 0;
-        for (count, entry) in snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate() {
+        for (count, entry) in
+            snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate()
+        {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             if count >= HELD_COUNT_MAX || bytes >= self.bounds.bytes_max {
                 self.next_lock = Some(entry);
@@ -65,7 +68,11 @@ impl RowsWriter {
 
     /// Adds the next chunk of the values that have expired `by` this time to `swept`. Only its first rows are read: a wrong
     /// entry costs the proposer a read, and comes first when the others have gone.
-    pub(super) fn list_expired(&mut self, by: WallTime, swept: &mut Swept) -> Result<(), StoreFailure> {
+    pub(super) fn list_expired(
+        &mut self,
+        by: WallTime,
+        swept: &mut Swept,
+    ) -> Result<(), StoreFailure> {
         let snapshot = self.reader().snapshot();
         let lap = &mut self.ledger_lap;
         if lap.has_ended(by) {
@@ -76,7 +83,9 @@ impl RowsWriter {
 
         let mut stale = Vec::new();
         let mut bytes = 0;
-        for (count, entry) in snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate() {
+        for (count, entry) in
+            snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate()
+        {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);
             let is_due = at <= expiries::of_ledger(by);
@@ -102,13 +111,23 @@ impl Snapshot {
     /// Returns when the first value of a consistent keyspace expires.
     pub(super) fn first_ledger_expiry(&self) -> Result<Option<WallTime>, StoreFailure> {
         let from = LEDGERS.0.to_be_bytes();
-        let first = self.expiries.range(from.as_slice()..).map_err(failed)?.next().transpose().map_err(failed)?;
+        let first = self
+            .expiries
+            .range(from.as_slice()..)
+            .map_err(failed)?
+            .next()
+            .transpose()
+            .map_err(failed)?;
         let at = first.map(|(entry, _)| expiries::decode(entry.value()).0).filter(|at| *at < PURGE);
         Ok(at.map(|at| WallTime(at.0.saturating_sub(LEDGERS.0))))
     }
 
     /// Reads the row of an entry, and adds its size to `bytes`; `None` if the entry is stale.
-    fn due_state(&self, entry: &[u8], bytes: &mut usize) -> Result<Option<(RowKey, Versioned)>, StoreFailure> {
+    fn due_state(
+        &self,
+        entry: &[u8],
+        bytes: &mut usize,
+    ) -> Result<Option<(RowKey, Versioned)>, StoreFailure> {
         let (at, Some(key)) = expiries::decode(entry) else { return Ok(None) };
         let value = self.rows.get(key.as_bytes()).map_err(failed)?;
         let value = value.as_ref().map_or(&[][..], AccessGuard::value);
@@ -116,7 +135,9 @@ impl Snapshot {
         *bytes += row.size.plain;
 
         let state = Object::decode(&object).ok().as_ref().and_then(Versioned::of);
-        Ok(state.filter(|state| expiries::ledger_due_at(state) == Some(at)).map(|state| (key.clone(), state)))
+        Ok(state
+            .filter(|state| expiries::ledger_due_at(state) == Some(at))
+            .map(|state| (key.clone(), state)))
     }
 }
 

@@ -31,7 +31,12 @@ pub(super) struct Due {
 }
 
 impl Due {
-    pub(super) fn of(key: &RowKey, object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Self {
+    pub(super) fn of(
+        key: &RowKey,
+        object: &Object,
+        row_bytes: usize,
+        ends_at: Option<WallTime>,
+    ) -> Self {
         let day = hasty_purge_day(object).or_else(|| object.purge_day());
         let day = day.into_iter().chain(object.fragment_end(key.keyspace())).min();
         // The rows of an expiring keyspace end by a rule of their own.
@@ -48,7 +53,11 @@ impl Due {
 }
 
 /// Returns when a sweep must look at a row of `row_bytes`: to take its expired values, which watches see, or at its end.
-pub(super) fn due_at(object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Option<WallTime> {
+pub(super) fn due_at(
+    object: &Object,
+    row_bytes: usize,
+    ends_at: Option<WallTime>,
+) -> Option<WallTime> {
     let due = emptied_at(object, row_bytes).into_iter().chain(ends_at).min();
     due.map(|at| at.min(WallTime(LEDGERS.0 - 1))).or_else(|| ledger_due_at(&Versioned::of(object)?))
 }
@@ -80,10 +89,16 @@ fn emptied_at(object: &Object, row_bytes: usize) -> Option<WallTime> {
 }
 
 /// Moves the entries of rows, from when each was due to when it is. Returns the number of bytes written.
-pub(super) fn reschedule(tables: &mut RowTables<'_>, moved: &[(&RowKey, Due, Due)]) -> Result<u64, StoreFailure> {
-    let pairs = moved.iter().flat_map(|(row, before, after)| before.entries(row).into_iter().zip(after.entries(row)));
-    let changes =
-        pairs.filter(|(old, new)| old != new).flat_map(|(old, new)| [old.zip(Some(false)), new.zip(Some(true))]);
+pub(super) fn reschedule(
+    tables: &mut RowTables<'_>,
+    moved: &[(&RowKey, Due, Due)],
+) -> Result<u64, StoreFailure> {
+    let pairs = moved
+        .iter()
+        .flat_map(|(row, before, after)| before.entries(row).into_iter().zip(after.entries(row)));
+    let changes = pairs
+        .filter(|(old, new)| old != new)
+        .flat_map(|(old, new)| [old.zip(Some(false)), new.zip(Some(true))]);
     let changes: Vec<(Vec<u8>, bool)> = changes.flatten().collect();
 
     let mut ahead = tables.ahead.clone();
@@ -101,7 +116,11 @@ pub(super) fn reschedule(tables: &mut RowTables<'_>, moved: &[(&RowKey, Due, Due
 }
 
 /// Returns the entries that a row should have, and lacks.
-fn missing(table: &impl ReadPairs, row: &RowKey, facts: &RowFacts) -> Result<Vec<Vec<u8>>, StoreFailure> {
+fn missing(
+    table: &impl ReadPairs,
+    row: &RowKey,
+    facts: &RowFacts,
+) -> Result<Vec<Vec<u8>>, StoreFailure> {
     let mut missing = Vec::new();
     for entry in facts.due.entries(row).into_iter().flatten() {
         if table.get(entry.as_slice()).map_err(failed)?.is_none() {
@@ -112,10 +131,14 @@ fn missing(table: &impl ReadPairs, row: &RowKey, facts: &RowFacts) -> Result<Vec
 }
 
 /// Adds the entries that a row lacks.
-pub(super) fn restore(table: &mut Bytes<'_>, row: &RowKey, facts: &RowFacts) -> Result<(), StoreFailure> {
-    missing(&*table, row, facts)?
-        .iter()
-        .try_for_each(|entry| table.insert(entry.as_slice(), [].as_slice()).map(drop).map_err(failed))
+pub(super) fn restore(
+    table: &mut Bytes<'_>,
+    row: &RowKey,
+    facts: &RowFacts,
+) -> Result<(), StoreFailure> {
+    missing(&*table, row, facts)?.iter().try_for_each(|entry| {
+        table.insert(entry.as_slice(), [].as_slice()).map(drop).map_err(failed)
+    })
 }
 
 /// Returns the common prefix of a partition's entries for a day.

@@ -39,7 +39,10 @@ pub(super) struct FeedEntry {
 impl FeedEntry {
     pub(super) fn new(row: &RowKey, lsn: Lsn) -> Self {
         let key = feed_key(row.partition(), lsn);
-        Self { key, value: seal(SealedKind::Feed, &key, &[&[VERSION], &row.as_bytes()[PARTITION_BYTES..]]) }
+        Self {
+            key,
+            value: seal(SealedKind::Feed, &key, &[&[VERSION], &row.as_bytes()[PARTITION_BYTES..]]),
+        }
     }
 }
 
@@ -64,7 +67,9 @@ pub(super) fn append(
         |entry, old| {
             match old {
                 Some(old) if old == entry.value => return Ok(None),
-                Some(old) if unseal(SealedKind::Feed, &entry.key, old).is_some() => return Err(claimed_twice()),
+                Some(old) if unseal(SealedKind::Feed, &entry.key, old).is_some() => {
+                    return Err(claimed_twice());
+                }
                 Some(_) => {}
                 None => counts.feed_bytes += (entry.key.len() + entry.value.len()) as u64,
             }
@@ -78,7 +83,10 @@ pub(super) fn append(
 /// Returns whether the feed has an intact entry for a row.
 pub(super) fn lists(feed: &impl ReadPairs, row: &RowKey, lsn: Lsn) -> Result<bool, StoreFailure> {
     let entry = FeedEntry::new(row, lsn);
-    Ok(feed.get(entry.key.as_slice()).map_err(failed)?.is_some_and(|stored| stored.value() == entry.value))
+    Ok(feed
+        .get(entry.key.as_slice())
+        .map_err(failed)?
+        .is_some_and(|stored| stored.value() == entry.value))
 }
 
 /// Raises the floor above all entries, and at least to `through`. `trim` removes them later.
@@ -90,7 +98,10 @@ pub(super) fn reset(
 ) -> Result<(), StoreFailure> {
     counts.floor = counts.floor.max(through);
     counts.feed_bytes = 0;
-    for entry in with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)?.rev() {
+    for entry in with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range))
+        .map_err(failed)?
+        .rev()
+    {
         let (key, value) = entry.map_err(failed)?;
         if !is_stray(SealedKind::Feed, key.value(), value.value()) {
             counts.floor = counts.floor.max(lsn_of(key.value()).unwrap_or_default());
@@ -115,10 +126,16 @@ pub(super) struct Trim {
 
 impl Trim {
     /// Returns the trim after a chunk that has led to `counts`, and has added `added_bytes` to the feed.
-    pub(super) fn after(counts: &PartitionCounts, added_bytes: u64, bounds: Bounds, free_space: DiskSpace) -> Self {
+    pub(super) fn after(
+        counts: &PartitionCounts,
+        added_bytes: u64,
+        bounds: Bounds,
+        free_space: DiskSpace,
+    ) -> Self {
         // It is cheaper to read a small partition than a feed that is much larger.
         let slack = bounds.feed_bytes_min / SLACK_DIVISOR;
-        let mut kept_max = (counts.bytes / SHARE_DIVISOR).max(bounds.feed_bytes_min.min(counts.bytes + slack));
+        let mut kept_max =
+            (counts.bytes / SHARE_DIVISOR).max(bounds.feed_bytes_min.min(counts.bytes + slack));
         if free_space >= DiskSpace::Scarce {
             // Removals and sweeps go on, and the pages of their entries can be half empty.
             kept_max = kept_max.min(counts.feed_bytes.saturating_sub(2 * added_bytes).max(slack));
@@ -139,14 +156,17 @@ pub(super) fn trim(
     let mut removed_bytes = 0;
     let mut cursor = tables.feed.lower_bound(Bound::Included(start.as_slice())).map_err(failed)?;
     let before = cursor.peek_prev().map_err(failed)?;
-    let mut has_stray = before.is_some_and(|(key, value)| is_stray(SealedKind::Feed, key.value(), value.value()));
+    let mut has_stray =
+        before.is_some_and(|(key, value)| is_stray(SealedKind::Feed, key.value(), value.value()));
     while removed_bytes < trim.removed_max
         && let Some((key, value)) = cursor.next().map_err(failed)?
     {
         let key = key.value();
         let value = value.value();
         has_stray |= is_stray(SealedKind::Feed, key, value);
-        let Some(lsn) = lsn_of(key).filter(|_| !has_stray && key.starts_with(&start)) else { break };
+        let Some(lsn) = lsn_of(key).filter(|_| !has_stray && key.starts_with(&start)) else {
+            break;
+        };
         let bytes = (key.len() + value.len()) as u64;
         if lsn > counts.floor {
             if counts.feed_bytes <= trim.kept_max {
@@ -180,7 +200,11 @@ pub(super) fn has_stray(feed: &impl ReadPairs, key: &[u8]) -> Result<bool, Store
     for start in [Bound::Included(key), Bound::Excluded(key)] {
         let mut cursor = feed.lower_bound(start).map_err(failed)?;
         let neighbors = [cursor.peek_prev().map_err(failed)?, cursor.peek_next().map_err(failed)?];
-        if neighbors.iter().flatten().any(|(key, value)| is_stray(SealedKind::Feed, key.value(), value.value())) {
+        if neighbors
+            .iter()
+            .flatten()
+            .any(|(key, value)| is_stray(SealedKind::Feed, key.value(), value.value()))
+        {
             return Ok(true);
         }
     }
@@ -189,7 +213,8 @@ pub(super) fn has_stray(feed: &impl ReadPairs, key: &[u8]) -> Result<bool, Store
 
 /// Removes a stray beside the place of `key`, if there is one. Readers from before then see a gap.
 pub(super) fn remove_stray(tables: &mut RowTables<'_>, key: &[u8]) -> Result<(), StoreFailure> {
-    let is_removed = has_stray(&tables.feed, key)? && remove_beside(&mut tables.feed, SealedKind::Feed, key)?.is_some();
+    let is_removed = has_stray(&tables.feed, key)?
+        && remove_beside(&mut tables.feed, SealedKind::Feed, key)?.is_some();
     if is_removed { reset_all(tables) } else { Ok(()) }
 }
 
@@ -208,8 +233,12 @@ pub(super) fn reset_all(tables: &mut RowTables<'_>) -> Result<(), StoreFailure> 
 }
 
 /// Returns the lsn of the oldest entry, which may be below the floor.
-pub(super) fn oldest(feed: &impl ReadPairs, partition: Partition) -> Result<Option<Lsn>, StoreFailure> {
-    let mut entries = with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)?;
+pub(super) fn oldest(
+    feed: &impl ReadPairs,
+    partition: Partition,
+) -> Result<Option<Lsn>, StoreFailure> {
+    let mut entries = with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range))
+        .map_err(failed)?;
     Ok(entries.next().transpose().map_err(failed)?.and_then(|(key, _)| lsn_of(key.value())))
 }
 
@@ -223,20 +252,31 @@ impl Snapshot {
             FeedContent::Keys { keyspace } => Some(*keyspace),
             FeedContent::Objects => None,
         };
-        let floor = counts.map(|counts| keyspace.map_or(counts.floor, |keyspace| counts.floors.of(keyspace)));
+        let floor = counts
+            .map(|counts| keyspace.map_or(counts.floor, |keyspace| counts.floors.of(keyspace)));
         let rows = Vec::new();
         let damaged = Vec::new();
         let floor = floor.unwrap_or(UNUSABLE);
         let page = FeedRows { rows, damaged, floor, through, finished: true, at: self.at };
-        let mut reading =
-            FeedReading { snapshot: self, ahead: self.read_ahead(), request, page, bytes: 0, searches_count: 0 };
+        let mut reading = FeedReading {
+            snapshot: self,
+            ahead: self.read_ahead(),
+            request,
+            page,
+            bytes: 0,
+            searches_count: 0,
+        };
 
         let start = feed_key(request.partition, through);
-        let search = Search { kind: SealedKind::Feed, start: Bound::Excluded(&start), reverse: false };
+        let search =
+            Search { kind: SealedKind::Feed, start: Bound::Excluded(&start), reverse: false };
         let mut failure = None;
         let stray = search.run(&self.feed, |key, sealed| {
-            let goes_on =
-                if key.starts_with(&start[..PARTITION_BYTES]) { reading.take(key, sealed) } else { Ok(false) };
+            let goes_on = if key.starts_with(&start[..PARTITION_BYTES]) {
+                reading.take(key, sealed)
+            } else {
+                Ok(false)
+            };
             Ok(goes_on.map_err(|error| failure = Some(error)) == Ok(true))
         });
         match stray {
@@ -295,7 +335,9 @@ impl FeedReading<'_> {
         self.page.through = lsn;
         self.bytes += key.as_bytes().len();
         match content {
-            FeedContent::Keys { .. } => self.page.rows.push(FeedRow { key, lsn, object: Bytes::new() }),
+            FeedContent::Keys { .. } => {
+                self.page.rows.push(FeedRow { key, lsn, object: Bytes::new() })
+            }
             FeedContent::Watched { scope } if !key.is_in(scope) => {}
             FeedContent::Watched { .. } | FeedContent::Objects => self.take_row(key, lsn)?,
         }
@@ -304,12 +346,16 @@ impl FeedReading<'_> {
 
     fn read_ahead(&mut self, from: Lsn) {
         let FeedRequest { partition, rows_max, bytes_max, ref content, .. } = *self.request;
-        let bytes_left = if *content == FeedContent::Objects { bytes_max.saturating_sub(self.bytes) } else { 0 };
+        let bytes_left =
+            if *content == FeedContent::Objects { bytes_max.saturating_sub(self.bytes) } else { 0 };
         self.ahead.keys(bytes_left, |count| {
             let count = count.min(rows_max.saturating_sub(self.page.rows.len()));
-            let mut keys = named_rows(&self.snapshot.feed, &feed_key(partition, from), count, |entry, sealed| {
-                row_key(entry, sealed).filter(|key| key.partition() == partition)
-            });
+            let mut keys = named_rows(
+                &self.snapshot.feed,
+                &feed_key(partition, from),
+                count,
+                |entry, sealed| row_key(entry, sealed).filter(|key| key.partition() == partition),
+            );
             if let FeedContent::Watched { scope } = content {
                 keys.retain(|key| key.is_in(scope));
             }
@@ -333,7 +379,9 @@ impl FeedReading<'_> {
             Some(row) if row.lsn != lsn => return Ok(()),
             Some(Row { partial: true, .. }) | None => None,
             Some(_) if is_watched => Some(Bytes::new()),
-            Some(row) => self.snapshot.objects.object(&key, &row)?.map(|object| object.into_owned().into()),
+            Some(row) => {
+                self.snapshot.objects.object(&key, &row)?.map(|object| object.into_owned().into())
+            }
         };
         match object {
             Some(object) => {

@@ -126,7 +126,10 @@ impl RowsFiles {
             commits: file.writer.usage().commits,
         };
         self.listed_at = self.at();
-        self.meta.put_files(&FileList { next_number: self.next_number, files: self.files.iter().map(listed).collect() })
+        self.meta.put_files(&FileList {
+            next_number: self.next_number,
+            files: self.files.iter().map(listed).collect(),
+        })
     }
 
     fn change<T>(
@@ -146,7 +149,9 @@ impl RowsFiles {
 
     /// Lets the snapshots of all files show the progress of the store, without a commit.
     fn share_progress(&mut self, at: RowsAt) -> Result<(), StoreFailure> {
-        for RowsFile { number, writer, .. } in self.files.iter_mut().filter(|file| file.writer.reader().at() != at) {
+        for RowsFile { number, writer, .. } in
+            self.files.iter_mut().filter(|file| file.writer.reader().at() != at)
+        {
             writer.store_at = at;
             self.reader.blaming(*number, || writer.publish())?;
         }
@@ -154,7 +159,10 @@ impl RowsFiles {
     }
 
     /// Returns the files of sorted keys; the first file if there is no key.
-    fn indexes_of<'a, I: Iterator<Item = &'a RowKey>>(&self, keys: impl FnOnce() -> I) -> Vec<usize> {
+    fn indexes_of<'a, I: Iterator<Item = &'a RowKey>>(
+        &self,
+        keys: impl FnOnce() -> I,
+    ) -> Vec<usize> {
         let keys = (self.files.len() > 1).then(keys).into_iter().flatten();
         let mut indexes: Vec<usize> = keys.map(|key| self.index_of(key.as_bytes())).collect();
         indexes.dedup();
@@ -174,7 +182,8 @@ impl RowsFile {
 
 /// Returns the partition with which a key begins, as a number that sorts like it.
 pub(super) fn ordinal(key: &[u8]) -> u64 {
-    (0..PARTITION_BYTES).fold(0, |number, at| number << 8 | u64::from(key.get(at).copied().unwrap_or(0)))
+    (0..PARTITION_BYTES)
+        .fold(0, |number, at| number << 8 | u64::from(key.get(at).copied().unwrap_or(0)))
 }
 
 /// Returns the least key of the partition with this ordinal.

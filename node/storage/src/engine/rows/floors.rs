@@ -35,7 +35,8 @@ impl KeyspaceFloors {
         }
         if let Some((floor, _)) = self.named.iter_mut().flatten().find(|(_, id)| *id == keyspace) {
             *floor = lsn.max(*floor);
-        } else if let Some((floor, _)) = self.named.iter_mut().min().and_then(|lowest| lowest.replace((lsn, keyspace)))
+        } else if let Some((floor, _)) =
+            self.named.iter_mut().min().and_then(|lowest| lowest.replace((lsn, keyspace)))
         {
             self.common = self.common.max(floor);
         }

@@ -32,8 +32,8 @@ use super::row_counts::{self, FactsChange};
 use super::sorted::write_sorted;
 use super::transaction::{Bytes, Transaction};
 use super::{
-    COUNTS, EXPIRIES, FEED, INDEXES, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS, RowRules,
-    RowsWriter, put_state,
+    COUNTS, EXPIRIES, FEED, INDEXES, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS,
+    ROWS, RowRules, RowsWriter, put_state,
 };
 
 /// Limits of chunks and feeds.
@@ -74,8 +74,10 @@ impl Bounds {
     /// Lowers the limits for a file with `file_bytes` of entries. Each row can change a leaf of its own. In a large file it also
     /// has branches and a page of ranges to itself, which all rows share in a small one.
     pub(super) fn fitted(self, file_bytes: u64) -> Self {
-        let shared_pages = usize::try_from(file_bytes / BYTES_PER_SHARED_PAGE).unwrap_or(usize::MAX);
-        let fitting = self.pages_max.saturating_sub(shared_pages).max(self.pages_max / ROW_PAGES_MAX);
+        let shared_pages =
+            usize::try_from(file_bytes / BYTES_PER_SHARED_PAGE).unwrap_or(usize::MAX);
+        let fitting =
+            self.pages_max.saturating_sub(shared_pages).max(self.pages_max / ROW_PAGES_MAX);
         Self { rows_max: self.rows_max.min(fitting.max(CHUNK_ROWS_MIN)), ..self }
     }
 }
@@ -101,7 +103,8 @@ impl RowsWriter {
         work: &Flush,
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<(WriteVolume, Option<RowKey>), StoreFailure> {
-        let rows: Vec<_> = work.rows.iter().map(|(key, entry)| FrozenEntry { key, entry }).collect();
+        let rows: Vec<_> =
+            work.rows.iter().map(|(key, entry)| FrozenEntry { key, entry }).collect();
         let rules = RowRules {
             lww: &work.lww,
             no_dictionary: &work.no_dictionary,
@@ -112,7 +115,11 @@ impl RowsWriter {
         let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
         marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
         let (written, left) = self.write(&rows, rules, &marks, &mut |chunk| {
-            throttle(CommittedChunk { is_first: chunk.is_first && work.is_first, is_urgent: work.is_urgent, ..chunk });
+            throttle(CommittedChunk {
+                is_first: chunk.is_first && work.is_first,
+                is_urgent: work.is_urgent,
+                ..chunk
+            });
         })?;
         Ok((written, left.first().map(|row| row.key.clone())))
     }
@@ -125,11 +132,15 @@ impl RowsWriter {
         rules: RowRules<'_>,
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<WriteVolume, StoreFailure> {
-        assert!(rows.is_sorted_by(|a, b| a.key < b.key), "ingested rows must be in ascending order");
+        assert!(
+            rows.is_sorted_by(|a, b| a.key < b.key),
+            "ingested rows must be in ascending order"
+        );
         let through = rows.iter().map(|row| row.lsn).max().unwrap_or(self.reader().at().ingested);
         let partitions = rows.chunk_by(|a, b| a.key.partition() == b.key.partition());
-        let of =
-            |rows: &[IngestRow]| Some((ingested(rows.first()?.key.partition()), rows.iter().map(|row| row.lsn).max()?));
+        let of = |rows: &[IngestRow]| {
+            Some((ingested(rows.first()?.key.partition()), rows.iter().map(|row| row.lsn).max()?))
+        };
         let partitions: Vec<(String, Lsn)> = partitions.filter_map(of).collect();
         let mut marks = vec![(INGESTED, through.0)];
         marks.extend(partitions.iter().map(|(name, through)| (name.as_str(), through.0)));
@@ -154,11 +165,18 @@ impl RowsWriter {
             let bounds = self.bounds;
             let (done, chunk, pauses) = self.change_rows(|transaction, tables| {
                 let (done, chunk) = write_chunk(tables, rows, rules, bounds)?;
-                let pauses = T::MAY_PAUSE && written.weight + chunk.weight >= bounds.weight_max as u64;
-                if done == rest.len() || done == own_count && StorageRule::FlushesEndInLastFile.is_broken() {
-                    marks.iter().try_for_each(|(name, number)| put_state(transaction, name, *number))?;
+                let pauses =
+                    T::MAY_PAUSE && written.weight + chunk.weight >= bounds.weight_max as u64;
+                if done == rest.len()
+                    || done == own_count && StorageRule::FlushesEndInLastFile.is_broken()
+                {
+                    marks
+                        .iter()
+                        .try_for_each(|(name, number)| put_state(transaction, name, *number))?;
                     let replay_from = marks.iter().find(|(name, _)| *name == REPLAY_FROM);
-                    replay_from.map_or(Ok(()), |(_, replay_from)| forget_marks(transaction, Lsn(*replay_from)))?;
+                    replay_from.map_or(Ok(()), |(_, replay_from)| {
+                        forget_marks(transaction, Lsn(*replay_from))
+                    })?;
                 } else if pauses {
                     let mut begun = marks.iter().filter(|(name, _)| *name != REPLAY_FROM);
                     begun.try_for_each(|(name, number)| put_state(transaction, name, *number))?;
@@ -196,7 +214,10 @@ pub(super) struct RowTables<'txn> {
 }
 
 impl<'txn> RowTables<'txn> {
-    pub(super) fn open(transaction: &'txn Transaction, codec: &Codec) -> Result<Self, StoreFailure> {
+    pub(super) fn open(
+        transaction: &'txn Transaction,
+        codec: &Codec,
+    ) -> Result<Self, StoreFailure> {
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,
             objects: Objects::for_writing(transaction, codec)?,
@@ -224,12 +245,17 @@ pub(super) fn write_chunk<T: JoinSource>(
     let mut written = WriteVolume::default();
     let mut changes = Vec::new();
     let mut entries = EntryChanges::default();
-    let indexes = tables.kept_indexes(rows.iter().filter_map(|row| Extent::of(row.key())), rules.indexes)?;
+    let indexes =
+        tables.kept_indexes(rows.iter().filter_map(|row| Extent::of(row.key())), rules.indexes)?;
     let plain_bytes = Cell::new(0);
     let weight = Cell::new(0);
     let mut splits = SplitCost::default();
     let splits_much = Cell::new(false);
-    let is_full = || splits_much.get() || plain_bytes.get() >= bounds.bytes_max || weight.get() >= bounds.weight_max;
+    let is_full = || {
+        splits_much.get()
+            || plain_bytes.get() >= bounds.bytes_max
+            || weight.get() >= bounds.weight_max
+    };
     let mut ahead = tables.ahead.clone();
     let mut rest = rows.iter();
     let done = write_sorted(&mut tables.rows, rows, is_full, |row, beneath| {
@@ -237,10 +263,13 @@ pub(super) fn write_chunk<T: JoinSource>(
         ahead.writes(bounds.fanout, bounds.bytes_max.saturating_sub(plain_bytes.get()), next);
         rest.next();
 
-        let Some(joined) = row.join(&rules, &mut tables.objects, &indexes, beneath)? else { return Ok(None) };
+        let Some(joined) = row.join(&rules, &mut tables.objects, &indexes, beneath)? else {
+            return Ok(None);
+        };
         let key = joined.change.key.clone();
         let [before, after] = joined.totals;
-        let change = TreeChange { after: bounds.fanout.ranked(rules.digest_key, &key, after), key, before };
+        let change =
+            TreeChange { after: bounds.fanout.ranked(rules.digest_key, &key, after), key, before };
         splits_much.set(splits.add(&tables.ranges, bounds.fanout, &change)?);
         tables.tree.changes.push(change);
 

@@ -34,7 +34,11 @@ struct Findings {
 
 impl RowsWriter {
     /// Continues a pass: adds the rows of which nothing is left to `swept`, and returns those that become smaller, in row order.
-    pub(super) fn collect_purged(&mut self, pass: &Pass, swept: &mut Swept) -> Result<Vec<IngestRow>, StoreFailure> {
+    pub(super) fn collect_purged(
+        &mut self,
+        pass: &Pass,
+        swept: &mut Swept,
+    ) -> Result<Vec<IngestRow>, StoreFailure> {
         let mut found = Findings::default();
         let next = self.examine(pass, &mut found)?;
         let Findings { gone, mut smaller, stale, freed, .. } = found;
@@ -69,8 +73,12 @@ impl RowsWriter {
                 if keys >= self.bounds.rows_max as u64 || bytes >= self.bounds.bytes_max as u64 {
                     return Ok(Some(entry[time.len()..].to_vec()));
                 }
-                let row_of = |entry: &[u8], _: &[u8]| expiries::decode(entry).1.filter(|_| *entry < *due.end);
-                ahead.keys(self.bounds.bytes_max, |count| named_rows(&snapshot.expiries, &entry, count, row_of));
+                let row_of = |entry: &[u8], _: &[u8]| {
+                    expiries::decode(entry).1.filter(|_| *entry < *due.end)
+                };
+                ahead.keys(self.bounds.bytes_max, |count| {
+                    named_rows(&snapshot.expiries, &entry, count, row_of)
+                });
                 if !found.examine(&snapshot, &entry, pass.horizon)? {
                     found.stale.push(entry);
                 }
@@ -82,11 +90,20 @@ impl RowsWriter {
 
 impl Findings {
     /// Reads the row of an entry. Returns whether the entry fits it.
-    fn examine(&mut self, snapshot: &Snapshot, entry: &[u8], horizon: Day) -> Result<bool, StoreFailure> {
+    fn examine(
+        &mut self,
+        snapshot: &Snapshot,
+        entry: &[u8],
+        horizon: Day,
+    ) -> Result<bool, StoreFailure> {
         self.examined.keys += 1;
         let Some(key) = expiries::decode(entry).1 else { return Ok(false) };
-        let Some(value) = snapshot.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(false) };
-        let Some((row, bytes)) = snapshot.objects.read(&key, value.value())? else { return Ok(false) };
+        let Some(value) = snapshot.rows.get(key.as_bytes()).map_err(failed)? else {
+            return Ok(false);
+        };
+        let Some((row, bytes)) = snapshot.objects.read(&key, value.value())? else {
+            return Ok(false);
+        };
         let Ok(object) = Object::decode(&bytes) else { return Ok(false) };
         self.examined.bytes += bytes.len().max(object.weight()) as u64;
 

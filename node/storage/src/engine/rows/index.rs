@@ -67,14 +67,19 @@ pub(super) struct EntryChanges {
 impl KeptIndexes {
     /// See `entries_of`.
     pub(super) fn entries(&self, key: &RowKey, object: Option<&Object>) -> Vec<Vec<u8>> {
-        entries_of(self.0.get(&Extent { partition: key.partition(), keyspace: Some(key.keyspace()) }), key, object)
+        entries_of(
+            self.0.get(&Extent { partition: key.partition(), keyspace: Some(key.keyspace()) }),
+            key,
+            object,
+        )
     }
 }
 
 impl EntryChanges {
     /// Compares the sorted entries of a row. Unless the row was readable, it may never have had those `before`.
     pub(super) fn between(before: &[Vec<u8>], mut added: Vec<Vec<u8>>, was_readable: bool) -> Self {
-        let removed = before.iter().filter(|entry| added.binary_search(entry).is_err()).cloned().collect();
+        let removed =
+            before.iter().filter(|entry| added.binary_search(entry).is_err()).cloned().collect();
         added.retain(|entry| !was_readable || before.binary_search(entry).is_err());
         Self { removed, added }
     }
@@ -115,14 +120,19 @@ impl RowTables<'_> {
                 sections = Sections::read(&self.indexes, &extent.prefix())?;
             }
             for (section, spec) in wanted_sections(wanted, extent) {
-                if !matches!(sections.headers.get(&section), Some(Some(_))) && !may_have_rows(&self.rows, extent)? {
+                if !matches!(sections.headers.get(&section), Some(Some(_)))
+                    && !may_have_rows(&self.rows, extent)?
+                {
                     let header = SectionHeader::new(spec, None);
                     self.put_header(section, &header)?;
                     sections.headers.insert(section, Some(header));
                 }
             }
             for (section, header) in sections.headers {
-                kept.0.entry(section.extent()).or_default().extend(header.map(|header| (section.index, header.spec)));
+                kept.0
+                    .entry(section.extent())
+                    .or_default()
+                    .extend(header.map(|header| (section.index, header.spec)));
             }
         }
         Ok(kept)
@@ -187,8 +197,10 @@ impl RowTables<'_> {
     /// Removes the header of the section of `key`, the strays beside `key`, and the headers of their sections. Returns
     /// whether there was a stray.
     pub(super) fn discard_section(&mut self, key: &[u8]) -> Result<bool, StoreFailure> {
-        let header_of = |key: &[u8]| Section::of(key).map(|section| (section.prefix().to_vec(), true));
-        let mut places: Vec<_> = header_of(key).into_iter().chain([(key.to_vec(), false)]).collect();
+        let header_of =
+            |key: &[u8]| Section::of(key).map(|section| (section.prefix().to_vec(), true));
+        let mut places: Vec<_> =
+            header_of(key).into_iter().chain([(key.to_vec(), false)]).collect();
         let mut has_stray = false;
         while let Some((key, is_header)) = places.pop() {
             if let Some(gap) = remove_beside(&mut self.indexes, SealedKind::Index, &key)? {
@@ -212,18 +224,31 @@ impl RowTables<'_> {
         let key = section.prefix();
         let SectionHeader { spec, next, rows_count, entries_count, bytes, has_sums } = header;
         let body = codec::encode(&(spec, next, rows_count, entries_count, bytes, has_sums));
-        self.indexes.insert(&key, &seal(SealedKind::Index, &key, &[&body])).map(drop).map_err(failed)
+        self.indexes
+            .insert(&key, &seal(SealedKind::Index, &key, &[&body]))
+            .map(drop)
+            .map_err(failed)
     }
 }
 
 impl SectionHeader {
     fn new(spec: &IndexSpec, next: Option<Bytes>) -> Self {
-        Self { spec: spec.clone(), next, rows_count: 0, entries_count: 0, bytes: 0, has_sums: false }
+        Self {
+            spec: spec.clone(),
+            next,
+            rows_count: 0,
+            entries_count: 0,
+            bytes: 0,
+            has_sums: false,
+        }
     }
 
     fn read(table: &impl ReadPairs, section: Section) -> Result<Option<Self>, StoreFailure> {
         let key = section.prefix();
-        Ok(table.get(key.as_slice()).map_err(failed)?.and_then(|sealed| Self::decode(&key, sealed.value())))
+        Ok(table
+            .get(key.as_slice())
+            .map_err(failed)?
+            .and_then(|sealed| Self::decode(&key, sealed.value())))
     }
 
     /// Returns `None` for an entry, whose body is empty.
@@ -240,23 +265,29 @@ impl Sections {
         let mut found = Self::default();
         let mut from = Some(prefix.to_vec());
         while let Some(start) = from.take() {
-            let stray = Search::ascending(SealedKind::Index, &start).run(table, |key, sealed| {
-                if let Some(section) = Section::of(key).filter(|_| key.starts_with(prefix)) {
-                    found.headers.insert(section, SectionHeader::decode(key, sealed));
-                    from = successor(section.prefix().to_vec());
-                }
-                Ok(false)
-            })?;
+            let stray =
+                Search::ascending(SealedKind::Index, &start).run(table, |key, sealed| {
+                    if let Some(section) = Section::of(key).filter(|_| key.starts_with(prefix)) {
+                        found.headers.insert(section, SectionHeader::decode(key, sealed));
+                        from = successor(section.prefix().to_vec());
+                    }
+                    Ok(false)
+                })?;
             found.stray = found.stray.or(stray);
         }
         Ok(found)
     }
 }
 
-fn wanted_sections(wanted: &Indexes, extent: Extent) -> impl Iterator<Item = (Section, &IndexSpec)> {
+fn wanted_sections(
+    wanted: &Indexes,
+    extent: Extent,
+) -> impl Iterator<Item = (Section, &IndexSpec)> {
     let specs = extent.keyspace.and_then(|keyspace| wanted.get_key_value(&keyspace));
     specs.into_iter().flat_map(move |(&keyspace, specs)| {
-        specs.iter().map(move |(&index, spec)| (Section { partition: extent.partition, keyspace, index }, spec))
+        specs.iter().map(move |(&index, spec)| {
+            (Section { partition: extent.partition, keyspace, index }, spec)
+        })
     })
 }
 

@@ -102,7 +102,8 @@ impl JoinSource for FrozenEntry<'_> {
     ) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
         let mut row = Beneath::read(objects, indexes, self.key, beneath)?;
         row.partial &= !self.entry.heals;
-        let bytes = row.merge(self.entry.object(), rules).map_or_else(|| self.entry.encoded(), Cow::Owned);
+        let bytes =
+            row.merge(self.entry.object(), rules).map_or_else(|| self.entry.encoded(), Cow::Owned);
         row.replaced_by(&bytes, self.entry.lsn, rules, objects).map(Some)
     }
 }
@@ -136,7 +137,9 @@ impl JoinSource for IngestRow {
         let merged = row.merge(Cow::Owned(incoming), rules);
         let bytes = merged.as_deref().unwrap_or(&self.object);
         // A resumed transfer sends many objects that are already stored.
-        (row.stored.as_deref() != Some(bytes)).then(|| row.replaced_by(bytes, self.lsn, rules, objects)).transpose()
+        (row.stored.as_deref() != Some(bytes))
+            .then(|| row.replaced_by(bytes, self.lsn, rules, objects))
+            .transpose()
     }
 }
 
@@ -181,7 +184,12 @@ impl<'k, 'v> Beneath<'k, 'v> {
             && let Ok(object) = Object::decode(&bytes)
         {
             return Ok(Self {
-                before: Totals::of_row(key, objects.digest_of(key, &row, &bytes), row.size, row.partial),
+                before: Totals::of_row(
+                    key,
+                    objects.digest_of(key, &row, &bytes),
+                    row.size,
+                    row.partial,
+                ),
                 facts: Some(RowFacts::of(key, row.size, Some(&object), row.ends_at)),
                 entries: indexes.entries(key, Some(&object).filter(|_| !row.partial)),
                 stored: Some(bytes),
@@ -229,7 +237,8 @@ impl<'k, 'v> Beneath<'k, 'v> {
         let digest = Digest::of_encoded(rules.digest_key, &place, bytes);
         let ttl_max_s = rules.lww.ttl_max_s(key.keyspace());
         // The unreadable part of a row may have a later value.
-        let ends_at = ttl_max_s.filter(|_| !partial).map(|ttl_max_s| row_end(&self.object, ttl_max_s));
+        let ends_at =
+            ttl_max_s.filter(|_| !partial).map(|ttl_max_s| row_end(&self.object, ttl_max_s));
         let is_deleted = quota::is_deleted(&self.object, key.keyspace());
         let removed = if is_deleted { 0 } else { self.object.removed_bytes(bytes.len()) };
         let removed = u32::try_from(removed).unwrap_or(u32::MAX);

@@ -60,7 +60,11 @@ impl RowsWriter {
 }
 
 /// Adds a mark that an extent was dropped through an lsn.
-pub(super) fn mark_dropped(transaction: &Transaction, extent: &Extent, through: Lsn) -> Result<(), StoreFailure> {
+pub(super) fn mark_dropped(
+    transaction: &Transaction,
+    extent: &Extent,
+    through: Lsn,
+) -> Result<(), StoreFailure> {
     let name = dropped(extent);
     let before = {
         let state = transaction.raw.open_table(STATE).map_err(failed)?;
@@ -71,7 +75,10 @@ pub(super) fn mark_dropped(transaction: &Transaction, extent: &Extent, through: 
 }
 
 /// Removes the marks that are not needed for a WAL that begins after `replay_from`.
-pub(super) fn forget_marks(transaction: &Transaction, replay_from: Lsn) -> Result<(), StoreFailure> {
+pub(super) fn forget_marks(
+    transaction: &Transaction,
+    replay_from: Lsn,
+) -> Result<(), StoreFailure> {
     let mut state = transaction.raw.open_table(STATE).map_err(failed)?;
     for (name, _) in marks(&state)?.into_iter().filter(|(_, through)| *through <= replay_from) {
         state.remove(name.as_str()).map_err(failed)?;
@@ -79,7 +86,9 @@ pub(super) fn forget_marks(transaction: &Transaction, replay_from: Lsn) -> Resul
     Ok(())
 }
 
-fn marks(state: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<Vec<(String, Lsn)>, StoreFailure> {
+fn marks(
+    state: &impl ReadableTable<&'static str, &'static [u8]>,
+) -> Result<Vec<(String, Lsn)>, StoreFailure> {
     let mut found = Vec::new();
     for kind in [DROPPED, INGESTED] {
         for item in state.range(kind..).map_err(failed)? {

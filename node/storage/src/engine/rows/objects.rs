@@ -64,14 +64,24 @@ pub(super) type WholeRow<'a> = (Row<'a>, Cow<'a, [u8]>);
 
 impl<T: ReadPairs> Objects<T> {
     /// Decodes a stored value and returns its object; `None` if either is damaged.
-    pub(super) fn read<'a>(&self, key: &RowKey, value: &'a [u8]) -> Result<Option<WholeRow<'a>>, StoreFailure> {
+    pub(super) fn read<'a>(
+        &self,
+        key: &RowKey,
+        value: &'a [u8],
+    ) -> Result<Option<WholeRow<'a>>, StoreFailure> {
         let Some(row) = Row::decode(key.as_bytes(), value) else { return Ok(None) };
         Ok(self.object(key, &row)?.map(|object| (row, object)))
     }
 
     /// Returns the canonical bytes of a row's object; `None` if a piece or the dictionary is damaged.
-    pub(super) fn object<'a>(&self, key: &RowKey, row: &Row<'a>) -> Result<Option<Cow<'a, [u8]>>, StoreFailure> {
-        let Some(packed) = pieces::join(&self.pieces, key.as_bytes(), &row.packed)? else { return Ok(None) };
+    pub(super) fn object<'a>(
+        &self,
+        key: &RowKey,
+        row: &Row<'a>,
+    ) -> Result<Option<Cow<'a, [u8]>>, StoreFailure> {
+        let Some(packed) = pieces::join(&self.pieces, key.as_bytes(), &row.packed)? else {
+            return Ok(None);
+        };
         if !row.packed.is_compressed {
             return Ok(Some(packed));
         }
@@ -80,11 +90,19 @@ impl<T: ReadPairs> Objects<T> {
 
     /// Brings the pieces of a row into the page cache.
     pub(super) fn fetch(&self, key: &[u8], row: &Row<'_>) -> Result<(), StoreFailure> {
-        if row.packed.pieces_bytes == 0 { Ok(()) } else { pieces::fetch(&self.pieces, key, row.packed.pieces_bytes) }
+        if row.packed.pieces_bytes == 0 {
+            Ok(())
+        } else {
+            pieces::fetch(&self.pieces, key, row.packed.pieces_bytes)
+        }
     }
 
     /// Returns the digest of a row; `None` if its dictionary is damaged. The object of a long row is not read.
-    pub(super) fn digest(&self, key: &RowKey, row: &Row<'_>) -> Result<Option<Digest>, StoreFailure> {
+    pub(super) fn digest(
+        &self,
+        key: &RowKey,
+        row: &Row<'_>,
+    ) -> Result<Option<Digest>, StoreFailure> {
         if row.digest.is_some() {
             return Ok(row.digest);
         }
@@ -92,11 +110,17 @@ impl<T: ReadPairs> Objects<T> {
     }
 
     /// Returns the keys of the entries in the table `dictionaries` that a stored value needs.
-    pub(super) fn dictionary_keys(&self, key: &[u8], value: &[u8]) -> Result<Vec<Vec<u8>>, StoreFailure> {
-        let row = Row::decode(key, value)
-            .filter(|row| row.packed.is_compressed && row.size.plain <= codec::DICTIONARY_OBJECT_BYTES_MAX);
+    pub(super) fn dictionary_keys(
+        &self,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<Vec<Vec<u8>>, StoreFailure> {
+        let row = Row::decode(key, value).filter(|row| {
+            row.packed.is_compressed && row.size.plain <= codec::DICTIONARY_OBJECT_BYTES_MAX
+        });
         let frame = row.map_or(Ok(None), |row| pieces::join(&self.pieces, key, &row.packed))?;
-        let name = frame.and_then(|frame| DictionaryName::in_frame(RowKey::decode(key)?.keyspace(), &frame));
+        let name = frame
+            .and_then(|frame| DictionaryName::in_frame(RowKey::decode(key)?.keyspace(), &frame));
         Ok(name.into_iter().flat_map(DictionaryName::keys).collect())
     }
 
@@ -107,7 +131,10 @@ impl<T: ReadPairs> Objects<T> {
 }
 
 impl Objects<ReadBytes> {
-    pub(super) fn for_reading(transaction: &ReadTransaction, codec: &Codec) -> Result<Self, StoreFailure> {
+    pub(super) fn for_reading(
+        transaction: &ReadTransaction,
+        codec: &Codec,
+    ) -> Result<Self, StoreFailure> {
         Ok(Self {
             pieces: transaction.open_table(ROW_PIECES).map_err(failed)?,
             dictionaries: transaction.open_table(DICTIONARIES).map_err(failed)?,
@@ -118,7 +145,10 @@ impl Objects<ReadBytes> {
 }
 
 impl<'txn> Objects<Bytes<'txn>> {
-    pub(super) fn for_writing(transaction: &'txn Transaction, codec: &Codec) -> Result<Self, StoreFailure> {
+    pub(super) fn for_writing(
+        transaction: &'txn Transaction,
+        codec: &Codec,
+    ) -> Result<Self, StoreFailure> {
         Ok(Self {
             pieces: transaction.open_table(ROW_PIECES).map_err(failed)?,
             dictionaries: transaction.open_table(DICTIONARIES).map_err(failed)?,
@@ -147,9 +177,15 @@ impl<'txn> Objects<Bytes<'txn>> {
         let pieces_bytes = if has_pieces { pieces::put(&mut self.pieces, key, bytes)? } else { 0 };
         let (pieces, tail) = bytes.split_at(pieces_bytes);
 
-        let packed = Packed { is_compressed: compressed.is_some(), pieces_bytes, pieces_sum: xxh3_64(pieces), tail };
+        let packed = Packed {
+            is_compressed: compressed.is_some(),
+            pieces_bytes,
+            pieces_sum: xxh3_64(pieces),
+            tail,
+        };
         let size = RowSize { stored: 0, plain: object.len(), is_deleted, removed };
-        let value = Row { lsn, partial, ends_at, size, digest: is_long.then_some(digest), packed }.encode(key);
+        let value = Row { lsn, partial, ends_at, size, digest: is_long.then_some(digest), packed }
+            .encode(key);
         let stored = value.len() + pieces_bytes;
         Ok((value, RowSize { stored, ..size }))
     }
@@ -161,7 +197,12 @@ impl<'txn> Objects<Bytes<'txn>> {
     }
 
     /// Copies the pieces and the dictionary of a value from another file. An unreadable row stays unreadable.
-    pub(super) fn copy(&mut self, from: &Objects<ReadBytes>, key: &[u8], value: &[u8]) -> Result<(), StoreFailure> {
+    pub(super) fn copy(
+        &mut self,
+        from: &Objects<ReadBytes>,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), StoreFailure> {
         let Some(Row { packed, .. }) = Row::decode(key, value) else { return Ok(()) };
         let Some(bytes) = pieces::join(&from.pieces, key, &packed)? else { return Ok(()) };
         if packed.pieces_bytes > 0 {
@@ -181,9 +222,13 @@ impl<'txn> Objects<Bytes<'txn>> {
 
 impl Snapshot {
     /// Adds the sizes of this file's rows, and its pieces and dictionaries.
-    pub(in crate::engine) fn inspect_objects(&self, inspection: &mut Inspection) -> Result<(), StoreFailure> {
+    pub(in crate::engine) fn inspect_objects(
+        &self,
+        inspection: &mut Inspection,
+    ) -> Result<(), StoreFailure> {
         inspection.pieces_count += self.objects.pieces.len().map_err(failed)?;
-        inspection.dictionaries_count += self.objects.dictionaries.len().map_err(failed)?.div_ceil(2);
+        inspection.dictionaries_count +=
+            self.objects.dictionaries.len().map_err(failed)?.div_ceil(2);
         row_counts::read(&self.row_counts, &[], |_, _, counts| {
             inspection.stored_bytes += counts.bytes;
             inspection.plain_bytes += counts.plain_bytes;
@@ -209,17 +254,24 @@ pub fn packed(object: &[u8]) -> Vec<u8> {
         .unwrap_or_else(|| object.to_vec())
 }
 
-pub(super) fn put_digest_key(transaction: &Transaction, key: &DigestKey) -> Result<(), StoreFailure> {
+pub(super) fn put_digest_key(
+    transaction: &Transaction,
+    key: &DigestKey,
+) -> Result<(), StoreFailure> {
     let mut parts = DIGEST_KEY_PARTS.into_iter().zip(key.0.as_chunks().0);
     parts.try_for_each(|(name, part)| put_state(transaction, name, u64::from_be_bytes(*part)))
 }
 
-fn read_digest_key(state: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<DigestKey, StoreFailure> {
+fn read_digest_key(
+    state: &impl ReadableTable<&'static str, &'static [u8]>,
+) -> Result<DigestKey, StoreFailure> {
     let parts = DIGEST_KEY_PARTS.into_iter().map(|name| state.get(name).map_err(failed));
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
     let mut key = [0; 32];
     if parts.iter().any(Option::is_some) {
-        for ((name, sealed), part) in DIGEST_KEY_PARTS.into_iter().zip(&parts).zip(key.as_chunks_mut().0) {
+        for ((name, sealed), part) in
+            DIGEST_KEY_PARTS.into_iter().zip(&parts).zip(key.as_chunks_mut().0)
+        {
             *part = state_number(name, sealed.as_ref().map(|sealed| sealed.value()))?.to_be_bytes();
         }
     }
@@ -230,4 +282,5 @@ fn read_digest_key(state: &impl ReadableTable<&'static str, &'static [u8]>) -> R
 pub(super) const ROW_PIECES: Pairs = TableDefinition::new("pieces");
 /// Copy, keyspace, id -> dictionary.
 pub(super) const DICTIONARIES: Pairs = TableDefinition::new("dictionaries");
-const DIGEST_KEY_PARTS: [&str; 4] = ["digest_key/0", "digest_key/1", "digest_key/2", "digest_key/3"];
+const DIGEST_KEY_PARTS: [&str; 4] =
+    ["digest_key/0", "digest_key/1", "digest_key/2", "digest_key/3"];

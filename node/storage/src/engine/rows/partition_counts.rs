@@ -38,8 +38,9 @@ pub(super) struct PartitionCounts {
 impl PartitionCounts {
     pub(super) fn encode(self, key: &[u8]) -> Vec<u8> {
         let mut body = vec![VERSION];
-        for number in
-            [self.rows, self.bytes, self.feed_bytes, self.floor.0].into_iter().chain(self.floors.encode(self.floor))
+        for number in [self.rows, self.bytes, self.feed_bytes, self.floor.0]
+            .into_iter()
+            .chain(self.floors.encode(self.floor))
         {
             body.extend_from_slice(&number.to_be_bytes());
         }
@@ -63,10 +64,16 @@ impl PartitionCounts {
 }
 
 /// Returns the counts of a partition. If they are lost, its feed begins again, and sweeps count its rows.
-pub(super) fn load(tables: &mut RowTables<'_>, partition: Partition) -> Result<PartitionCounts, StoreFailure> {
+pub(super) fn load(
+    tables: &mut RowTables<'_>,
+    partition: Partition,
+) -> Result<PartitionCounts, StoreFailure> {
     let key = encode_partition(partition);
-    let stored =
-        tables.counts.get(key.as_slice()).map_err(failed)?.map(|sealed| PartitionCounts::decode(&key, sealed.value()));
+    let stored = tables
+        .counts
+        .get(key.as_slice())
+        .map_err(failed)?
+        .map(|sealed| PartitionCounts::decode(&key, sealed.value()));
     let mut counts = stored.flatten().unwrap_or_default();
     let is_lost = match stored {
         Some(counts) => counts.is_none(),
@@ -87,7 +94,9 @@ impl Snapshot {
         for table in [&self.ranges, &self.counts] {
             let mut from = Some(Vec::new());
             while let Some(start) = from {
-                let Some(pair) = table.range(start.as_slice()..).map_err(failed)?.next() else { break };
+                let Some(pair) = table.range(start.as_slice()..).map_err(failed)?.next() else {
+                    break;
+                };
                 // A damaged key must not lead back.
                 let key = pair.map_err(failed)?.0.value().to_vec().max(start);
                 from = match key.first_chunk::<PARTITION_BYTES>() {
@@ -107,7 +116,10 @@ impl Snapshot {
         let size = |partition: Partition| {
             let root = self.root(partition)?.range;
             // A partition with a damaged tree must not look empty.
-            Ok((partition, Amount { keys: root.rows_count.max(root.hash.is_none().into()), bytes: root.bytes }))
+            Ok((
+                partition,
+                Amount { keys: root.rows_count.max(root.hash.is_none().into()), bytes: root.bytes },
+            ))
         };
         self.partitions()?.into_iter().map(size).collect()
     }

@@ -33,7 +33,11 @@ impl Snapshot {
 
 pub(super) fn read(table: &impl ReadPairs) -> Result<Quarantines, StoreFailure> {
     let pairs = table.iter().map_err(failed)?;
-    pairs.map(|pair| pair.map_err(failed).and_then(|(key, sealed)| decode(key.value(), sealed.value()))).collect()
+    pairs
+        .map(|pair| {
+            pair.map_err(failed).and_then(|(key, sealed)| decode(key.value(), sealed.value()))
+        })
+        .collect()
 }
 
 pub(super) fn add(
@@ -43,14 +47,21 @@ pub(super) fn add(
     has_lost_rows: bool,
 ) -> Result<(), StoreFailure> {
     let key = encode_partition(partition);
-    let stored = table.get(key.as_slice()).map_err(failed)?.map(|sealed| decode(&key, sealed.value())).transpose()?;
+    let stored = table
+        .get(key.as_slice())
+        .map_err(failed)?
+        .map(|sealed| decode(&key, sealed.value()))
+        .transpose()?;
     let mut quarantine = stored.map(|(_, quarantine)| quarantine).unwrap_or_default();
     quarantine.serial += 1;
     quarantine.has_lost_rows |= has_lost_rows;
 
     let new = span.clone();
     for old in quarantine.spans.extract_if(.., |old| old.overlaps(&new)) {
-        span = KeySpan { from: span.from.min(old.from), to: span.to.zip(old.to).map(|(one, other)| one.max(other)) };
+        span = KeySpan {
+            from: span.from.min(old.from),
+            to: span.to.zip(old.to).map(|(one, other)| one.max(other)),
+        };
     }
     quarantine.spans.push(span);
     quarantine.spans.sort_by(|a, b| a.from.cmp(&b.from));
@@ -62,8 +73,9 @@ pub(super) fn add(
 
 /// Joins the two spans whose gap has bounds with the longest common prefix, and so probably the fewest rows.
 fn join_nearest(spans: &mut Vec<KeySpan>) {
-    let common_len =
-        |at: &usize| spans[at - 1].to.iter().flatten().zip(&spans[*at].from).take_while(|(a, b)| a == b).count();
+    let common_len = |at: &usize| {
+        spans[at - 1].to.iter().flatten().zip(&spans[*at].from).take_while(|(a, b)| a == b).count()
+    };
     if let Some(at) = (1..spans.len()).max_by_key(common_len) {
         let later = spans.remove(at);
         spans[at - 1].to = later.to;
@@ -89,8 +101,11 @@ pub(super) fn put(
 fn decode(key: &[u8], sealed: &[u8]) -> Result<(Partition, Quarantine), StoreFailure> {
     let body: Option<StoredQuarantine> =
         unseal(SealedKind::Quarantine, key, sealed).and_then(|body| codec::decode(body).ok());
-    let Some(((partition, _), (serial, has_lost_rows, spans))) = split_partition(key).zip(body) else {
-        return Err(StoreFailure::Damaged { reason: "the list of damaged ranges is unreadable".into() });
+    let Some(((partition, _), (serial, has_lost_rows, spans))) = split_partition(key).zip(body)
+    else {
+        return Err(StoreFailure::Damaged {
+            reason: "the list of damaged ranges is unreadable".into(),
+        });
     };
     let spans = spans.into_iter().map(|(from, to)| KeySpan { from, to }).collect();
     Ok((partition, Quarantine { serial, spans, has_lost_rows }))

@@ -17,7 +17,10 @@ use super::snapshot::Snapshot;
 use super::{RowsWriter, expiries, feed, partition_counts, quarantine, recount};
 
 impl RowsWriter {
-    pub(crate) fn repair_ranges(&mut self, work: RangeRepair) -> Result<RangesRepaired, StoreFailure> {
+    pub(crate) fn repair_ranges(
+        &mut self,
+        work: RangeRepair,
+    ) -> Result<RangesRepaired, StoreFailure> {
         let partition = work.partition;
         let snapshot = self.reader().snapshot();
         let positions = match &work.task {
@@ -29,13 +32,22 @@ impl RowsWriter {
             }
             RangeRepairTask::Refused(position) => vec![position.clone()],
             RangeRepairTask::Rebuild(entry) => {
-                tracing::error!(?partition, "an index has lost an entry; rebuilding it in this partition");
+                tracing::error!(
+                    ?partition,
+                    "an index has lost an entry; rebuilding it in this partition"
+                );
                 self.change_rows(|_, tables| tables.discard_section(entry))?;
                 Vec::new()
             }
             RangeRepairTask::Release(rest) => {
-                if snapshot.quarantines.get(&partition).is_some_and(|quarantine| quarantine.serial == rest.serial) {
-                    self.change_rows(|_, tables| quarantine::put(&mut tables.quarantine, partition, rest))?;
+                if snapshot
+                    .quarantines
+                    .get(&partition)
+                    .is_some_and(|quarantine| quarantine.serial == rest.serial)
+                {
+                    self.change_rows(|_, tables| {
+                        quarantine::put(&mut tables.quarantine, partition, rest)
+                    })?;
                     // The rest is no new loss.
                     self.reported.insert(partition, rest.clone());
                 }
@@ -49,7 +61,10 @@ impl RowsWriter {
             let fanout = self.bounds.fanout;
             self.change_rows(|_, tables| {
                 repaired.damaged = restore_entries(tables, &snapshot, partition, now)?;
-                tables.tree.suspects.extend(now.iter().map(|position| (partition, KeySpan::only(position))));
+                tables
+                    .tree
+                    .suspects
+                    .extend(now.iter().map(|position| (partition, KeySpan::only(position))));
                 tables.update_trees(fanout)?;
                 let unchecked = tables.tree.unchecked.drain(..).filter(|(of, _)| *of == partition);
                 repaired.suspects.extend(unchecked.map(|(_, position)| position));
@@ -63,9 +78,13 @@ impl RowsWriter {
     pub(crate) fn new_quarantines(&mut self) -> Vec<StoreDone> {
         let current = self.reader().snapshot().quarantines.clone();
         let reported = std::mem::replace(&mut self.reported, current.clone());
-        let new = current.into_iter().filter(|(partition, quarantine)| reported.get(partition) != Some(quarantine));
-        new.map(|(partition, quarantine)| StoreDone::Repair(RepairEvent::Quarantined { partition, quarantine }))
-            .collect()
+        let new = current
+            .into_iter()
+            .filter(|(partition, quarantine)| reported.get(partition) != Some(quarantine));
+        new.map(|(partition, quarantine)| {
+            StoreDone::Repair(RepairEvent::Quarantined { partition, quarantine })
+        })
+        .collect()
     }
 }
 
@@ -104,7 +123,9 @@ fn restore_entries(
     if counts != stored {
         put_counts(&mut tables.counts, partition, counts)?;
     }
-    unlisted.into_iter().try_for_each(|lsn| feed::remove_stray(tables, &feed::feed_key(partition, lsn)))?;
+    unlisted
+        .into_iter()
+        .try_for_each(|lsn| feed::remove_stray(tables, &feed::feed_key(partition, lsn)))?;
     Ok(damaged)
 }
 

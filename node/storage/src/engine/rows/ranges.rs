@@ -104,7 +104,11 @@ impl Level {
     }
 
     /// Returns the range that contains a position.
-    pub(super) fn find(self, table: &impl ReadPairs, position: &[u8]) -> Result<Searched<StoredRange>, StoreFailure> {
+    pub(super) fn find(
+        self,
+        table: &impl ReadPairs,
+        position: &[u8],
+    ) -> Result<Searched<StoredRange>, StoreFailure> {
         let key = self.key(position);
         let search = Search { kind: SealedKind::Range, start: Excluded(&key[..]), reverse: false };
         let mut cursor = table.lower_bound(search.start).map_err(failed)?;
@@ -120,8 +124,12 @@ impl Level {
             return Ok((StoredRange { span, summary: None }, Some(key)));
         }
 
-        let (from, summary) = own.and_then(|(key, sealed)| self.decode(key.value(), sealed.value())).unzip();
-        let span = KeySpan { from: from.unwrap_or_default(), to: next.and_then(|(key, _)| self.position(key.value())) };
+        let (from, summary) =
+            own.and_then(|(key, sealed)| self.decode(key.value(), sealed.value())).unzip();
+        let span = KeySpan {
+            from: from.unwrap_or_default(),
+            to: next.and_then(|(key, _)| self.position(key.value())),
+        };
         Ok((StoredRange { span, summary }, None))
     }
 
@@ -132,10 +140,13 @@ impl Level {
         span: &KeySpan,
     ) -> Result<Searched<Vec<(Bytes, Summary)>>, StoreFailure> {
         let mut found = Vec::new();
-        let stray = Search::ascending(SealedKind::Range, &self.key(&span.from)).run(table, |key, sealed| {
-            let range = self.decode(key, sealed).filter(|(from, _)| span.ends_after(from));
-            Ok(range.map(|range| found.push(range)).is_some())
-        })?;
+        let stray = Search::ascending(SealedKind::Range, &self.key(&span.from)).run(
+            table,
+            |key, sealed| {
+                let range = self.decode(key, sealed).filter(|(from, _)| span.ends_after(from));
+                Ok(range.map(|range| found.push(range)).is_some())
+            },
+        )?;
         Ok((found, stray))
     }
 
@@ -182,7 +193,11 @@ impl SplitCost {
 }
 
 impl<'a> RangeRow<'a> {
-    pub(super) fn read(objects: &Objects<impl ReadPairs>, key: RowKey, value: &'a [u8]) -> Result<Self, StoreFailure> {
+    pub(super) fn read(
+        objects: &Objects<impl ReadPairs>,
+        key: RowKey,
+        value: &'a [u8],
+    ) -> Result<Self, StoreFailure> {
         let content = objects.read(&key, value)?;
         let totals = content.as_ref().map_or(Totals::UNREADABLE, |(row, object)| {
             Totals::of_row(&key, objects.digest_of(&key, row, object), row.size, row.partial)
@@ -193,7 +208,12 @@ impl<'a> RangeRow<'a> {
     pub(super) fn facts(&self) -> RowFacts {
         let row = Row::decode(self.key.as_bytes(), self.value);
         let object = self.content.as_ref().and_then(|(_, bytes)| Object::decode(bytes).ok());
-        RowFacts::of(&self.key, RowSize::of(row.as_ref(), self.value), object.as_ref(), row.and_then(|row| row.ends_at))
+        RowFacts::of(
+            &self.key,
+            RowSize::of(row.as_ref(), self.value),
+            object.as_ref(),
+            row.and_then(|row| row.ends_at),
+        )
     }
 }
 
@@ -205,12 +225,15 @@ pub(super) fn rows_within(
     mut each: impl FnMut(RowKey, &[u8]) -> Result<bool, StoreFailure>,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
     let prefix = encode_partition(partition);
-    Search::ascending(SealedKind::Row, &[&prefix, &span.from[..]].concat()).run(rows, |key, value| {
-        if !key.strip_prefix(&prefix).is_some_and(|position| span.ends_after(position)) {
-            return Ok(false);
-        }
-        RowKey::decode(key).map_or(Ok(true), |key| each(key, value))
-    })
+    Search::ascending(SealedKind::Row, &[&prefix, &span.from[..]].concat()).run(
+        rows,
+        |key, value| {
+            if !key.strip_prefix(&prefix).is_some_and(|position| span.ends_after(position)) {
+                return Ok(false);
+            }
+            RowKey::decode(key).map_or(Ok(true), |key| each(key, value))
+        },
+    )
 }
 
 /// What the splits of one chunk may read. Those of 8,000 new rows of 1 KiB read about half of it.

@@ -29,17 +29,27 @@ impl Snapshot {
         let mut keys = keys.into_iter();
         let mut ahead = self.read_ahead();
         while let Some(key) = keys.next() {
-            let next = |count| [&key].into_iter().chain(keys.as_slice()).take(count).cloned().collect();
+            let next =
+                |count| [&key].into_iter().chain(keys.as_slice()).take(count).cloned().collect();
             ahead.keys(LOADED_BYTES_MAX.saturating_sub(bytes), next);
             let value = self.rows.get(key.as_bytes()).map_err(failed)?;
             let row = match value.as_ref().map(|value| Row::decode(key.as_bytes(), value.value())) {
-                _ if self.quarantined(key.partition()).any(|span| span.contains(key.position())) => {
+                _ if self
+                    .quarantined(key.partition())
+                    .any(|span| span.contains(key.position())) =>
+                {
                     Some(RowRead::Unknown)
                 }
-                None | Some(None) if self.is_beside_stray(&key, value.is_some())? => Some(RowRead::Unknown),
+                None | Some(None) if self.is_beside_stray(&key, value.is_some())? => {
+                    Some(RowRead::Unknown)
+                }
                 None => Some(RowRead::Absent),
                 Some(None) => Some(RowRead::Damaged { rest: None }),
-                Some(Some(row)) if bytes >= LOADED_BYTES_MAX && row.size.plain > SMALL_ROW_BYTES => None,
+                Some(Some(row))
+                    if bytes >= LOADED_BYTES_MAX && row.size.plain > SMALL_ROW_BYTES =>
+                {
+                    None
+                }
                 Some(Some(row)) => {
                     bytes += row.size.plain;
                     Some(self.read_row(&key, &row)?)
@@ -53,12 +63,21 @@ impl Snapshot {
     /// Returns the flush debt of a delta of `bytes` to a row; 0 if the row is missing or damaged.
     pub(crate) fn flush_debt(&self, key: &RowKey, bytes: usize) -> Result<usize, StoreFailure> {
         let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(0) };
-        let object = self.objects.read(key, value.value())?.and_then(|(_, bytes)| Object::decode(&bytes).ok());
+        let object = self
+            .objects
+            .read(key, value.value())?
+            .and_then(|(_, bytes)| Object::decode(&bytes).ok());
         Ok(object.map_or(0, |object| flush_debt(object.weight(), bytes)))
     }
 
     pub(crate) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
-        let mut page = ScannedRows { id: request.id, rows: Vec::new(), suspect: None, finished: true, at: self.at };
+        let mut page = ScannedRows {
+            id: request.id,
+            rows: Vec::new(),
+            suspect: None,
+            finished: true,
+            at: self.at,
+        };
         let mut parts = request.range.parts().into_iter();
         while page.finished
             && let Some(part) = if request.reverse { parts.next_back() } else { parts.next() }
@@ -69,7 +88,12 @@ impl Snapshot {
     }
 
     /// Adds the rows of a contiguous range to a page.
-    fn scan_part(&self, request: &ScanRequest, range: &RowRange, page: &mut ScannedRows) -> Result<(), StoreFailure> {
+    fn scan_part(
+        &self,
+        request: &ScanRequest,
+        range: &RowRange,
+        page: &mut ScannedRows,
+    ) -> Result<(), StoreFailure> {
         let bytes_of = |row: &ScannedRow| row.object.as_ref().map_or(0, |(object, _)| object.len());
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) =
             (range.from.as_ref().map(|b| &b[..]), range.to.as_ref().map(|b| &b[..]));
@@ -78,12 +102,15 @@ impl Snapshot {
         let end = if request.reverse { bounds.0 } else { bounds.1 };
         let mut ahead = self.read_ahead();
         let mut arena = Arena::default();
-        let stray =
-            Search { kind: SealedKind::Row, start, reverse: request.reverse }.run(&self.rows, |key, value| {
+        let stray = Search { kind: SealedKind::Row, start, reverse: request.reverse }.run(
+            &self.rows,
+            |key, value| {
                 if !RangeBounds::<[u8]>::contains(&bounds, key) {
                     return Ok(false);
                 }
-                let Some(key) = RowKey::decode(key).filter(|key| range.accepts(key)) else { return Ok(true) };
+                let Some(key) = RowKey::decode(key).filter(|key| range.accepts(key)) else {
+                    return Ok(true);
+                };
                 page.finished = page.rows.len() < request.rows_max && bytes < request.bytes_max;
                 if page.finished {
                     let count = request.rows_max - page.rows.len();
@@ -91,16 +118,26 @@ impl Snapshot {
                     ahead.rows(
                         key.as_bytes(),
                         end,
-                        RowsLeft { count, reverse, ..RowsLeft::of_bytes(request.bytes_max - bytes) },
+                        RowsLeft {
+                            count,
+                            reverse,
+                            ..RowsLeft::of_bytes(request.bytes_max - bytes)
+                        },
                     );
                     let row = self.scan_row(key, value, &mut arena)?;
                     bytes += bytes_of(&row);
                     page.rows.push(row);
                 }
                 Ok(page.finished)
-            })?;
+            },
+        )?;
 
-        let covered = match page.rows.last().filter(|_| !page.finished).map(|row| Bound::Included(row.key.as_bytes())) {
+        let covered = match page
+            .rows
+            .last()
+            .filter(|_| !page.finished)
+            .map(|row| Bound::Included(row.key.as_bytes()))
+        {
             Some(last) if request.reverse => (last, bounds.1),
             Some(last) => (bounds.0, last),
             None => bounds,
@@ -111,9 +148,15 @@ impl Snapshot {
     }
 
     /// Returns the first key of a span in quarantine that reaches between these bounds.
-    pub(super) fn quarantine_between(&self, low: Bound<&[u8]>, high: Bound<&[u8]>) -> Option<Vec<u8>> {
-        let mut spans =
-            self.quarantines.iter().flat_map(|(of, all)| all.spans.iter().map(|span| (encode_partition(*of), span)));
+    pub(super) fn quarantine_between(
+        &self,
+        low: Bound<&[u8]>,
+        high: Bound<&[u8]>,
+    ) -> Option<Vec<u8>> {
+        let mut spans = self
+            .quarantines
+            .iter()
+            .flat_map(|(of, all)| all.spans.iter().map(|span| (encode_partition(*of), span)));
         spans.find_map(|(prefix, span)| {
             let from = [&prefix, &span.from[..]].concat();
             let to = span.to.as_deref().map(|to| [&prefix, to].concat()).or_else(|| successor(prefix.to_vec()));
@@ -125,12 +168,17 @@ impl Snapshot {
 
     fn is_beside_stray(&self, key: &RowKey, was_found: bool) -> Result<bool, StoreFailure> {
         let mut is_there = false;
-        let stray = Search::ascending(SealedKind::Row, key.as_bytes()).run(&self.rows, |next, _| {
-            is_there = next == key.as_bytes();
-            Ok(false)
-        })?;
+        let stray =
+            Search::ascending(SealedKind::Row, key.as_bytes()).run(&self.rows, |next, _| {
+                is_there = next == key.as_bytes();
+                Ok(false)
+            })?;
         // A search that ends one leaf too early has the key itself as its neighbor.
-        if stray.is_none() && is_there && !was_found { Err(out_of_order()) } else { Ok(stray.is_some()) }
+        if stray.is_none() && is_there && !was_found {
+            Err(out_of_order())
+        } else {
+            Ok(stray.is_some())
+        }
     }
 
     fn read_row(&self, key: &RowKey, row: &Row<'_>) -> Result<RowRead, StoreFailure> {
@@ -142,10 +190,19 @@ impl Snapshot {
         })
     }
 
-    fn scan_row(&self, key: RowKey, value: &[u8], arena: &mut Arena) -> Result<ScannedRow, StoreFailure> {
+    fn scan_row(
+        &self,
+        key: RowKey,
+        value: &[u8],
+        arena: &mut Arena,
+    ) -> Result<ScannedRow, StoreFailure> {
         let read = self.objects.read(&key, value)?;
         let damaged = read.as_ref().is_none_or(|(row, _)| row.partial);
-        Ok(ScannedRow { key, object: read.map(|(row, object)| (arena.alloc(object), row.lsn)), damaged })
+        Ok(ScannedRow {
+            key,
+            object: read.map(|(row, object)| (arena.alloc(object), row.lsn)),
+            damaged,
+        })
     }
 }
 

@@ -45,15 +45,26 @@ pub(super) fn begin(tables: &mut RowTables<'_>, partition: Partition) -> Result<
 }
 
 /// Returns the first position that a running recount has not passed.
-pub(super) fn cursor(table: &impl ReadPairs, partition: Partition) -> Result<Option<Bytes>, StoreFailure> {
+pub(super) fn cursor(
+    table: &impl ReadPairs,
+    partition: Partition,
+) -> Result<Option<Bytes>, StoreFailure> {
     let key = encode_partition(partition);
     let sealed = table.get(key.as_slice()).map_err(failed)?;
-    Ok(sealed.and_then(|sealed| unseal(SealedKind::RowCounts, &key, sealed.value()).map(Bytes::copy_from_slice)))
+    Ok(sealed.and_then(|sealed| {
+        unseal(SealedKind::RowCounts, &key, sealed.value()).map(Bytes::copy_from_slice)
+    }))
 }
 
-fn count_chunk(tables: &mut RowTables<'_>, partition: Partition, bounds: Bounds) -> Result<(), StoreFailure> {
+fn count_chunk(
+    tables: &mut RowTables<'_>,
+    partition: Partition,
+    bounds: Bounds,
+) -> Result<(), StoreFailure> {
     let totals = partition_counts::load(tables, partition)?;
-    let Some(from) = cursor(&tables.row_counts, partition)? else { return begin(tables, partition) };
+    let Some(from) = cursor(&tables.row_counts, partition)? else {
+        return begin(tables, partition);
+    };
     let mut found = PartitionRowCounts::new();
     let mut chunk = RowCounts::default();
     let mut next = None;
@@ -76,7 +87,9 @@ fn count_chunk(tables: &mut RowTables<'_>, partition: Partition, bounds: Bounds)
 
     for (keyspace, counts) in found {
         let key = [row_counts::row_counts_key(partition, keyspace), vec![0]].concat();
-        if row_counts::adjust(&mut tables.row_counts, &key, counts, &RowCounts::default())?.is_none() {
+        if row_counts::adjust(&mut tables.row_counts, &key, counts, &RowCounts::default())?
+            .is_none()
+        {
             return begin(tables, partition);
         }
     }
@@ -86,27 +99,43 @@ fn count_chunk(tables: &mut RowTables<'_>, partition: Partition, bounds: Bounds)
     }
 }
 
-fn finish(tables: &mut RowTables<'_>, partition: Partition, totals: PartitionCounts) -> Result<(), StoreFailure> {
+fn finish(
+    tables: &mut RowTables<'_>,
+    partition: Partition,
+    totals: PartitionCounts,
+) -> Result<(), StoreFailure> {
     let mut interim = Vec::new();
     let take = |key: &[u8], sealed: &[u8]| {
         if key.len() > KEY_BYTES {
-            interim.extend(row_counts::decode(key, sealed).map(|counts| (key[..KEY_BYTES].to_vec(), counts)));
+            interim.extend(
+                row_counts::decode(key, sealed).map(|counts| (key[..KEY_BYTES].to_vec(), counts)),
+            );
         }
         false
     };
-    with_range(&encode_partition(partition), |range| tables.row_counts.retain_in::<&[u8], _>(range, take))
-        .map_err(failed)?;
+    with_range(&encode_partition(partition), |range| {
+        tables.row_counts.retain_in::<&[u8], _>(range, take)
+    })
+    .map_err(failed)?;
 
     let mut sum = RowCounts::default();
     for (key, counts) in interim {
         sum.add(&counts);
         row_counts::adjust(&mut tables.row_counts, &key, counts, &RowCounts::default())?;
     }
-    put_counts(&mut tables.counts, partition, PartitionCounts { rows: sum.rows(), bytes: sum.bytes, ..totals })
-        .map(drop)
+    put_counts(
+        &mut tables.counts,
+        partition,
+        PartitionCounts { rows: sum.rows(), bytes: sum.bytes, ..totals },
+    )
+    .map(drop)
 }
 
-fn put_cursor(tables: &mut RowTables<'_>, partition: Partition, position: &[u8]) -> Result<(), StoreFailure> {
+fn put_cursor(
+    tables: &mut RowTables<'_>,
+    partition: Partition,
+    position: &[u8],
+) -> Result<(), StoreFailure> {
     let key = encode_partition(partition);
     let sealed = seal(SealedKind::RowCounts, &key, &[position]);
     tables.row_counts.insert(key.as_slice(), sealed.as_slice()).map(drop).map_err(failed)

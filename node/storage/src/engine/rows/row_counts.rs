@@ -37,20 +37,29 @@ pub(super) struct RowFacts {
 
 impl RowFacts {
     /// Describes a row. `object` is `None` if the row is unreadable.
-    pub(super) fn of(key: &RowKey, size: RowSize, object: Option<&Object>, ends_at: Option<WallTime>) -> Self {
+    pub(super) fn of(
+        key: &RowKey,
+        size: RowSize,
+        object: Option<&Object>,
+        ends_at: Option<WallTime>,
+    ) -> Self {
         let bytes = (key.as_bytes().len() + size.stored) as u64;
         let plain_bytes = (key.as_bytes().len() + size.plain) as u64;
         let mut counts = RowCounts { bytes, plain_bytes, ..RowCounts::default() };
         let is_hint = is_hint_partition(key.partition());
         match object {
             _ if is_hint => counts.hints = 1,
-            Some(object) if object.is_tombstone_in(key.keyspace()) || object.has_only_ledger() => counts.tombstones = 1,
+            Some(object) if object.is_tombstone_in(key.keyspace()) || object.has_only_ledger() => {
+                counts.tombstones = 1
+            }
             Some(object) if object.is_emptied() => counts.expired = 1,
             Some(_) | None => counts.live = 1,
         }
         // A hint that changes would be delivered again. Its values expire at its target.
-        let due =
-            object.filter(|_| !is_hint).map(|object| Due::of(key, object, size.plain, ends_at)).unwrap_or_default();
+        let due = object
+            .filter(|_| !is_hint)
+            .map(|object| Due::of(key, object, size.plain, ends_at))
+            .unwrap_or_default();
         Self { row_counts: counts, due }
     }
 
@@ -60,9 +69,15 @@ impl RowFacts {
         value: &[u8],
     ) -> Result<Self, StoreFailure> {
         let row = Row::decode(key.as_bytes(), value);
-        let object =
-            row.map_or(Ok(None), |row| objects.object(key, &row))?.and_then(|bytes| Object::decode(&bytes).ok());
-        Ok(Self::of(key, RowSize::of(row.as_ref(), value), object.as_ref(), row.and_then(|row| row.ends_at)))
+        let object = row
+            .map_or(Ok(None), |row| objects.object(key, &row))?
+            .and_then(|bytes| Object::decode(&bytes).ok());
+        Ok(Self::of(
+            key,
+            RowSize::of(row.as_ref(), value),
+            object.as_ref(),
+            row.and_then(|row| row.ends_at),
+        ))
     }
 }
 
@@ -117,8 +132,10 @@ pub(super) fn adjust(
     mut added: RowCounts,
     removed: &RowCounts,
 ) -> Result<Option<u64>, StoreFailure> {
-    let stored =
-        table.get(key).map_err(failed)?.map_or(Some(RowCounts::default()), |sealed| decode(key, sealed.value()));
+    let stored = table
+        .get(key)
+        .map_err(failed)?
+        .map_or(Some(RowCounts::default()), |sealed| decode(key, sealed.value()));
     let Some(stored) = stored else { return Ok(None) };
     added.add(&stored);
     added.without(removed).map(|counts| put(table, key, counts)).transpose()
@@ -160,7 +177,9 @@ fn put(table: &mut Bytes<'_>, key: &[u8], counts: RowCounts) -> Result<u64, Stor
 }
 
 pub(super) fn decode(key: &[u8], sealed: &[u8]) -> Option<RowCounts> {
-    let (&VERSION, numbers) = unseal(SealedKind::RowCounts, key, sealed)?.split_first()? else { return None };
+    let (&VERSION, numbers) = unseal(SealedKind::RowCounts, key, sealed)?.split_first()? else {
+        return None;
+    };
     let (numbers, []) = numbers.as_chunks::<8>() else { return None };
     let [live, tombstones, expired, hints, bytes, plain_bytes] =
         <[[u8; 8]; 6]>::try_from(numbers).ok()?.map(u64::from_be_bytes);

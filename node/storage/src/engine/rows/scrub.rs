@@ -50,14 +50,20 @@ impl Snapshot {
     }
 
     /// Verifies a whole partition of a stopped store, and adds the findings to `report`.
-    pub(crate) fn verify(&self, partition: Partition, report: &mut VerifyReport) -> Result<(), StoreFailure> {
+    pub(crate) fn verify(
+        &self,
+        partition: Partition,
+        report: &mut VerifyReport,
+    ) -> Result<(), StoreFailure> {
         let mut found = RowCounts::default();
         let mut stored = RowCounts::default();
         report.next = Some(Bytes::new());
         while let Some(from) = report.next.take() {
             found.add(&self.verify_step(partition, from, STEP_BYTES, report)?);
         }
-        row_counts::read(&self.row_counts, &encode_partition(partition), |_, _, counts| stored.add(&counts))?;
+        row_counts::read(&self.row_counts, &encode_partition(partition), |_, _, counts| {
+            stored.add(&counts)
+        })?;
         report.uncounted.extend((stored != found).then_some(partition));
         Ok(())
     }
@@ -91,13 +97,15 @@ impl Snapshot {
         }
         step.verify_expiries()?;
         step.indexes.finish(step.report)?;
-        (2..=root.level).try_for_each(|number| step.verify_parents(Level { partition, number }, &span))?;
+        (2..=root.level)
+            .try_for_each(|number| step.verify_parents(Level { partition, number }, &span))?;
         if span.to.is_none() {
             step.verify_counts(&root)?;
         }
 
         step.report.next = span.to;
-        step.report.steps_count = u32::try_from(root.range.bytes / bytes_max as u64).unwrap_or(u32::MAX);
+        step.report.steps_count =
+            u32::try_from(root.range.bytes / bytes_max as u64).unwrap_or(u32::MAX);
         Ok(step.counts)
     }
 }
@@ -112,7 +120,9 @@ impl ScrubStep<'_> {
             is_sound &= position > row.key.position() || self.verify_row(row, &position)?;
             Ok(())
         })?;
-        if range.is_wrong || snapshot.quarantined(self.partition).any(|span| span.overlaps(&range.span)) {
+        if range.is_wrong
+            || snapshot.quarantined(self.partition).any(|span| span.overlaps(&range.span))
+        {
             self.wrong_range(1, &position);
         }
         self.report.suspects.extend((range.is_wrong || !is_sound).then_some(position));
@@ -130,7 +140,8 @@ impl ScrubStep<'_> {
         let size = RowSize::of(row.as_ref(), value);
         let facts = RowFacts::of(&key, size, object.as_ref(), row.and_then(|row| row.ends_at));
         self.counts.add(&facts.row_counts);
-        self.weight += key.as_bytes().len() + size.plain.max(object.as_ref().map_or(0, Object::weight));
+        self.weight +=
+            key.as_bytes().len() + size.plain.max(object.as_ref().map_or(0, Object::weight));
 
         let report = &mut *self.report;
         report.rows += 1;
@@ -143,12 +154,16 @@ impl ScrubStep<'_> {
 
         self.weight += self.indexes.add(&key, &object)?;
         if row.lsn > self.floor && !feed::lists(&self.snapshot.feed, &key, row.lsn)? {
-            report.first_damage.get_or_insert_with(|| format!("the row {key:?} is not in its feed"));
+            report
+                .first_damage
+                .get_or_insert_with(|| format!("the row {key:?} is not in its feed"));
             report.feed_missing += 1;
             return Ok(false);
         }
         report.feed_entries += u64::from(row.lsn > self.floor);
-        self.due.extend(facts.due.entries(&key).into_iter().flatten().map(|entry| (entry, range.clone())));
+        self.due.extend(
+            facts.due.entries(&key).into_iter().flatten().map(|entry| (entry, range.clone())),
+        );
         Ok(true)
     }
 
@@ -173,8 +188,11 @@ impl ScrubStep<'_> {
         while let Some(position) = next {
             let (range, _) = level.find(table, &position)?;
             if range.span.from == position {
-                let children = range.summary.map(|_| level.below().within(table, &range.span)).transpose()?;
-                if children.is_none_or(|(children, _)| Some(Summary::of(level.number, &children)) != range.summary) {
+                let children =
+                    range.summary.map(|_| level.below().within(table, &range.span)).transpose()?;
+                if children.is_none_or(|(children, _)| {
+                    Some(Summary::of(level.number, &children)) != range.summary
+                }) {
                     self.wrong_range(level.number, &position);
                     self.report.suspects.push(position);
                 }
@@ -188,19 +206,20 @@ impl ScrubStep<'_> {
         let partition = self.partition;
         let key = encode_partition(self.partition);
         let sealed = self.snapshot.counts.get(key.as_slice()).map_err(failed)?;
-        let counts =
-            sealed.map_or(Some(PartitionCounts::default()), |sealed| PartitionCounts::decode(&key, sealed.value()));
+        let counts = sealed.map_or(Some(PartitionCounts::default()), |sealed| {
+            PartitionCounts::decode(&key, sealed.value())
+        });
         if counts.is_none_or(|counts| counts.rows != root.range.rows_count) {
-            self.report
-                .first_damage
-                .get_or_insert_with(|| format!("the counts of {partition:?} are wrong or unreadable"));
+            self.report.first_damage.get_or_insert_with(|| {
+                format!("the counts of {partition:?} are wrong or unreadable")
+            });
             self.report.counts_wrong.push(partition);
             self.report.suspects.push(Bytes::new());
         }
         if feed::has_stray(&self.snapshot.feed, &feed::feed_key(partition, Lsn(u64::MAX)))? {
-            self.report
-                .first_damage
-                .get_or_insert_with(|| format!("the feed of {partition:?} ends with a damaged entry"));
+            self.report.first_damage.get_or_insert_with(|| {
+                format!("the feed of {partition:?} ends with a damaged entry")
+            });
             self.report.suspects.push(Bytes::new());
         }
         self.report.partitions += 1;
@@ -208,7 +227,9 @@ impl ScrubStep<'_> {
     }
 
     fn wrong_range(&mut self, level: u8, position: &Bytes) {
-        let what = || format!("the range of level {level} at {position:?} in {:?} is damaged", self.partition);
+        let what = || {
+            format!("the range of level {level} at {position:?} in {:?} is damaged", self.partition)
+        };
         self.report.first_damage.get_or_insert_with(what);
         self.report.ranges_wrong.push(self.partition);
     }

@@ -16,8 +16,8 @@ use super::objects::{Codec, Objects};
 use super::quarantine::{self, Quarantines};
 use super::transaction::Usage;
 use super::{
-    COUNTS, DROPS, EXPIRIES, FEED, INDEXES, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS, STATE,
-    STORE_ID, state_number,
+    COUNTS, DROPS, EXPIRIES, FEED, INDEXES, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM,
+    ROW_COUNTS, ROWS, STATE, STORE_ID, state_number,
 };
 
 /// The rows file as of one commit.
@@ -51,7 +51,8 @@ impl Snapshot {
             let sealed = state.get(name).map_err(failed)?;
             state_number(name, sealed.as_ref().map(|sealed| sealed.value()))
         };
-        let count = |name| if state.get(name).map_err(failed)?.is_some() { number(name) } else { Ok(0) };
+        let count =
+            |name| if state.get(name).map_err(failed)?.is_some() { number(name) } else { Ok(0) };
 
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,

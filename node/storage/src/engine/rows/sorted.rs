@@ -37,7 +37,10 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
     while done < pairs.len() && !is_full() {
         let first = &pairs[done];
         let beneath = table.get(first.key()).map_err(failed)?;
-        if T::CHECKED.zip(beneath.as_ref()).is_some_and(|(kind, value)| is_stray(kind, first.key(), value.value())) {
+        if T::CHECKED
+            .zip(beneath.as_ref())
+            .is_some_and(|(kind, value)| is_stray(kind, first.key(), value.value()))
+        {
             break;
         }
         let replaced = beneath.map(|beneath| value(first, Some(beneath.value()))).transpose()?;

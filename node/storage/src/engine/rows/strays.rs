@@ -54,18 +54,30 @@ impl<'a> Search<'a> {
     }
 
     /// Not generic over `each`, so that it is not compiled again for each caller.
-    fn run_dyn(self, table: &impl ReadPairs, each: &mut Visitor<'_>) -> Result<Option<Vec<u8>>, StoreFailure> {
-        let cursor = if self.reverse { table.upper_bound(self.start) } else { table.lower_bound(self.start) };
+    fn run_dyn(
+        self,
+        table: &impl ReadPairs,
+        each: &mut Visitor<'_>,
+    ) -> Result<Option<Vec<u8>>, StoreFailure> {
+        let cursor = if self.reverse {
+            table.upper_bound(self.start)
+        } else {
+            table.lower_bound(self.start)
+        };
         let mut cursor = cursor.map_err(failed)?;
         let prev = cursor.peek_prev().map_err(failed)?;
         let next = cursor.peek_next().map_err(failed)?;
         let (behind, ahead) = if self.reverse { (next, prev) } else { (prev, next) };
         // A stray that has become equal to the start ends the search anywhere, so the order says nothing then.
-        let is_stray_ahead = ahead.is_some_and(|(key, value)| is_stray(self.kind, key.value(), value.value()));
-        let mut suspect = (is_stray_ahead || !self.is_intact(behind.as_ref(), false)?).then(|| self.key());
+        let is_stray_ahead =
+            ahead.is_some_and(|(key, value)| is_stray(self.kind, key.value(), value.value()));
+        let mut suspect =
+            (is_stray_ahead || !self.is_intact(behind.as_ref(), false)?).then(|| self.key());
 
         let mut last: Option<AccessGuard<'_, &'static [u8]>> = None;
-        while let Some((key, value)) = if self.reverse { cursor.prev() } else { cursor.next() }.map_err(failed)? {
+        while let Some((key, value)) =
+            if self.reverse { cursor.prev() } else { cursor.next() }.map_err(failed)?
+        {
             let start = last.as_ref().map_or(self.start, |key| Excluded(key.value()));
             let rest = Search { kind: self.kind, start, reverse: self.reverse };
             if is_stray(self.kind, key.value(), value.value()) {
@@ -83,7 +95,11 @@ impl<'a> Search<'a> {
     }
 
     /// Checks a neighbor of the start: the first entry of the pass if it `is_ahead`, else the one before.
-    pub(super) fn is_intact(self, entry: Option<&StoredEntry<'_>>, is_ahead: bool) -> Result<bool, StoreFailure> {
+    pub(super) fn is_intact(
+        self,
+        entry: Option<&StoredEntry<'_>>,
+        is_ahead: bool,
+    ) -> Result<bool, StoreFailure> {
         match entry {
             Some((key, value)) if is_stray(self.kind, key.value(), value.value()) => Ok(false),
             Some((key, _)) if self.includes(key.value()) != is_ahead => Err(out_of_order()),
@@ -123,8 +139,9 @@ pub(super) fn remove_beside(
     key: &[u8],
 ) -> Result<Option<StrayGap>, StoreFailure> {
     // Gives the key of an intact entry, and `None` for a stray.
-    let intact =
-        |(key, value): StoredEntry<'_>| (!is_stray(kind, key.value(), value.value())).then(|| key.value().to_vec());
+    let intact = |(key, value): StoredEntry<'_>| {
+        (!is_stray(kind, key.value(), value.value())).then(|| key.value().to_vec())
+    };
     for start in [Included(key), Excluded(key)] {
         let (mut cursor, changes) = table.gap(start).map_err(failed)?;
         while cursor.peek_prev().map_err(failed)?.map(intact) == Some(None) {
@@ -140,7 +157,10 @@ pub(super) fn remove_beside(
 
         if is_found {
             changes.note_unknown();
-            let stray = cursor.remove_prev().map_err(failed)?.map(|(key, _)| key.value().escape_ascii().to_string());
+            let stray = cursor
+                .remove_prev()
+                .map_err(failed)?
+                .map(|(key, _)| key.value().escape_ascii().to_string());
             tracing::error!(
                 ?kind,
                 key = stray,

@@ -61,9 +61,13 @@ impl DueRow {
     /// gets a new entry in the expiries, which can take more space than the old one.
     fn expired(mut self, key: &RowKey, work: &Sweep, by: WallTime) -> Option<Object> {
         let weight = self.object.weight();
-        self.object.expire(if work.lww.contains(key.keyspace()) { Conflict::Lww } else { Conflict::Siblings }, by);
+        self.object.expire(
+            if work.lww.contains(key.keyspace()) { Conflict::Lww } else { Conflict::Siblings },
+            by,
+        );
 
-        let frees_little = weight.saturating_sub(self.object.weight()) < FREED_KEYS_MIN * key.as_bytes().len();
+        let frees_little =
+            weight.saturating_sub(self.object.weight()) < FREED_KEYS_MIN * key.as_bytes().len();
         let is_due_again = || self.ends_at.is_some() || !self.object.expiring().is_empty();
         let is_postponed = work.free_space >= DiskSpace::Scarce && frees_little && is_due_again();
         (!is_postponed).then_some(self.object)
@@ -93,13 +97,17 @@ impl RowsWriter {
         let mut survey = self.reader().snapshot().survey(work)?;
 
         self.sweep_indexes(std::mem::take(&mut survey.index_tasks), work.free_space, &mut swept)?;
-        if let Some(partition) = self.next_uncounted(&survey)?.filter(|_| work.free_space < DiskSpace::None) {
+        if let Some(partition) =
+            self.next_uncounted(&survey)?.filter(|_| work.free_space < DiskSpace::None)
+        {
             swept.written.add(&self.recount(partition)?);
             swept.is_recounting = true;
         }
         if !survey.dropped.is_empty() {
             let bounds = self.bounds;
-            self.change_rows(|_, tables| remove_dropped(tables, &survey.dropped, bounds, &mut swept))?;
+            self.change_rows(|_, tables| {
+                remove_dropped(tables, &survey.dropped, bounds, &mut swept)
+            })?;
             swept.is_unfinished = true;
         } else if !swept.is_recounting {
             self.drop_dictionaries(&work.dropped)?;
@@ -109,7 +117,10 @@ impl RowsWriter {
             self.collect_expired(work, by, &mut swept)?;
             self.list_expired(by, &mut swept)?;
         }
-        let smaller = work.pass.as_ref().map_or(Ok(Vec::new()), |pass| self.collect_purged(pass, &mut swept))?;
+        let smaller = work
+            .pass
+            .as_ref()
+            .map_or(Ok(Vec::new()), |pass| self.collect_purged(pass, &mut swept))?;
         self.shrink(work, &smaller, &mut swept)?;
         if survey.row_stats.has_locks {
             self.list_held(&mut swept)?;
@@ -131,7 +142,10 @@ impl RowsWriter {
 
     fn with_census(&mut self, survey: Survey) -> Result<RowStats, StoreFailure> {
         let snapshot = self.reader().snapshot();
-        Ok(RowStats { largest: self.census.largest(&snapshot, &survey.partitions)?, ..survey.row_stats })
+        Ok(RowStats {
+            largest: self.census.largest(&snapshot, &survey.partitions)?,
+            ..survey.row_stats
+        })
     }
 
     /// Returns a partition that is being counted again, or whose row counts do not add up to its counts.
@@ -140,7 +154,9 @@ impl RowsWriter {
         for pair in snapshot.counts.iter().map_err(failed)? {
             let (key, sealed) = pair.map_err(failed)?;
             let counts = PartitionCounts::decode(key.value(), sealed.value());
-            let Some((counts, partition)) = counts.zip(key.value().try_into().ok().map(decode_partition)) else {
+            let Some((counts, partition)) =
+                counts.zip(key.value().try_into().ok().map(decode_partition))
+            else {
                 continue;
             };
             let sum = survey.partitions.get(&partition).copied().unwrap_or_default();
@@ -154,7 +170,12 @@ impl RowsWriter {
     }
 
     /// Writes the rows that become `smaller`, and removes those that have ended. The store counts on a single commit.
-    fn shrink(&mut self, work: &Sweep, mut smaller: &[IngestRow], swept: &mut Swept) -> Result<(), StoreFailure> {
+    fn shrink(
+        &mut self,
+        work: &Sweep,
+        mut smaller: &[IngestRow],
+        swept: &mut Swept,
+    ) -> Result<(), StoreFailure> {
         if swept.ended.is_empty() && smaller.is_empty() {
             return Ok(());
         }
@@ -188,7 +209,12 @@ impl RowsWriter {
     }
 
     /// Adds the rows that are due to `swept`: as ended, or without their expired values. Removes stale expiries.
-    fn collect_expired(&mut self, work: &Sweep, by: WallTime, swept: &mut Swept) -> Result<(), StoreFailure> {
+    fn collect_expired(
+        &mut self,
+        work: &Sweep,
+        by: WallTime,
+        swept: &mut Swept,
+    ) -> Result<(), StoreFailure> {
         let snapshot = self.reader().snapshot();
         let lap = self.lap.take();
         // The next lap takes what this one leaves out.
@@ -200,8 +226,11 @@ impl RowsWriter {
         let mut stale = Vec::new();
         let mut bytes = 0;
         let mut ahead = snapshot.read_ahead();
-        let row_of = |entry: &[u8], _: &[u8]| Some(expiries::decode(entry)).filter(|(at, _)| *at <= by)?.1;
-        for (searches_count, entry) in snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate() {
+        let row_of =
+            |entry: &[u8], _: &[u8]| Some(expiries::decode(entry)).filter(|(at, _)| *at <= by)?.1;
+        for (searches_count, entry) in
+            snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate()
+        {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);
             if at > by || at >= expiries::LEDGERS {
@@ -214,18 +243,25 @@ impl RowsWriter {
                 break;
             }
 
-            ahead.keys(self.bounds.bytes_max - bytes, |count| named_rows(&snapshot.expiries, &entry, count, row_of));
-            let value =
-                key.as_ref().map(|key| snapshot.rows.get(key.as_bytes())).transpose().map_err(failed)?.flatten();
+            ahead.keys(self.bounds.bytes_max - bytes, |count| {
+                named_rows(&snapshot.expiries, &entry, count, row_of)
+            });
+            let value = key
+                .as_ref()
+                .map(|key| snapshot.rows.get(key.as_bytes()))
+                .transpose()
+                .map_err(failed)?
+                .flatten();
             let value = value.as_ref().map_or(&[][..], AccessGuard::value);
             let row = key.as_ref().and_then(|key| Row::decode(key.as_bytes(), value));
             if row.as_ref().zip(newest).is_some_and(|(row, newest)| row.lsn > newest) {
                 continue;
             }
             let due = match key.as_ref().zip(row) {
-                Some((key, row)) => {
-                    snapshot.objects.object(key, &row)?.and_then(|object| DueRow::of(key, &row, &object, at))
-                }
+                Some((key, row)) => snapshot
+                    .objects
+                    .object(key, &row)?
+                    .and_then(|object| DueRow::of(key, &row, &object, at)),
                 None => None,
             };
             let Some((key, due)) = key.zip(due) else {
@@ -234,7 +270,11 @@ impl RowsWriter {
                 continue;
             };
             bytes += due.object.weight();
-            bytes += entry::weight(&entries_of(work.indexes.get(&key.keyspace()), &key, Some(&due.object)));
+            bytes += entry::weight(&entries_of(
+                work.indexes.get(&key.keyspace()),
+                &key,
+                Some(&due.object),
+            ));
             if due.ends_at.is_some_and(|end| end <= by) {
                 swept.ended.push(key);
             } else if let Some(object) = due.expired(&key, work, by) {
@@ -250,14 +290,20 @@ impl RowsWriter {
         self.remove_stale(&stale, swept)
     }
 
-    pub(super) fn remove_stale(&mut self, stale: &[Vec<u8>], swept: &mut Swept) -> Result<(), StoreFailure> {
+    pub(super) fn remove_stale(
+        &mut self,
+        stale: &[Vec<u8>],
+        swept: &mut Swept,
+    ) -> Result<(), StoreFailure> {
         if stale.is_empty() {
             return Ok(());
         }
         swept.is_unfinished = true;
         self.commit(|transaction| {
             let mut table = transaction.open_table(EXPIRIES).map_err(failed)?;
-            stale.iter().try_for_each(|entry| table.remove(entry.as_slice()).map(drop).map_err(failed))
+            stale
+                .iter()
+                .try_for_each(|entry| table.remove(entry.as_slice()).map(drop).map_err(failed))
         })
     }
 }
@@ -278,10 +324,13 @@ impl Snapshot {
         })?;
         survey.index_tasks = self.survey_indexes(&work.indexes, &indexed, &mut survey.row_stats)?;
         let first = self.expiries.first().map_err(failed)?;
-        let first = first.map(|(entry, _)| expiries::decode(entry.value()).0).filter(|at| *at < expiries::LEDGERS);
+        let first = first
+            .map(|(entry, _)| expiries::decode(entry.value()).0)
+            .filter(|at| *at < expiries::LEDGERS);
         survey.row_stats.next_expiry = first.into_iter().chain(self.first_ledger_expiry()?).min();
         let last = self.expiries.last().map_err(failed)?;
-        survey.row_stats.has_locks = last.is_some_and(|(entry, _)| expiries::decode(entry.value()).0 == expiries::HELD);
+        survey.row_stats.has_locks =
+            last.is_some_and(|(entry, _)| expiries::decode(entry.value()).0 == expiries::HELD);
         Ok(survey)
     }
 }
@@ -302,7 +351,10 @@ fn remove_dropped(
                 return Ok(());
             }
         }
-        tables.row_counts.remove(row_counts::row_counts_key(partition, keyspace).as_slice()).map_err(failed)?;
+        tables
+            .row_counts
+            .remove(row_counts::row_counts_key(partition, keyspace).as_slice())
+            .map_err(failed)?;
     }
     Ok(())
 }
@@ -320,7 +372,9 @@ fn prefixes_of(
     let mut from = Some(encode_partition(partition).to_vec());
     while let Some(start) = from.take() {
         Search::ascending(SealedKind::Row, &start).run(&tables.rows, |key, _| {
-            let group = RowKey::decode(key).map(|key| HintGroup::of(&key)).filter(|group| group.partition == partition);
+            let group = RowKey::decode(key)
+                .map(|key| HintGroup::of(&key))
+                .filter(|group| group.partition == partition);
             prefixes.extend(group.map(|group| group.prefix_of(keyspace)));
             from = group.and_then(|group| successor(group.extent().prefix()));
             Ok(false)

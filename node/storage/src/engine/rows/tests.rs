@@ -162,7 +162,9 @@ impl World {
                 let _ = catch_unwind(AssertUnwindSafe(|| {
                     self.writer.flush(&work, &mut |_| {
                         // resume_unwind panics without printing a message.
-                        left = left.checked_sub(1).unwrap_or_else(|| std::panic::resume_unwind(Box::new(())));
+                        left = left
+                            .checked_sub(1)
+                            .unwrap_or_else(|| std::panic::resume_unwind(Box::new(())));
                     })
                 }));
                 self.check_rows();
@@ -175,7 +177,11 @@ impl World {
             }
             Step::Heal(rows) => self.heal(&rows),
             Step::Drop(at, lww, kept, chunks) => {
-                self.drop_rows(Extent { partition: partition(at), keyspace: lww.map(keyspace) }, kept, chunks);
+                self.drop_rows(
+                    Extent { partition: partition(at), keyspace: lww.map(keyspace) },
+                    kept,
+                    chunks,
+                );
             }
             Step::Sweep(by, lww) => {
                 let row_stats = self.sweep(by.into(), lww.map(keyspace));
@@ -192,7 +198,9 @@ impl World {
             Step::Compact => _ = self.compact(),
             Step::FreeSpace(free_space) => self.free_space = free_space,
             Step::SpoilRow(row, bit) => {
-                if !self.damaged.contains(&row_key(row)) && self.spoil(ROWS, row_key(row).as_bytes(), bit) {
+                if !self.damaged.contains(&row_key(row))
+                    && self.spoil(ROWS, row_key(row).as_bytes(), bit)
+                {
                     self.damaged.insert(row_key(row));
                     self.was_unreadable = true;
                 }
@@ -223,7 +231,12 @@ impl World {
     }
 
     fn drop_rows(&mut self, extent: Extent, kept: u64, chunks: usize) {
-        let work = DropRows { id: DropId(0), extent, through: Lsn(self.lsn.saturating_sub(kept)), from: None };
+        let work = DropRows {
+            id: DropId(0),
+            extent,
+            through: Lsn(self.lsn.saturating_sub(kept)),
+            from: None,
+        };
         let gone: Vec<_> = self
             .pairs(ROWS)
             .into_iter()
@@ -311,7 +324,8 @@ impl World {
             let (key, _) = self.write(*row, *operation);
             rows.insert(key.clone(), self.model[&key].encode());
         }
-        let rows = rows.into_iter().map(|(key, object)| IngestRow { key, object, lsn: self.next_lsn() });
+        let rows =
+            rows.into_iter().map(|(key, object)| IngestRow { key, object, lsn: self.next_lsn() });
         rows.collect()
     }
 
@@ -319,7 +333,11 @@ impl World {
         let key = row_key(row);
         let text = format!("\"{}\"", "x".repeat(usize::from(operation) * 3));
         // The last operations write values that need pieces.
-        let text = if operation < 230 { text.into() } else { documents::Documents(self.dots).noise(6_500) };
+        let text = if operation < 230 {
+            text.into()
+        } else {
+            documents::Documents(self.dots).noise(6_500)
+        };
         let expires_at = operation.is_multiple_of(2).then_some(WallTime(operation.into()));
         let value = Value { expires_at, ..Value::json(text) };
         let element = Element::Int(i64::from(operation % 7));
@@ -331,10 +349,18 @@ impl World {
             _ => Operation::Replace { value },
         };
         let is_plain = self.indexes.is_empty() || operation == Operation::Delete;
-        let operation =
-            if is_plain { operation } else { Operation::MapUpdate { field: "a".into(), operation: operation.into() } };
+        let operation = if is_plain {
+            operation
+        } else {
+            Operation::MapUpdate { field: "a".into(), operation: operation.into() }
+        };
         self.dots += 1;
-        let mint = Mint { dot: Dot { actor: Actor(1), n: self.dots }, prev: 0, hlc: Hlc(self.dots), total: None };
+        let mint = Mint {
+            dot: Dot { actor: Actor(1), n: self.dots },
+            prev: 0,
+            hlc: Hlc(self.dots),
+            total: None,
+        };
         let object = self.model.entry(key.clone()).or_default();
         let delta = bind(&operation, &mint, object).unwrap();
         object.merge_into(&delta);
@@ -399,8 +425,20 @@ impl World {
     }
 }
 
-fn feed_request(partition: Partition, after: Lsn, rows_max: usize, bytes_max: usize) -> FeedRequest {
-    FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max, content: FeedContent::Objects }
+fn feed_request(
+    partition: Partition,
+    after: Lsn,
+    rows_max: usize,
+    bytes_max: usize,
+) -> FeedRequest {
+    FeedRequest {
+        id: FeedId(0),
+        partition,
+        after,
+        rows_max,
+        bytes_max,
+        content: FeedContent::Objects,
+    }
 }
 
 fn partition(index: u16) -> Partition {

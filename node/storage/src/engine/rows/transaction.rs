@@ -9,8 +9,8 @@ use std::cell::{Cell, RefCell};
 use std::ops::{Bound, RangeBounds};
 
 use redb::{
-    AccessGuard, Cursor, CursorMut, Database, ExtractIf, Range, ReadableDatabase, ReadableTable, ReadableTableMetadata,
-    StorageError, Table, TableError, TableStats, WriteTransaction,
+    AccessGuard, Cursor, CursorMut, Database, ExtractIf, Range, ReadableDatabase, ReadableTable,
+    ReadableTableMetadata, StorageError, Table, TableError, TableStats, WriteTransaction,
 };
 
 use crate::effect::StoreFailure;
@@ -55,7 +55,13 @@ impl Transaction {
         let mut raw = database.begin_write().map_err(failed)?;
         raw.set_quick_repair(true);
         let usage = Usage::read(&raw.open_table(STATE).map_err(failed)?)?;
-        Ok(Self { raw, usage, growth: Cell::new(0), has_unknown_change: Cell::new(false), changed: None })
+        Ok(Self {
+            raw,
+            usage,
+            growth: Cell::new(0),
+            has_unknown_change: Cell::new(false),
+            changed: None,
+        })
     }
 
     pub(super) fn open_table(&self, table: Pairs) -> Result<Bytes<'_>, TableError> {
@@ -66,27 +72,55 @@ impl Transaction {
     pub(super) fn commit(self) -> Result<(), StoreFailure> {
         let Usage { number, commits, bytes, peak_bytes, overhead_bytes, absorbed } = self.usage;
         let bytes = bytes.saturating_add_signed(self.growth.get());
-        let numbers =
-            [number, commits + 1, bytes, peak_bytes.max(bytes), overhead_bytes, absorbed.map_or(0, |file| file + 1)];
-        let sealed = seal(SealedKind::State, USAGE.as_bytes(), &[numbers.map(u64::to_be_bytes).as_flattened()]);
-        self.raw.open_table(STATE).map_err(failed)?.insert(USAGE, sealed.as_slice()).map_err(failed)?;
+        let numbers = [
+            number,
+            commits + 1,
+            bytes,
+            peak_bytes.max(bytes),
+            overhead_bytes,
+            absorbed.map_or(0, |file| file + 1),
+        ];
+        let sealed = seal(
+            SealedKind::State,
+            USAGE.as_bytes(),
+            &[numbers.map(u64::to_be_bytes).as_flattened()],
+        );
+        self.raw
+            .open_table(STATE)
+            .map_err(failed)?
+            .insert(USAGE, sealed.as_slice())
+            .map_err(failed)?;
         self.raw.commit().map_err(failed)
     }
 }
 
 impl Usage {
-    pub(super) fn read(state: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<Self, StoreFailure> {
+    pub(super) fn read(
+        state: &impl ReadableTable<&'static str, &'static [u8]>,
+    ) -> Result<Self, StoreFailure> {
         let Some(sealed) = state.get(USAGE).map_err(failed)? else { return Ok(Self::default()) };
         let ([number, commits, bytes, peak_bytes, overhead_bytes, absorbed], _) =
             unseal(SealedKind::State, USAGE.as_bytes(), sealed.value())
                 .and_then(split_numbers)
-                .ok_or_else(|| StoreFailure::Damaged { reason: format!("the entry `{USAGE}` is unreadable") })?;
-        Ok(Self { number, commits, bytes, peak_bytes, overhead_bytes, absorbed: absorbed.checked_sub(1) })
+                .ok_or_else(|| StoreFailure::Damaged {
+                    reason: format!("the entry `{USAGE}` is unreadable"),
+                })?;
+        Ok(Self {
+            number,
+            commits,
+            bytes,
+            peak_bytes,
+            overhead_bytes,
+            absorbed: absorbed.checked_sub(1),
+        })
     }
 }
 
 /// Raises each number in the table `state` to that of another file. These numbers never fall.
-pub(super) fn merge_state(transaction: &Transaction, from: &RowsWriter) -> Result<(), StoreFailure> {
+pub(super) fn merge_state(
+    transaction: &Transaction,
+    from: &RowsWriter,
+) -> Result<(), StoreFailure> {
     let source = from.database.begin_read().map_err(failed)?.open_table(STATE).map_err(failed)?;
     let mut state = transaction.raw.open_table(STATE).map_err(failed)?;
     for entry in source.iter().map_err(failed)? {
@@ -96,7 +130,11 @@ pub(super) fn merge_state(transaction: &Transaction, from: &RowsWriter) -> Resul
         if name == USAGE {
             continue;
         }
-        let own = state.get(name).map_err(failed)?.map(|own| state_number(name, Some(own.value()))).transpose()?;
+        let own = state
+            .get(name)
+            .map_err(failed)?
+            .map(|own| state_number(name, Some(own.value())))
+            .transpose()?;
         if own < Some(state_number(name, Some(sealed))?) {
             state.insert(name, sealed).map_err(failed)?;
         }
@@ -126,8 +164,12 @@ pub(super) struct Changes<'txn> {
 impl Changes<'_> {
     /// Notes that the value of `key` has changed. An absent entry is given as `None`.
     pub(super) fn note(self, key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>) {
-        let bytes = |value: Option<&[u8]>| value.map_or(0, |value| (ENTRY_BYTES + key.len() + value.len()) as u64);
-        self.transaction.growth.update(|sum| sum + bytes(after).cast_signed() - bytes(before).cast_signed());
+        let bytes = |value: Option<&[u8]>| {
+            value.map_or(0, |value| (ENTRY_BYTES + key.len() + value.len()) as u64)
+        };
+        self.transaction
+            .growth
+            .update(|sum| sum + bytes(after).cast_signed() - bytes(before).cast_signed());
         if let Some((changed, table)) = self.transaction.changed.as_ref().zip(self.table) {
             changed.borrow_mut().push(TableKey { table, key: key.to_vec() });
         }
@@ -148,7 +190,11 @@ impl Changes<'_> {
 }
 
 impl<'txn> Bytes<'txn> {
-    pub(super) fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<Option<Guard<'_>>, StorageError> {
+    pub(super) fn insert(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<Option<Guard<'_>>, StorageError> {
         let before = self.table.insert(key, value)?;
         self.changes.note(key, before.as_ref().map(AccessGuard::value), Some(value));
         Ok(before)
@@ -175,7 +221,9 @@ impl<'txn> Bytes<'txn> {
         mut is_unwanted: F,
     ) -> Extracted<'_, impl for<'f> FnMut(&'f [u8], &'f [u8]) -> bool> {
         let changes = self.changes;
-        self.table.extract_from_if(range, move |key, value| changes.removes(key, value, is_unwanted(key, value)))
+        self.table.extract_from_if(range, move |key, value| {
+            changes.removes(key, value, is_unwanted(key, value))
+        })
     }
 
     /// Opens a cursor at `start`. The caller must note what it writes there.
@@ -202,18 +250,27 @@ impl ReadableTable<Slice, Slice> for Bytes<'_> {
         self.table.get(key)
     }
 
-    fn range<'a, K>(&self, range: impl RangeBounds<K> + 'a) -> Result<Range<'_, Slice, Slice>, StorageError>
+    fn range<'a, K>(
+        &self,
+        range: impl RangeBounds<K> + 'a,
+    ) -> Result<Range<'_, Slice, Slice>, StorageError>
     where
         K: Borrow<&'a [u8]> + 'a,
     {
         self.table.range(range)
     }
 
-    fn lower_bound<'a>(&self, bound: Bound<impl Borrow<&'a [u8]>>) -> Result<Cursor<'_, Slice, Slice>, StorageError> {
+    fn lower_bound<'a>(
+        &self,
+        bound: Bound<impl Borrow<&'a [u8]>>,
+    ) -> Result<Cursor<'_, Slice, Slice>, StorageError> {
         self.table.lower_bound(bound)
     }
 
-    fn upper_bound<'a>(&self, bound: Bound<impl Borrow<&'a [u8]>>) -> Result<Cursor<'_, Slice, Slice>, StorageError> {
+    fn upper_bound<'a>(
+        &self,
+        bound: Bound<impl Borrow<&'a [u8]>>,
+    ) -> Result<Cursor<'_, Slice, Slice>, StorageError> {
         self.table.upper_bound(bound)
     }
 

@@ -27,7 +27,9 @@ impl FilesReader {
                 UsageTask::Sum(UsageSum { sums, left, .. }) => {
                     let Some((partition, index)) = left.pop() else { break };
                     let (subtree, sum) = &mut sums[index];
-                    let bytes = self.read(partition, |file| file.subtree_bytes(partition, subtree, &mut work))?;
+                    let bytes = self.read(partition, |file| {
+                        file.subtree_bytes(partition, subtree, &mut work)
+                    })?;
                     *sum = sum.plus(bytes);
                 }
                 UsageTask::Search(search) => {
@@ -67,13 +69,21 @@ impl Snapshot {
         }
         let mut bytes = self.span_bytes(partition, &span_of(&own), work)?;
         for separator in SEPARATORS {
-            bytes = bytes.plus(self.span_bytes(partition, &span_of(&[name, &[separator]].concat()), work)?);
+            bytes = bytes.plus(self.span_bytes(
+                partition,
+                &span_of(&[name, &[separator]].concat()),
+                work,
+            )?);
         }
         Ok(bytes)
     }
 
     /// Measures the next collection of a search.
-    pub(super) fn search_next(&self, search: &mut UsageSearch, work: &mut usize) -> Result<(), StoreFailure> {
+    pub(super) fn search_next(
+        &self,
+        search: &mut UsageSearch,
+        work: &mut usize,
+    ) -> Result<(), StoreFailure> {
         let Some(&(partition, keyspace, bytes_min)) = search.left.last() else { return Ok(()) };
         let whole = span_of(&keyspace.0.to_be_bytes());
         let mut next = None;
@@ -96,13 +106,21 @@ impl Snapshot {
         Ok(())
     }
 
-    fn span_bytes(&self, partition: Partition, span: &KeySpan, work: &mut usize) -> Result<SubtreeBytes, StoreFailure> {
+    fn span_bytes(
+        &self,
+        partition: Partition,
+        span: &KeySpan,
+        work: &mut usize,
+    ) -> Result<SubtreeBytes, StoreFailure> {
         if let Some(bytes) = self.row_bytes(partition, span, FEW_ROWS, work)? {
             return Ok(bytes);
         }
         let before = self.bytes_before(partition, Some(span.from.clone()), work)?;
         let SubtreeBytes { live, deleted } = self.bytes_before(partition, span.to.clone(), work)?;
-        Ok(SubtreeBytes { live: live.saturating_sub(before.live), deleted: deleted.saturating_sub(before.deleted) })
+        Ok(SubtreeBytes {
+            live: live.saturating_sub(before.live),
+            deleted: deleted.saturating_sub(before.deleted),
+        })
     }
 
     fn bytes_before(
@@ -146,7 +164,10 @@ impl Snapshot {
 }
 
 const fn bytes_of(totals: Totals) -> SubtreeBytes {
-    SubtreeBytes { live: totals.bytes.saturating_sub(totals.deleted_bytes), deleted: totals.deleted_bytes }
+    SubtreeBytes {
+        live: totals.bytes.saturating_sub(totals.deleted_bytes),
+        deleted: totals.deleted_bytes,
+    }
 }
 
 /// Returns the prefix of the positions in a collection. Its last two bytes close the name.
@@ -157,7 +178,10 @@ fn collection_prefix(keyspace: KeyspaceId, collection: &[u8]) -> Vec<u8> {
 }
 
 fn span_of(prefix: &[u8]) -> KeySpan {
-    KeySpan { from: Bytes::copy_from_slice(prefix), to: successor(prefix.to_vec()).map(Bytes::from) }
+    KeySpan {
+        from: Bytes::copy_from_slice(prefix),
+        to: successor(prefix.to_vec()).map(Bytes::from),
+    }
 }
 
 /// The work of a search in a table: about the entries of the page that it reads.

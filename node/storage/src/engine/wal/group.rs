@@ -158,7 +158,8 @@ impl Writer<'_> {
     }
 
     fn put_length(&mut self, length: usize) {
-        let length = u32::try_from(length).expect("records arrive in frames, which are much smaller than 4 GiB");
+        let length = u32::try_from(length)
+            .expect("records arrive in frames, which are much smaller than 4 GiB");
         self.put(&length.to_be_bytes());
     }
 }
@@ -219,8 +220,13 @@ mod tests {
     const PLACE: Place = Place { store_id: 7, epoch: 3, offset: 4096 };
 
     fn record(lsn: u64, delta_bytes: usize) -> WalRecord {
-        let place = address::Place { keyspace: KeyspaceId(9), collection: "c".into(), key: format!("{lsn}").into() };
-        let key = RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 7 }, &place);
+        let place = address::Place {
+            keyspace: KeyspaceId(9),
+            collection: "c".into(),
+            key: format!("{lsn}").into(),
+        };
+        let key =
+            RowKey::new(Partition { class: ReplicationClass::new(3, 0, 0), index: 7 }, &place);
         WalRecord {
             lsn: Lsn(lsn),
             key,
@@ -243,11 +249,18 @@ mod tests {
         let file = file(&records);
         let group = Group::read(&file, 7, BLOCK_BYTES).unwrap();
         assert_eq!(group.records(), Some(records.to_vec()));
-        assert_eq!((group.epoch, group.first, group.last, group.previous), (3, Lsn(5), Lsn(9), Lsn(4)));
+        assert_eq!(
+            (group.epoch, group.first, group.last, group.previous),
+            (3, Lsn(5), Lsn(9), Lsn(4))
+        );
         assert_eq!(group.whole, &file[BLOCK_BYTES..]);
         assert_eq!(Group::read(&file, 8, BLOCK_BYTES), None, "another store");
         assert_eq!(Group::read(&file[BLOCK_BYTES..], 7, 0), None, "another offset");
-        assert_eq!(Group::read(&file[..file.len() - BLOCK_BYTES], 7, BLOCK_BYTES), None, "truncated");
+        assert_eq!(
+            Group::read(&file[..file.len() - BLOCK_BYTES], 7, BLOCK_BYTES),
+            None,
+            "truncated"
+        );
         assert_eq!(Group::read(&file, 7, file.len()), None, "after the end");
         assert_eq!(Group::read(&[0; 8192], 7, 4096), None, "nothing");
     }

@@ -99,7 +99,8 @@ pub(super) fn read<D: Disk>(
     candidates.sort_by_key(|candidate| candidate.segment.epoch);
     let next_epoch = candidates.last().map_or(1, |newest| newest.segment.epoch.saturating_add(1));
 
-    let mut replay = Replay { store_id, replay_from, visit, replayed: Replayed::default(), end: None };
+    let mut replay =
+        Replay { store_id, replay_from, visit, replayed: Replayed::default(), end: None };
     let mut full = Vec::new();
     let mut free = Vec::new();
     let mut tail = None;
@@ -133,13 +134,15 @@ fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate
         let mut block = Blocks::zeroed(BLOCK_BYTES);
         file.read(0, &mut block)?;
         let found = SegmentHeader::decode(&block, store_id);
-        header = found.map_err(|foreign| StoreFailure::Damaged { reason: format!("`{name}` {foreign}") })?;
+        header = found
+            .map_err(|foreign| StoreFailure::Damaged { reason: format!("`{name}` {foreign}") })?;
     }
     let epoch = match header {
         Some(header) => header.epoch,
         None => {
             let content = content(&file, bytes)?;
-            let mut epochs = groups(&content, store_id).map(|(offset, group)| (offset, group.epoch));
+            let mut epochs =
+                groups(&content, store_id).map(|(offset, group)| (offset, group.epoch));
             match epochs.next() {
                 // Each use overwrites the first group, and no value of a client can be in its place.
                 Some((BLOCK_BYTES, epoch)) => epoch,
@@ -152,8 +155,9 @@ fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate
 
 /// Reads the whole blocks of a file.
 fn content(file: &impl StorageBackend, bytes: u64) -> Result<Blocks, StoreFailure> {
-    let bytes = usize::try_from(bytes)
-        .map_err(|_| StoreFailure::Damaged { reason: "a write-ahead log file is too large".into() })?;
+    let bytes = usize::try_from(bytes).map_err(|_| StoreFailure::Damaged {
+        reason: "a write-ahead log file is too large".into(),
+    })?;
     let mut content = Blocks::zeroed(bytes - bytes % BLOCK_BYTES);
     file.read(0, &mut content)?;
     Ok(content)
@@ -206,7 +210,9 @@ impl Replay<'_> {
         let mut end = BLOCK_BYTES;
         let mut last = None;
         self.end = Some((segment.name.clone(), end as u64));
-        for (offset, group) in groups(&content, self.store_id).filter(|(_, group)| group.epoch == epoch) {
+        for (offset, group) in
+            groups(&content, self.store_id).filter(|(_, group)| group.epoch == epoch)
+        {
             self.group(segment, &group, offset > end);
             end = offset + group.whole.len();
             self.end = Some((segment.name.clone(), end as u64));

@@ -63,7 +63,10 @@ impl SegmentHeader {
     /// The header belongs to another version or another store. The file must not be changed.
     pub(super) fn decode(block: &[u8], store_id: u64) -> Result<Option<Self>, Foreign> {
         let Some((sum, rest)) = block.split_at_checked(CHECKSUM_BYTES) else { return Ok(None) };
-        if rest.len() != BLOCK_BYTES - CHECKSUM_BYTES || !rest.starts_with(&MAGIC) || sum != checksum(rest) {
+        if rest.len() != BLOCK_BYTES - CHECKSUM_BYTES
+            || !rest.starts_with(&MAGIC)
+            || sum != checksum(rest)
+        {
             return Ok(None);
         }
         let (version, rest) = rest[MAGIC.len()..].split_at(4);
@@ -118,14 +121,22 @@ impl<F: StorageBackend> Unfinished<F> {
     }
 
     /// Fills the file with zeros up to `through`. Returns whether it is complete.
-    pub(super) fn fill<D: Disk<WalFile = F>>(&mut self, disk: &D, through: u64) -> Result<bool, StoreFailure> {
+    pub(super) fn fill<D: Disk<WalFile = F>>(
+        &mut self,
+        disk: &D,
+        through: u64,
+    ) -> Result<bool, StoreFailure> {
         let filled = self.write_zeros(through.min(self.bytes));
         self.kept(disk, filled)?;
         Ok(self.filled == self.bytes)
     }
 
     /// Completes the file, and makes it durable under the name of `number`.
-    pub(super) fn finish<D: Disk<WalFile = F>>(mut self, disk: &D, number: u64) -> Result<Segment, StoreFailure> {
+    pub(super) fn finish<D: Disk<WalFile = F>>(
+        mut self,
+        disk: &D,
+        number: u64,
+    ) -> Result<Segment, StoreFailure> {
         let synced = self.write_zeros(self.bytes).and_then(|()| self.file.sync_data());
         self.kept(disk, synced)?;
         let name = format!("{PREFIX}{number:06}");
@@ -137,7 +148,8 @@ impl<F: StorageBackend> Unfinished<F> {
         let rest = usize::try_from(through.saturating_sub(self.filled)).unwrap_or(usize::MAX);
         let zeros = Blocks::zeroed(FILL_BYTES.min(rest));
         while self.filled < through {
-            let length = usize::try_from(through - self.filled).map_or(zeros.len(), |rest| rest.min(zeros.len()));
+            let length = usize::try_from(through - self.filled)
+                .map_or(zeros.len(), |rest| rest.min(zeros.len()));
             self.file.write(self.filled, &zeros[..length])?;
             self.filled += length as u64;
         }
@@ -163,7 +175,8 @@ pub(super) fn clear_unfinished<D: Disk>(disk: &D) -> Result<(), StoreFailure> {
 
 fn number_of(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(PREFIX)?;
-    (digits.len() >= 6 && digits.bytes().all(|byte| byte.is_ascii_digit())).then(|| digits.parse().ok())?
+    (digits.len() >= 6 && digits.bytes().all(|byte| byte.is_ascii_digit()))
+        .then(|| digits.parse().ok())?
 }
 
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
@@ -218,7 +231,9 @@ mod tests {
     fn only_segment_files_match_the_name_of_a_segment() {
         assert_eq!(number_of("wal-000001"), Some(1));
         assert_eq!(number_of("wal-1234567"), Some(1_234_567));
-        for name in ["wal-00001", "wal-00000x", "wal.new", "rows.redb", "wal-", "wal-99999999999999999999"] {
+        for name in
+            ["wal-00001", "wal-00000x", "wal.new", "rows.redb", "wal-", "wal-99999999999999999999"]
+        {
             assert_eq!(number_of(name), None, "{name}");
         }
     }

@@ -16,7 +16,8 @@ fn delta_at(wall: u64, number: u16, operation: &Operation, seen: &Object) -> Obj
     let actor = writer(number);
     let hlc = Hlc(0).next(WallTime(wall));
     let prev = seen.context.max(actor);
-    let mint = Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None };
+    let mint =
+        Mint { dot: Dot { actor, n: prev + operation.dots_count() }, prev, hlc, total: None };
     let delta = bind(operation, &mint, &seen.excerpt(&Footprint::of(operation).unwrap())).unwrap();
     delta.authored_by(actor, &seen.context, Day::NONE).unwrap();
     validate(seen, &delta, &Limits::default(), WallTime(wall)).unwrap();
@@ -30,7 +31,10 @@ fn the_marker_expires_with_the_values_of_its_write() {
     let expired = state(&[creation]);
     assert_eq!(shown(&expired, Conflict::Lww), "absent");
     let patched = concurrently(&expired, &[patch(&[("b", put("2"))])]);
-    assert_eq!([Conflict::Lww, Conflict::DeleteWins].map(|conflict| shown(&patched, conflict)), ["{b:2}", "absent"]);
+    assert_eq!(
+        [Conflict::Lww, Conflict::DeleteWins].map(|conflict| shown(&patched, conflict)),
+        ["{b:2}", "absent"]
+    );
 }
 
 #[test]
@@ -60,7 +64,12 @@ fn an_addition_to_an_expired_null_brings_no_expired_edit_back() {
     let mut null = patch(&[("n", put("null"))]);
     null.expire_by_default(Some(WallTime(9)));
     let found = merge(&state(&[null]), &delta(2, &patch(&[("n", add(-1))]), &Object::default()));
-    let mint = Mint { dot: Dot { actor: writer(3), n: 1 }, prev: 0, hlc: Hlc(0).next(WallTime(9)), total: None };
+    let mint = Mint {
+        dot: Dot { actor: writer(3), n: 1 },
+        prev: 0,
+        hlc: Hlc(0).next(WallTime(9)),
+        total: None,
+    };
     let added = merge(&found, &bind(&patch(&[("n", add(5))]), &mint, &found).unwrap());
     assert_eq!(text(&added.view(Conflict::Lww, WallTime(9))), "{n:#5}");
 }
@@ -68,7 +77,8 @@ fn an_addition_to_an_expired_null_brings_no_expired_edit_back() {
 #[test]
 fn new_counters_and_sets_end_with_their_lifetime_and_leave_nothing() {
     let base = state(&[until(9, whole(&[("z", put("null"))]))]);
-    let edits = until(9, patch(&[("m.n", add(1)), ("s", insert(2)), ("s", insert(1)), ("z", add(2))]));
+    let edits =
+        until(9, patch(&[("m.n", add(1)), ("s", insert(2)), ("s", insert(1)), ("z", add(2))]));
     assert_eq!(until(99, edits.clone()), edits);
     for conflict in [Conflict::Lww, Conflict::Siblings] {
         let mut all = concurrently(&base, &vec![edits.clone(); 70]);
@@ -92,7 +102,10 @@ fn an_expiry_mark_is_no_content_and_replaces_none() {
     for field in ["t", "t.n"] {
         assert!(applied(&base, &delta(2, &until(9, patch(&[(field, add(1))])), &base)).is_err());
     }
-    assert_eq!(base.superseding(&delta(2, &until(9, patch(&[("n", add(1))])), &base), true, NOW), None);
+    assert_eq!(
+        base.superseding(&delta(2, &until(9, patch(&[("n", add(1))])), &base), true, NOW),
+        None
+    );
 
     let weight = |count| state(&vec![until(9, patch(&[("n", add(1))])); count]).weight();
     assert_eq!(weight(9), weight(1));
@@ -113,7 +126,9 @@ fn compare(conflict: Conflict, mode: Mode, number: usize) {
     for step in 1..=3_u16 {
         let choice = number / 2 / CHOICES_COUNT.pow(u32::from(step) - 1) % CHOICES_COUNT;
         let date = 10 * u64::from(step);
-        let write = |json: Json| (Operation::Replace { value: Value::json(json.to_string()) }, Change::Write(json));
+        let write = |json: Json| {
+            (Operation::Replace { value: Value::json(json.to_string()) }, Change::Write(json))
+        };
         let (part, change) = match (choice / 2, number % 2) {
             (0..3, 0) => (add(1 << step), Change::Add(1 << step)),
             (0..3, _) => (
@@ -130,8 +145,17 @@ fn compare(conflict: Conflict, mode: Mode, number: usize) {
 
         let seen = &states[usize::from(step) - choice % 2];
         let (mut object, mut model) = states[usize::from(step)].clone();
-        let author = Writer { actor: step.into(), date, made_at: date, expires_at, seen: Some(&seen.1), found: None };
-        model.merge(&author.bind_with_expiry_marks(&Request::Patch(vec![(path("f"), change)]), &model));
+        let author = Writer {
+            actor: step.into(),
+            date,
+            made_at: date,
+            expires_at,
+            seen: Some(&seen.1),
+            found: None,
+        };
+        model.merge(
+            &author.bind_with_expiry_marks(&Request::Patch(vec![(path("f"), change)]), &model),
+        );
         object.merge_into(&delta_at(date, step, &operation, &seen.0));
         if conflict.is_lww() {
             object.merge_into(&Object::of_context(object.lww_losers()));
@@ -140,7 +164,11 @@ fn compare(conflict: Conflict, mode: Mode, number: usize) {
         object.expire(conflict, WallTime(date));
         for now in [date, date + 7, 99] {
             let shown = Document::of(&object.view(conflict, WallTime(now))).map(|shown| shown.json);
-            assert_eq!(shown, model.read(now).map(|read| read.value.to_string()), "{mode:?} {number} {step} {now}");
+            assert_eq!(
+                shown,
+                model.read(now).map(|read| read.value.to_string()),
+                "{mode:?} {number} {step} {now}"
+            );
         }
         states.push((object, model));
     }

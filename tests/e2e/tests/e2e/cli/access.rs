@@ -19,8 +19,14 @@ fn run_as(servers: &Servers, token: &str, arguments: &[&str]) -> Done {
 }
 
 /// Sends a request over HTTP and returns status and body.
-pub(super) fn http(servers: &Servers, request: &str, token: Option<&str>, body: &str) -> (u16, String) {
-    let header = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
+pub(super) fn http(
+    servers: &Servers,
+    request: &str,
+    token: Option<&str>,
+    body: &str,
+) -> (u16, String) {
+    let header =
+        token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     http_with(servers, request, &header, body)
 }
 
@@ -42,12 +48,15 @@ fn http_with(servers: &Servers, request: &str, headers: &str, body: &str) -> (u1
 fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
     let servers = Servers::start_first(1);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
-    let create =
-        |name: &str, grant: &str| servers.run(0, &["token", "create", name, "--grant", grant]).ok().trim().to_owned();
+    let create = |name: &str, grant: &str| {
+        servers.run(0, &["token", "create", name, "--grant", grant]).ok().trim().to_owned()
+    };
     let reader = create("reader", "read:app");
     let ada = create("ada", "write:app/user:ada");
 
-    Place::new().run(&["--url", servers.url(0), "get", "app/user:ada/name"]).fails("unauthenticated", 7);
+    Place::new()
+        .run(&["--url", servers.url(0), "get", "app/user:ada/name"])
+        .fails("unauthenticated", 7);
     run_as(&servers, "shoal_wrong", &["status"]).fails("unauthenticated", 7);
     run_as(&servers, &ada, &["put", "app/user:ada/name", "1"]).ok();
     run_as(&servers, &ada, &["put", "app/user:ada:lists/milk", "2"]).ok();
@@ -55,7 +64,9 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
     for command in ["count", "ls", "watch"] {
         run_as(&servers, &ada, &[command, "app"]).fails("forbidden", 7);
     }
-    assert!(run_as(&servers, &ada, &["put", "app/other/name", "1"]).err.contains("write:app/other"));
+    assert!(
+        run_as(&servers, &ada, &["put", "app/other/name", "1"]).err.contains("write:app/other")
+    );
     assert_eq!(http(&servers, "GET /v1/keyspaces/app/collections", Some(&ada), "").0, 403);
     run_as(&servers, &ada, &["keyspace", "drop", "app", "--yes"]).fails("forbidden", 7);
     run_as(&servers, &ada, &["token", "list"]).fails("forbidden", 7);
@@ -70,9 +81,13 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
     assert_eq!(http(&servers, "PUT /v1/data/app/user:ada/name", Some(&ada), "5").0, 200);
     assert_eq!(http(&servers, "GET /metrics", Some(&ada), "").0, 403);
     let (_, granted) = http(&servers, "POST /v1/sessions", Some(&ada), "");
-    let session = serde_json::from_str::<Value>(&granted).unwrap()["session"].as_str().unwrap().to_owned();
-    let write = format!(r#"[{{"at": "app/user:ada/visits", "session": "{session}:1", "counter_add": 1}}]"#);
-    for (token, said) in [(&ada, r#""status":200"#), (&create("bob", "write:app"), "session_expired")] {
+    let session =
+        serde_json::from_str::<Value>(&granted).unwrap()["session"].as_str().unwrap().to_owned();
+    let write =
+        format!(r#"[{{"at": "app/user:ada/visits", "session": "{session}:1", "counter_add": 1}}]"#);
+    for (token, said) in
+        [(&ada, r#""status":200"#), (&create("bob", "write:app"), "session_expired")]
+    {
         let (_, responses) = http(&servers, "POST /v1/batch", Some(token), &write);
         assert!(responses.contains(said), "a session belongs to one name: {responses}");
     }
@@ -81,7 +96,10 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
 
     let all = servers.run(0, &["--json", "token", "list"]).ok();
     let listed = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let id = listed.into_iter().find(|one| one["name"] == "ada").unwrap()["id"].as_str().unwrap().to_owned();
+    let id = listed.into_iter().find(|one| one["name"] == "ada").unwrap()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     assert!(!all.contains(&ada), "a token must be printed only once");
     let outsider = create("outsider", "read:other");
     // The node has the tokens and the keyspace in its cache the second time. A 400 would tell the layout of the keyspace.
@@ -104,7 +122,8 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
 fn events(servers: &Servers, token: &str, path: &str) -> impl BufRead {
     let mut stream = TcpStream::connect(servers.address(0)).unwrap();
     let head = "Host: localhost\r\nConnection: close\r\nAccept: text/event-stream";
-    write!(stream, "GET {path} HTTP/1.1\r\n{head}\r\nAuthorization: Bearer {token}\r\n\r\n").unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\n{head}\r\nAuthorization: Bearer {token}\r\n\r\n")
+        .unwrap();
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     while !line.contains("caught_up") {
@@ -120,22 +139,31 @@ fn an_import_continues_after_lines_that_its_token_must_not_write() {
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
     let token = servers.run(0, &["token", "create", "ada", "--grant", "write:app/user:ada"]).ok();
     let place = Place::new();
-    let line = |user: &str| format!("{{\"collection\":\"user:{user}\",\"key\":\"name\",\"value\":{{\"json\":1}}}}\r\n");
+    let line = |user: &str| {
+        format!("{{\"collection\":\"user:{user}\",\"key\":\"name\",\"value\":{{\"json\":1}}}}\r\n")
+    };
     // The file has a byte order mark and Windows line ends.
-    let records = place.write("records", &format!("\u{feff}{}{}{}", line("ada"), line("bob"), line("ada:lists")));
+    let records = place
+        .write("records", &format!("\u{feff}{}{}{}", line("ada"), line("bob"), line("ada:lists")));
     let token = place.write("token", token.trim());
     let mut command = place.command(&["--url", servers.url(0), "import", "app", &records]);
     // An empty variable counts as unset, so that the other one is used.
-    let done: Done = command.env("SHOAL_TOKEN", "").env("SHOAL_TOKEN_FILE", token).output().unwrap().into();
+    let done: Done =
+        command.env("SHOAL_TOKEN", "").env("SHOAL_TOKEN_FILE", token).output().unwrap().into();
     done.fails("import", 1);
-    assert!(done.err.contains("line 2: error[forbidden]") && done.err.contains("1 of 3 lines"), "{done:?}");
+    assert!(
+        done.err.contains("line 2: error[forbidden]") && done.err.contains("1 of 3 lines"),
+        "{done:?}"
+    );
 }
 
 #[test]
 fn a_writer_imports_the_shown_type_of_a_field_and_is_told_of_the_others() {
     let servers = Servers::start_first(1);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
-    let token = servers.run(0, &["token", "create", "ada", "--grant", "read:app", "--grant", "write:app"]).ok();
+    let token = servers
+        .run(0, &["token", "create", "ada", "--grant", "read:app", "--grant", "write:app"])
+        .ok();
     let place = Place::new();
     let line = r#"{"collection":"c","key":"k","type":"map","value":{"f":[{"value":{"json":"x"}},{"type":"counter","value":3}]}}"#;
     let done = run_as(&servers, token.trim(), &["import", "app", &place.write("records", line)]);
@@ -151,42 +179,64 @@ fn an_import_continues_after_a_refused_counter() {
     let grants = ["--grant", "read:app", "--grant", "write:app/own"];
     let token = servers.run(0, &[&["token", "create", "ada"], &grants[..]].concat()).ok();
     let place = Place::new();
-    let counter =
-        |collection| format!("{{\"collection\":\"{collection}\",\"key\":\"n\",\"type\":\"counter\",\"value\":3}}\n");
+    let counter = |collection| {
+        format!(
+            "{{\"collection\":\"{collection}\",\"key\":\"n\",\"type\":\"counter\",\"value\":3}}\n"
+        )
+    };
     let done = run_as(
         &servers,
         token.trim(),
         &["import", "app", &place.write("counters", &["other", "own"].map(counter).concat())],
     );
     done.fails("import", 1);
-    assert!(done.err.contains("line 1: error[forbidden]") && done.err.contains("1 of 2 lines"), "{done:?}");
+    assert!(
+        done.err.contains("line 1: error[forbidden]") && done.err.contains("1 of 2 lines"),
+        "{done:?}"
+    );
 }
 
 #[test]
 fn a_token_for_one_keyspace_explains_its_keys_and_is_told_what_its_backup_lacks() {
     let servers = Servers::start_first(1);
-    while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww", "--layout", "key"]).code != Some(0) {}
+    while servers
+        .run(0, &["keyspace", "create", "app", "--conflict", "lww", "--layout", "key"])
+        .code
+        != Some(0)
+    {}
     let grants = ["--grant", "write:app", "--grant", "read:app/*"];
     let created = servers.run(0, &[&["token", "create", "ada"], &grants[..]].concat());
-    assert!(created.err.contains("not a wildcard") && created.err.contains("has no collections"), "{created:?}");
+    assert!(
+        created.err.contains("not a wildcard") && created.err.contains("has no collections"),
+        "{created:?}"
+    );
     let token = created.ok();
 
     run_as(&servers, token.trim(), &["put", "app/k", "1"]).ok();
     assert!(run_as(&servers, token.trim(), &["explain", "app/k"]).ok().contains("is in partition"));
     let directory = tempfile::tempdir().unwrap();
     run_as(&servers, token.trim(), &["backup", "init", directory.path().to_str().unwrap()]).ok();
-    let saved = run_as(&servers, token.trim(), &["backup", "create", directory.path().to_str().unwrap()]);
+    let saved =
+        run_as(&servers, token.trim(), &["backup", "create", directory.path().to_str().unwrap()]);
     assert!(saved.code == Some(0) && saved.err.contains("lacks `read:*`"), "{saved:?}");
 }
 
 #[test]
 fn the_audit_log_has_the_address_of_each_refused_client_and_no_permitted_read() {
-    let mut servers =
-        Servers::start_with(1, &[("SHOAL_LOG_FORMAT", "json"), ("SHOAL_TRUSTED_PROXIES", "127.0.0.1/32")]);
+    let mut servers = Servers::start_with(
+        1,
+        &[("SHOAL_LOG_FORMAT", "json"), ("SHOAL_TRUSTED_PROXIES", "127.0.0.1/32")],
+    );
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
     let token = servers.run(0, &["token", "create", "ada", "--grant", "read:app/ada"]).ok();
     let forwarded = |request: &str, token: &str, client: &str| {
-        http_with(&servers, request, &format!("Authorization: Bearer {token}\r\nX-Forwarded-For: {client}\r\n"), "").0
+        http_with(
+            &servers,
+            request,
+            &format!("Authorization: Bearer {token}\r\nX-Forwarded-For: {client}\r\n"),
+            "",
+        )
+        .0
     };
 
     assert_eq!(forwarded("GET /v1/explain/app/ada/k", token.trim(), "192.0.2.1"), 200);
@@ -197,8 +247,14 @@ fn the_audit_log_has_the_address_of_each_refused_client_and_no_permitted_read() 
     servers.stop(0);
     let log = std::fs::read_to_string(servers.log_path(0)).unwrap();
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let refused = lines.filter(|line| line["message"] == "refused").map(|line| json!([line["by"], line["address"]]));
-    let expected = json!([["token ada", "192.0.2.2"], ["unknown client", "192.0.2.3"], ["token ada", "127.0.0.1"]]);
+    let refused = lines
+        .filter(|line| line["message"] == "refused")
+        .map(|line| json!([line["by"], line["address"]]));
+    let expected = json!([
+        ["token ada", "192.0.2.2"],
+        ["unknown client", "192.0.2.3"],
+        ["token ada", "127.0.0.1"]
+    ]);
     assert_eq!(refused.collect::<Value>(), expected, "{log}");
 }
 
@@ -217,9 +273,11 @@ fn a_node_warns_only_if_it_trusts_every_address_as_a_proxy() {
 fn an_import_above_the_rate_limit_is_slow_but_complete() {
     let servers = Servers::start_first(1);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
-    let token = servers.run(0, &["token", "create", "slow", "--grant", "write:app", "--rate", "200"]).ok();
+    let token =
+        servers.run(0, &["token", "create", "slow", "--grant", "write:app", "--rate", "200"]).ok();
     let place = Place::new();
-    let line = |n| format!("{{\"collection\":\"c\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":3}}\n");
+    let line =
+        |n| format!("{{\"collection\":\"c\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":3}}\n");
     let records = place.write("records", &(0..500).map(line).collect::<String>());
 
     run_as(&servers, token.trim(), &["import", "app", &records]).ok();
@@ -234,7 +292,12 @@ fn a_listing_of_a_keyspace_ends_its_page_after_many_deleted_rows() {
     let token = servers.run(0, &["token", "create", "ada", "--grant", "write:app"]).ok();
     let place = Place::new();
     let line = |n| format!("{{\"collection\":\"c\",\"key\":\"{n}\",\"value\":{{\"json\":1}}}}\n");
-    servers.run(0, &["import", "app", &place.write("records", &(0..21_000).map(line).collect::<String>())]).ok();
+    servers
+        .run(
+            0,
+            &["import", "app", &place.write("records", &(0..21_000).map(line).collect::<String>())],
+        )
+        .ok();
     servers.run(0, &["clear", "app/c", "--yes"]).ok();
 
     let (_, page) = http(&servers, "GET /v1/data/app/?timeout_ms=30000", Some(token.trim()), "");
@@ -245,13 +308,20 @@ fn a_listing_of_a_keyspace_ends_its_page_after_many_deleted_rows() {
 fn a_batch_without_a_valid_token_is_refused_as_a_whole() {
     let servers = Servers::start_first(1);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
-    let key =
-        SigningKey::from_jwk(&servers.run(0, &["signing-key", "create", "shop", "--grant", "read:app"]).ok()).unwrap();
-    let forged = format!("{}A", key.sign("ada", &["read:app".parse().unwrap()], Duration::from_mins(1)));
+    let key = SigningKey::from_jwk(
+        &servers.run(0, &["signing-key", "create", "shop", "--grant", "read:app"]).ok(),
+    )
+    .unwrap();
+    let forged =
+        format!("{}A", key.sign("ada", &["read:app".parse().unwrap()], Duration::from_mins(1)));
     let long = format!("{}.{}", "x".repeat(10_000), "y".repeat(100));
     for token in [None, Some(&*forged), Some(&*long)] {
-        let (status, problem) =
-            http(&servers, "POST /v1/batch", token, r#"[{"at": "app/user:ada/name", "get": true}]"#);
+        let (status, problem) = http(
+            &servers,
+            "POST /v1/batch",
+            token,
+            r#"[{"at": "app/user:ada/name", "get": true}]"#,
+        );
         assert!(status == 401 && problem.contains("unauthenticated"), "{status} {problem}");
     }
 }
@@ -260,15 +330,18 @@ fn a_batch_without_a_valid_token_is_refused_as_a_whole() {
 fn users_have_access_with_tokens_signed_by_their_backend() {
     let servers = Servers::start_first(1);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
-    let key = servers.run(0, &["signing-key", "create", "backend", "--grant", "write:app/user"]).ok();
+    let key =
+        servers.run(0, &["signing-key", "create", "backend", "--grant", "write:app/user"]).ok();
     let key = SigningKey::from_jwk(&key).unwrap();
-    let token = |user: &str, grant: &str| key.sign(user, &[grant.parse().unwrap()], Duration::from_mins(1));
+    let token =
+        |user: &str, grant: &str| key.sign(user, &[grant.parse().unwrap()], Duration::from_mins(1));
 
     let ada = token("ada", "write:app/user:ada");
     run_as(&servers, &ada, &["put", "app/user:ada/name", "1"]).ok();
     run_as(&servers, &ada, &["get", "app/user:bob/name"]).fails("forbidden", 7);
     assert_eq!(http(&servers, "GET /v1/data/app/user:ada/name", Some(&ada), "").0, 200);
-    run_as(&servers, &token("eve", "read:app"), &["get", "app/other/name"]).fails("unauthenticated", 7);
+    run_as(&servers, &token("eve", "read:app"), &["get", "app/other/name"])
+        .fails("unauthenticated", 7);
 }
 
 #[test]
@@ -277,7 +350,8 @@ fn a_node_with_an_audience_accepts_only_tokens_for_it() {
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
     let key = servers.run(0, &["signing-key", "create", "backend", "--grant", "read:app"]).ok();
     let key = || SigningKey::from_jwk(&key).unwrap();
-    let keys = [(key(), 401), (key().with_audience("other"), 401), (key().with_audience("shop"), 200)];
+    let keys =
+        [(key(), 401), (key().with_audience("other"), 401), (key().with_audience("shop"), 200)];
     for (key, status) in keys {
         let token = key.sign("ada", &["read:app".parse().unwrap()], Duration::from_mins(1));
         assert_eq!(http(&servers, "GET /v1/status", Some(&token), "").0, status, "{key:?}");

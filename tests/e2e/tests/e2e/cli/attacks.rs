@@ -53,12 +53,19 @@ pub(super) fn say(servers: &Servers, bytes: &[u8]) -> Option<Response> {
 /// Returns whether a response has the whole body that its head announces.
 fn is_complete(response: &[u8]) -> bool {
     String::from_utf8_lossy(response).split_once("\r\n\r\n").is_some_and(|(head, body)| {
-        head.lines().any(|line| line.eq_ignore_ascii_case(&format!("content-length: {}", body.len())))
+        head.lines()
+            .any(|line| line.eq_ignore_ascii_case(&format!("content-length: {}", body.len())))
     })
 }
 
-pub(super) fn send_request(servers: &Servers, method: &str, path: &str, token: Option<&str>) -> Response {
-    let badge = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
+pub(super) fn send_request(
+    servers: &Servers,
+    method: &str,
+    path: &str,
+    token: Option<&str>,
+) -> Response {
+    let badge =
+        token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let body = match (method, path) {
         ("PUT", "/v1/keyspaces/app") => r#"{"conflict":"lww"}"#,
         ("PUT", "/v1/keyspaces/app/indexes/i") => r#"{"paths":["due"]}"#,
@@ -66,12 +73,15 @@ pub(super) fn send_request(servers: &Servers, method: &str, path: &str, token: O
         ("POST", "/v1/transaction") => r#"{"actions":[{"at":"app/c/k","get":true}]}"#,
         ("POST", "/v1/groups") => r#"{"kind":"project"}"#,
         ("PATCH", _) if path.starts_with("/v1/groups/") => r#"{"public":true}"#,
-        ("POST", _) if path.ends_with("/members") => r#"{"secret":"00000000000000000000000000000000"}"#,
+        ("POST", _) if path.ends_with("/members") => {
+            r#"{"secret":"00000000000000000000000000000000"}"#
+        }
         ("POST" | "PUT", _) if path.starts_with("/v1/groups/") => r#"{"role":"admin"}"#,
         _ => "{}",
     };
     let length = body.len();
-    let head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{badge}");
+    let head =
+        format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{badge}");
     say(servers, format!("{head}Content-Length: {length}\r\n\r\n{body}").as_bytes()).unwrap()
 }
 
@@ -79,12 +89,19 @@ pub(super) fn send_request(servers: &Servers, method: &str, path: &str, token: O
 fn endpoints(servers: &Servers) -> Vec<(String, String)> {
     let description = send_request(servers, "GET", "/v1/openapi.json", None);
     let description: Value = serde_json::from_str(&description.body).unwrap();
-    let names = [("{keyspace}", "app"), ("{name}", "app"), ("{collection}", "c"), ("{key}", "k"), ("{index}", "i")];
+    let names = [
+        ("{keyspace}", "app"),
+        ("{name}", "app"),
+        ("{collection}", "c"),
+        ("{key}", "k"),
+        ("{index}", "i"),
+    ];
     let mut endpoints = vec![("GET".to_owned(), "/metrics".to_owned())];
     for (path, item) in description["paths"].as_object().unwrap() {
         let path = names.iter().fold(path.clone(), |path, (name, value)| path.replace(name, value));
-        let path =
-            ["{group}", "{invitation}", "{user}"].iter().fold(path, |path, id| path.replace(id, &"0".repeat(32)));
+        let path = ["{group}", "{invitation}", "{user}"]
+            .iter()
+            .fold(path, |path, id| path.replace(id, &"0".repeat(32)));
         let methods = item.as_object().unwrap().keys().filter(|method| *method != "parameters");
         endpoints.extend(methods.map(|method| (method.to_uppercase(), path.clone())));
     }
@@ -106,17 +123,30 @@ fn every_endpoint_refuses_missing_tokens_and_unrelated_grants() {
     // Endpoints that reveal no data.
     let to_unauthenticated = BTreeSet::from([("GET", "/v1/openapi.json")]);
     // Endpoints that every client needs.
-    let to_all_known =
-        BTreeSet::from([("GET", "/v1/keyspaces"), ("GET", "/v1/me"), ("GET", "/v1/status"), ("POST", "/v1/sessions")]);
+    let to_all_known = BTreeSet::from([
+        ("GET", "/v1/keyspaces"),
+        ("GET", "/v1/me"),
+        ("GET", "/v1/status"),
+        ("POST", "/v1/sessions"),
+    ]);
 
     for (method, path) in &endpoints(&servers) {
         let endpoint = (method.as_str(), path.as_str());
         if to_unauthenticated.contains(&endpoint) {
             continue;
         }
-        for token in [None, Some("shoal_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"), Some("a.b.c"), Some("")] {
+        for token in [
+            None,
+            Some("shoal_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"),
+            Some("a.b.c"),
+            Some(""),
+        ] {
             let refused = send_request(&servers, method, path, token);
-            assert_eq!((refused.status, &*refused.code()), (401, "unauthenticated"), "{endpoint:?} {token:?}");
+            assert_eq!(
+                (refused.status, &*refused.code()),
+                (401, "unauthenticated"),
+                "{endpoint:?} {token:?}"
+            );
         }
         // The items of a batch are refused one by one.
         if endpoint == ("POST", "/v1/batch") {
@@ -124,7 +154,10 @@ fn every_endpoint_refuses_missing_tokens_and_unrelated_grants() {
         }
         let response = send_request(&servers, method, path, Some(other.trim()));
         if to_all_known.contains(&endpoint) {
-            assert!(response.status < 300 && !response.body.contains("\"app\""), "{endpoint:?}: {response:?}");
+            assert!(
+                response.status < 300 && !response.body.contains("\"app\""),
+                "{endpoint:?}: {response:?}"
+            );
         } else {
             assert_eq!((response.status, &*response.code()), (403, "forbidden"), "{endpoint:?}");
         }
@@ -135,14 +168,20 @@ fn every_endpoint_refuses_missing_tokens_and_unrelated_grants() {
 fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
     let servers = server();
     let token = servers.run(0, &["token", "create", "writer", "--grant", "admin:*"]).ok();
-    let badge = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {}\r\n", token.trim());
+    let badge = format!(
+        "Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {}\r\n",
+        token.trim()
+    );
     let put = |headers: &str, body: &str| {
         let length = body.len();
-        format!("PUT /v1/data/app/c/k HTTP/1.1\r\n{badge}Content-Length: {length}\r\n{headers}\r\n{body}")
+        format!(
+            "PUT /v1/data/app/c/k HTTP/1.1\r\n{badge}Content-Length: {length}\r\n{headers}\r\n{body}"
+        )
     };
     let get = |target: &str| format!("GET {target} HTTP/1.1\r\n{badge}\r\n");
     let long = "x".repeat(3 << 20);
-    let unauthenticated = "PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2000000\r\n\r\n";
+    let unauthenticated =
+        "PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2000000\r\n\r\n";
 
     // Errors of the API have a code; errors of the HTTP protocol have none.
     let cases: Vec<(&str, String, u16, &str)> = vec![
@@ -152,21 +191,42 @@ fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
         ("a negative length", "GET / HTTP/1.1\r\nContent-Length: -1\r\n\r\n".into(), 400, ""),
         ("endless headers", format!("GET / HTTP/1.1\r\nx: {}\r\n\r\n", &long[..100_000]), 431, ""),
         ("an endless target", get(&format!("/{}", &long[..100_000])), 431, ""),
-        ("an unknown method", format!("BREW /v1/status HTTP/1.1\r\n{badge}\r\n"), 405, "bad_request"),
+        (
+            "an unknown method",
+            format!("BREW /v1/status HTTP/1.1\r\n{badge}\r\n"),
+            405,
+            "bad_request",
+        ),
         ("an unknown path", get("/v2"), 404, "bad_request"),
         ("invalid JSON", put("", "{"), 400, "bad_request"),
         ("a body above the limit", put("", &format!("\"{long}\"")), 413, "limit"),
-        ("a value above the limit", put("", &format!("\"{}\"", &long[..(1 << 20) + 1])), 413, "limit"),
+        (
+            "a value above the limit",
+            put("", &format!("\"{}\"", &long[..(1 << 20) + 1])),
+            413,
+            "limit",
+        ),
         ("an invalid context", put("Shoal-Context: x\r\n", "1"), 400, "bad_request"),
         ("an invalid session", put("Shoal-Session: x\r\n", "1"), 400, "bad_request"),
-        ("a name above the limit", get(&format!("/v1/data/app/c/{}", &long[..600])), 400, "bad_request"),
+        (
+            "a name above the limit",
+            get(&format!("/v1/data/app/c/{}", &long[..600])),
+            400,
+            "bad_request",
+        ),
         ("an invalid keyspace name", get("/v1/data/%00/c/k"), 400, "bad_request"),
         ("an invalid parameter", get("/v1/data/app/c/k?r=many"), 400, "bad_request"),
         ("an unknown parameter", get("/v1/data/app/c/k?x=1"), 400, "bad_request"),
-        ("a large body without a token, refused before it is sent", unauthenticated.into(), 401, "unauthenticated"),
+        (
+            "a large body without a token, refused before it is sent",
+            unauthenticated.into(),
+            401,
+            "unauthenticated",
+        ),
     ];
     for (what, request, status, code) in cases {
-        let response = say(&servers, request.as_bytes()).unwrap_or_else(|| panic!("{what}: no response"));
+        let response =
+            say(&servers, request.as_bytes()).unwrap_or_else(|| panic!("{what}: no response"));
         assert_eq!(response.status, status, "{what}: {response:?}");
         if !code.is_empty() {
             assert_eq!(response.code(), code, "{what}");
@@ -218,9 +278,14 @@ fn unread_responses_to_pings_use_no_memory() {
 fn a_body_in_small_pieces_does_not_keep_the_buffers_that_they_arrived_in() {
     let servers = server();
     let token = servers.run(0, &["token", "create", "writer", "--grant", "write:app"]).ok();
-    let head = format!("PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}", token.trim());
+    let head = format!(
+        "PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}",
+        token.trim()
+    );
     let chunks = format!("1{}\r\n1\r\n", " ".repeat(8_000)).repeat(4_000);
-    let request = format!("{head}\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}0\r\n\r\n");
+    let request = format!(
+        "{head}\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}0\r\n\r\n"
+    );
 
     let before = memory_bytes(&servers);
     assert_eq!(say(&servers, request.as_bytes()).unwrap().status, 200);
@@ -239,13 +304,18 @@ async fn datagrams_of_clients_do_not_keep_the_packets_that_they_arrived_in() {
 
     let mut connections = Vec::new();
     for _ in 0..4 {
-        let connection =
-            endpoint.connect(servers.address(0).parse().unwrap(), NODE_SERVER_NAME).unwrap().await.unwrap();
+        let connection = endpoint
+            .connect(servers.address(0).parse().unwrap(), NODE_SERVER_NAME)
+            .unwrap()
+            .await
+            .unwrap();
         let capacity = connection.datagram_send_buffer_space();
         for _ in 0..1_500 {
             // The server may have closed the connection, because no hello has come.
             let _ = connection.send_datagram(vec![0].into());
-            while connection.datagram_send_buffer_space() < capacity && connection.close_reason().is_none() {
+            while connection.datagram_send_buffer_space() < capacity
+                && connection.close_reason().is_none()
+            {
                 tokio::task::yield_now().await;
             }
         }
@@ -298,7 +368,9 @@ struct TcpCrowd(Vec<TcpStream>);
 
 impl TcpCrowd {
     fn gather(servers: &Servers) -> Self {
-        Self((0..2 * CROWD_COUNT).map(|_| TcpStream::connect(servers.address(0)).unwrap()).collect())
+        Self(
+            (0..2 * CROWD_COUNT).map(|_| TcpStream::connect(servers.address(0)).unwrap()).collect(),
+        )
     }
 
     fn dribble(&mut self, servers: &Servers, bytes: &[u8]) {
@@ -325,7 +397,11 @@ async fn thousands_of_idle_and_slow_connections_do_not_lock_out_other_clients() 
         assert_eq!(servers.run(0, &["get", "app/c/k"]).ok(), format!("{round}\n"));
     }
     let grown = memory_bytes(&servers).saturating_sub(before);
-    assert!(grown < 4 * CROWD_COUNT * CONNECTION_BYTES_MAX, "{grown} bytes for {} connections", 4 * CROWD_COUNT);
+    assert!(
+        grown < 4 * CROWD_COUNT * CONNECTION_BYTES_MAX,
+        "{grown} bytes for {} connections",
+        4 * CROWD_COUNT
+    );
     // The server closes connections that never complete a hello.
     for (connection, _stream) in over_udp {
         connection.closed().await;

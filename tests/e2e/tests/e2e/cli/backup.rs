@@ -21,15 +21,25 @@ fn exported(dev: &Dev, keyspace: &str) -> BTreeSet<String> {
 }
 
 fn counters(collection: &str, count: u32) -> String {
-    let line = |n| format!("{{\"collection\":\"{collection}\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n");
+    let line = |n| {
+        format!(
+            "{{\"collection\":\"{collection}\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n"
+        )
+    };
     (0..count).map(line).collect()
 }
 
 /// Returns the files of a keyspace in the first backup of the repository `backup`.
 fn parts(place: &Place, keyspace: &str) -> Vec<PathBuf> {
-    let files =
-        std::fs::read_dir(place.path("backup/parts/000001")).into_iter().flatten().map(|file| file.unwrap().path());
-    files.filter(|path| path.file_prefix().unwrap() == keyspace && path.extension().unwrap() == "zst").collect()
+    let files = std::fs::read_dir(place.path("backup/parts/000001"))
+        .into_iter()
+        .flatten()
+        .map(|file| file.unwrap().path());
+    files
+        .filter(|path| {
+            path.file_prefix().unwrap() == keyspace && path.extension().unwrap() == "zst"
+        })
+        .collect()
 }
 
 #[test]
@@ -41,7 +51,8 @@ fn increments_have_only_the_changes_also_while_a_node_is_down() {
         for command in commands.iter() {
             drop(run(command));
         }
-        let backup: serde_json::Value = serde_json::from_str(&run("backup create backup --jobs 32 --json")).unwrap();
+        let backup: serde_json::Value =
+            serde_json::from_str(&run("backup create backup --jobs 32 --json")).unwrap();
         let of_app = &backup["keyspaces"][0];
         ["records", "deleted", "whole_partitions"].map(|name| of_app[name].as_u64().unwrap())
     };
@@ -51,15 +62,28 @@ fn increments_have_only_the_changes_also_while_a_node_is_down() {
     assert_eq!(back_up(&["put cache/old 1", "put core/c/gone 1", "add core/c/n 1"]), [20, 0, 256]);
 
     dev.run(&["backup", "create", "backup", "--full", "--keyspace", "app"]).fails("backup", 1);
-    let expiring = ["keyspace drop cache --yes", "keyspace create cache --conflict lww --ttl-max 86400"];
-    assert_eq!(back_up(&[&expiring[..], &["put cache/c/new 1", "put cache/c/gone 1"]].concat()), [0, 0, 0]);
+    let expiring =
+        ["keyspace drop cache --yes", "keyspace create cache --conflict lww --ttl-max 86400"];
+    assert_eq!(
+        back_up(&[&expiring[..], &["put cache/c/new 1", "put cache/c/gone 1"]].concat()),
+        [0, 0, 0]
+    );
     signal("-KILL", dev.pids()[2]);
-    let changes = ["counter add app/n/1 1", "del app/n/2", "del cache/c/gone", "del core/c/gone", "add core/c/n 1"];
+    let changes = [
+        "counter add app/n/1 1",
+        "del app/n/2",
+        "del cache/c/gone",
+        "del core/c/gone",
+        "add core/c/n 1",
+    ];
     assert_eq!(back_up(&changes), [1, 1, 0]);
 
     for keyspace in ["app", "cache", "core"] {
         let saved = run(&format!("backup export backup {keyspace}"));
-        assert_eq!(saved.lines().map(str::to_owned).collect::<BTreeSet<_>>(), exported(&dev, keyspace));
+        assert_eq!(
+            saved.lines().map(str::to_owned).collect::<BTreeSet<_>>(),
+            exported(&dev, keyspace)
+        );
     }
     // The chain has 21 records. A change and a deletion supersede one each.
     let restored: serde_json::Value =
@@ -76,7 +100,8 @@ fn transfers_during_backups_keep_their_total_in_a_restore() {
     let transfer = |n: u32| {
         let from = format!("core/{}/balance", n % 5);
         let to = format!("savings/{}/balance", n % 3);
-        let actions = serde_json::json!([{"at": from, "add": -1}, {"at": to, "add": 1}]).to_string();
+        let actions =
+            serde_json::json!([{"at": from, "add": -1}, {"at": to, "add": 1}]).to_string();
         dev.place.run_with(&["transaction", "-"], actions.as_bytes())
     };
     run("keyspace create savings --consistent --n 1").ok();
@@ -85,16 +110,24 @@ fn transfers_during_backups_keep_their_total_in_a_restore() {
 
     for kind in ["full", "incremental"] {
         std::thread::scope(|scope| {
-            let backup = scope.spawn(|| run("backup create backup --jobs 32 --keyspace core --keyspace savings").ok());
+            let backup = scope.spawn(|| {
+                run("backup create backup --jobs 32 --keyspace core --keyspace savings").ok()
+            });
             for n in (0..10_000).take_while(|_| !backup.is_finished()) {
                 drop(transfer(n));
             }
         });
         let restored_sum = |keyspace: &str| {
             run(&format!("restore backup --keyspace {keyspace} --into {keyspace}-{kind}")).ok();
-            let balance =
-                |line: &String| serde_json::from_str::<serde_json::Value>(line).unwrap()["values"][0]["json"].as_i64();
-            exported(&dev, &format!("{keyspace}-{kind}")).iter().map(balance).sum::<Option<i64>>().unwrap()
+            let balance = |line: &String| {
+                serde_json::from_str::<serde_json::Value>(line).unwrap()["values"][0]["json"]
+                    .as_i64()
+            };
+            exported(&dev, &format!("{keyspace}-{kind}"))
+                .iter()
+                .map(balance)
+                .sum::<Option<i64>>()
+                .unwrap()
         };
         let taken = restored_sum("core");
         let given = restored_sum("savings");
@@ -109,13 +142,16 @@ fn transfers_during_backups_keep_their_total_in_a_restore() {
 fn only_a_backup_of_all_keyspaces_counts_as_the_last_backup() {
     let dev = Dev::start_one();
     let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>()).ok();
-    let shows = |seconds: u64| run("status --json").contains(&format!("\"last_backup_timestamp_seconds\":{seconds}"));
+    let shows = |seconds: u64| {
+        run("status --json").contains(&format!("\"last_backup_timestamp_seconds\":{seconds}"))
+    };
     run("backup init some");
     run("backup create some --jobs 32 --keyspace app");
     assert!(shows(0));
 
     run("backup init all");
-    let backup: serde_json::Value = serde_json::from_str(&run("backup create all --jobs 32 --json")).unwrap();
+    let backup: serde_json::Value =
+        serde_json::from_str(&run("backup create all --jobs 32 --json")).unwrap();
     assert!(shows(backup["began_at"].as_u64().unwrap() / 1_000));
 }
 
@@ -143,25 +179,40 @@ fn an_export_of_a_large_partition_does_not_follow_keys_that_are_added_ahead_of_i
 fn a_backup_of_a_consistent_keyspace_leaves_appended_keys_to_the_next_one() {
     let dev = Dev::start_one();
     // Two collections after the long one, in the same partition.
-    let info: serde_json::Value = serde_json::from_str(&dev.run(&["keyspace", "show", "core", "--json"]).ok()).unwrap();
+    let info: serde_json::Value =
+        serde_json::from_str(&dev.run(&["keyspace", "show", "core", "--json"]).ok()).unwrap();
     let keyspace = KeyspaceId(u64::from_str_radix(info["id"].as_str().unwrap(), 16).unwrap());
     let partition = |name: &str| {
-        let place = shoal_protocol::address::Place { keyspace, collection: name.to_owned().into(), key: "k".into() };
+        let place = shoal_protocol::address::Place {
+            keyspace,
+            collection: name.to_owned().into(),
+            key: "k".into(),
+        };
         place.partition(ReplicationClass::new(3, 0, 0))
     };
-    let mut names = (0..100_000).map(|n| format!("z{n:05}")).filter(|name| partition(name) == partition("log"));
+    let mut names =
+        (0..100_000).map(|n| format!("z{n:05}")).filter(|name| partition(name) == partition("log"));
     let later = names.next().unwrap();
     let appended = names.next().unwrap();
     dev.run(&["put", &format!("core/{later}/k"), "1"]).ok();
     let line = |n: u32| {
-        format!(r#"{{"collection":"log","key":"{n}","type":"register","values":[{{"json":"{n:8000}"}}]}}"#) + "\n"
+        format!(
+            r#"{{"collection":"log","key":"{n}","type":"register","values":[{{"json":"{n:8000}"}}]}}"#
+        ) + "\n"
     };
-    dev.run(&["import", "core", &dev.place.write("log.ndjson", &(0..50).map(line).collect::<String>())]).ok();
+    dev.run(&[
+        "import",
+        "core",
+        &dev.place.write("log.ndjson", &(0..50).map(line).collect::<String>()),
+    ])
+    .ok();
 
     dev.run(&["backup", "init", "backup"]).ok();
     // Each page has one row, and makes one part.
-    let create = ["backup", "create", "backup", "--keyspace", "core", "--jobs", "32", "--part-bytes", "1"];
-    let mut creating = Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
+    let create =
+        ["backup", "create", "backup", "--keyspace", "core", "--jobs", "32", "--part-bytes", "1"];
+    let mut creating =
+        Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
     creating.run_until(|| parts(&dev.place, "core").len() > 32);
     dev.run(&["put", "core/log/new", "1"]).ok();
     dev.run(&["put", &format!("core/{appended}/k"), "1"]).ok();
@@ -244,12 +295,14 @@ fn a_backup_leaves_out_a_dropped_keyspace_and_adds_a_new_consistent_one() {
     dev.run(&["backup", "init", "backup"]).ok();
     let create = ["backup", "create", "backup", "--part-bytes", "20000"];
     let mut create = dev.place.command(&create);
-    let mut backup = Stepped::start(create.stdout(Stdio::null()).stderr(Stdio::piped()), dev.address(0));
+    let mut backup =
+        Stepped::start(create.stdout(Stdio::null()).stderr(Stdio::piped()), dev.address(0));
     backup.run_until(|| !parts(&dev.place, "ahead").is_empty());
     dev.run(&["keyspace", "drop", "ahead", "--yes"]).ok();
     // The backup has not reached `core`, so no check of it will notice this transfer.
     dev.run(&["keyspace", "create", "bank", "--consistent", "--n", "1"]).ok();
-    let transfer = br#"[{"at": "core/accounts/ada", "add": -5}, {"at": "bank/accounts/ada", "add": 5}]"#;
+    let transfer =
+        br#"[{"at": "core/accounts/ada", "add": -5}, {"at": "bank/accounts/ada", "add": 5}]"#;
     dev.place.run_with(&["transaction"], transfer).ok();
     let has_succeeded = backup.finish();
     let notes = std::io::read_to_string(backup.process.stderr.take().unwrap()).unwrap();
@@ -258,7 +311,10 @@ fn a_backup_leaves_out_a_dropped_keyspace_and_adds_a_new_consistent_one() {
     let other = Dev::start_one();
     other.run(&["restore", dev.place.path("backup").to_str().unwrap()]).ok();
     assert_eq!(other.run(&["get", "app/users/ada"]).ok(), "1\n");
-    assert_eq!(["core/accounts/ada", "bank/accounts/ada"].map(|at| other.run(&["get", at]).ok()), ["-5\n", "5\n"]);
+    assert_eq!(
+        ["core/accounts/ada", "bank/accounts/ada"].map(|at| other.run(&["get", at]).ok()),
+        ["-5\n", "5\n"]
+    );
     assert!(!other.run(&["keyspace", "list"]).ok().contains("ahead"));
 }
 
@@ -270,7 +326,8 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     dev.run(&["counter", "add", "ahead/n/0", "7"]).ok();
     dev.run(&["backup", "init", "backup"]).ok();
     let create = ["backup", "create", "backup", "--part-bytes", "50000"];
-    let mut backup = Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
+    let mut backup =
+        Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
     backup.run_until(|| parts(&dev.place, "app").len() >= 2);
     backup.kill();
     dev.run(&["restore", "backup"]).fails("backup", 1);
@@ -284,7 +341,8 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     let other = Dev::start_one();
     let backup = dev.place.path("backup");
     let restore = ["restore", backup.to_str().unwrap()];
-    let mut first = Stepped::start(other.place.command(&restore).stderr(Stdio::null()), other.address(0));
+    let mut first =
+        Stepped::start(other.place.command(&restore).stderr(Stdio::null()), other.address(0));
     first.run_until(|| other.run(&["count", "app/n"]).ok().trim().parse::<u32>().unwrap() >= 1_000);
     first.kill();
     // The restore does not go over to a later backup.
@@ -294,7 +352,8 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     std::fs::rename(other.place.path("state"), elsewhere.path("state")).unwrap();
     let again = elsewhere.run(&[&["--url", other.url()], &restore[..]].concat());
     assert!(
-        again.err.contains("continuing the interrupted restore") && again.err.contains("restored 10000 records"),
+        again.err.contains("continuing the interrupted restore")
+            && again.err.contains("restored 10000 records"),
         "{again:?}"
     );
     again.ok();
@@ -309,11 +368,14 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
 async fn many_changed_keys_are_listed_in_steps_that_miss_none() {
     let dev = Dev::start_one();
     let keyspace = Client::connect(dev.url()).await.unwrap().keyspace("app").await.unwrap();
-    let place = keyspace.collection("n").unwrap().key("0").unwrap().address().place(keyspace.info().id);
+    let place =
+        keyspace.collection("n").unwrap().key("0").unwrap().address().place(keyspace.info().id);
     let reader = keyspace.partition_reader(place.partition(keyspace.info().spec.class).index, None);
     let start = reader.position().await.unwrap();
-    let lines: String = (0..400).map(|n| format!("{{\"key\":\"{n:0500}\",\"value\":{{\"json\":1}}}}\n")).collect();
-    dev.run(&["import", "app", "--collection", "n", &dev.place.write("long-keys.ndjson", &lines)]).ok();
+    let lines: String =
+        (0..400).map(|n| format!("{{\"key\":\"{n:0500}\",\"value\":{{\"json\":1}}}}\n")).collect();
+    dev.run(&["import", "app", "--collection", "n", &dev.place.write("long-keys.ndjson", &lines)])
+        .ok();
 
     let all = reader.changes(&start, usize::MAX).await.unwrap().unwrap();
     let first = reader.changes(&start, 1).await.unwrap().unwrap();
@@ -324,14 +386,17 @@ async fn many_changed_keys_are_listed_in_steps_that_miss_none() {
 
 #[tokio::test]
 async fn restores_and_imports_take_objects_beyond_the_limits_and_keys_with_several_types() {
-    let servers = Servers::start_with(1, &[("SHOAL_OBJECT_BYTES_MAX", "2000"), ("SHOAL_SIBLINGS_MAX", "2")]);
-    while servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings"]).code != Some(0) {}
+    let servers =
+        Servers::start_with(1, &[("SHOAL_OBJECT_BYTES_MAX", "2000"), ("SHOAL_SIBLINGS_MAX", "2")]);
+    while servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings"]).code != Some(0) {
+    }
 
     // What the sides of a split network can write together.
     let sibling = |n: i64| Operation::AddSibling { value: Value::json(n.to_string()) };
     let add = |n| Operation::SetAdd { element: Element::Int(n) };
     let types = [sibling(0), Operation::Enable, add(0), Operation::CounterAdd { by: 7 }];
-    let in_field = |operation| Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) };
+    let in_field =
+        |operation| Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) };
     let keys = [
         ("siblings", (0..5).map(sibling).collect()),
         ("large", (0..300).map(add).collect()),
@@ -340,7 +405,12 @@ async fn restores_and_imports_take_objects_beyond_the_limits_and_keys_with_sever
     ];
     for (grant, refusal) in [("admin:app", Some("forbidden")), ("admin:*", None)] {
         let token = servers.run(0, &["token", "create", "writer", "--grant", grant]).ok();
-        let client = Client::builder().access_token(token.trim()).restoring().connect(servers.url(0)).await.unwrap();
+        let client = Client::builder()
+            .access_token(token.trim())
+            .restoring()
+            .connect(servers.url(0))
+            .await
+            .unwrap();
         let collection = client.keyspace("app").await.unwrap().collection("c").unwrap();
         let mut batch = client.batch();
         for (key, operations) in &keys {
@@ -354,8 +424,11 @@ async fn restores_and_imports_take_objects_beyond_the_limits_and_keys_with_sever
     }
 
     let place = servers.place_of_operator();
-    let run =
-        |command: &str| place.run(&["--url", servers.url(0)].into_iter().chain(command.split(' ')).collect::<Vec<_>>());
+    let run = |command: &str| {
+        place.run(
+            &["--url", servers.url(0)].into_iter().chain(command.split(' ')).collect::<Vec<_>>(),
+        )
+    };
     run("backup init backup").ok();
     run("backup create backup").ok();
     for restore in ["restore backup --into copy", "restore backup --into copy --as-new"] {
@@ -376,7 +449,9 @@ async fn restores_and_imports_take_objects_beyond_the_limits_and_keys_with_sever
 fn an_expired_record_is_counted_apart_and_deletes_nothing() {
     let dev = Dev::start_one();
     dev.run(&["put", "cache/k", "2"]).ok();
-    let file = dev.place.write("old.ndjson", r#"{"key":"k","value":{"json":1,"expires_at":1000000000000}}"#);
+    let file = dev
+        .place
+        .write("old.ndjson", r#"{"key":"k","value":{"json":1,"expires_at":1000000000000}}"#);
     let counts = dev.run(&["import", "cache", &file, "--json"]).ok();
     assert_eq!(dev.run(&["get", "cache/k"]).ok(), "2\n");
     assert!(counts.contains(r#""expired":1"#) && counts.contains(r#""imported":0"#), "{counts}");
@@ -388,10 +463,16 @@ fn an_expired_record_is_counted_apart_and_deletes_nothing() {
 fn every_command_fails_on_a_bare_mount_point_and_leaves_it_empty() {
     let dev = Dev::start_one();
     std::fs::create_dir(dev.place.path("mnt")).unwrap();
-    for command in
-        ["create mnt", "create mnt/a", "create mnt --full", "list mnt", "verify mnt", "prune mnt --keep-full 1"]
-    {
-        dev.run(&["backup"].into_iter().chain(command.split(' ')).collect::<Vec<_>>()).fails("backup", 1);
+    for command in [
+        "create mnt",
+        "create mnt/a",
+        "create mnt --full",
+        "list mnt",
+        "verify mnt",
+        "prune mnt --keep-full 1",
+    ] {
+        dev.run(&["backup"].into_iter().chain(command.split(' ')).collect::<Vec<_>>())
+            .fails("backup", 1);
     }
     assert_eq!(dev.place.path("mnt").read_dir().unwrap().count(), 0);
 }

@@ -17,7 +17,9 @@ fn wrong_clock(offset: &str) -> [(&'static str, String); 3] {
 
 /// Sends a request to the first server until the outcome is known. A server that has just started may reach no quorum yet.
 fn http_until_decided(servers: &Servers, request: &str, body: &str) -> (u16, String) {
-    repeat_with(|| http(servers, request, None, body)).find(|(status, _)| ![503, 504].contains(status)).unwrap()
+    repeat_with(|| http(servers, request, None, body))
+        .find(|(status, _)| ![503, 504].contains(status))
+        .unwrap()
 }
 
 #[test]
@@ -30,7 +32,9 @@ fn values_expire_by_the_time_of_the_cluster_at_a_node_whose_clock_is_wrong() {
     for (key, offset) in ["-2d", "+2d", "@1970-01-02 00:00:00"].into_iter().enumerate() {
         servers.kill(0);
         servers.start_again_with(0, &wrong_clock(offset));
-        servers.until_says(0, &["status"], |status| status["warnings"].to_string().contains("it uses their time"));
+        servers.until_says(0, &["status"], |status| {
+            status["warnings"].to_string().contains("it uses their time")
+        });
 
         let request = format!("PUT /v1/data/app/c/{key}?expires_in=3600");
         let (status, body) = http_until_decided(&servers, &request, "1");

@@ -46,10 +46,15 @@ impl Load {
         let count = self.thread.join().unwrap();
         println!("{count} additions to each");
         servers.until_equal();
-        for (holder, collection) in holders.iter().flat_map(|holder| (0..SPREAD).map(move |each| (*holder, each))) {
+        for (holder, collection) in
+            holders.iter().flat_map(|holder| (0..SPREAD).map(move |each| (*holder, each)))
+        {
             let added = count / SPREAD + u64::from(collection < count % SPREAD);
             let [counter, set] = loaded(collection);
-            assert_eq!(servers.run(holder, &["counter", "get", &counter]).ok().trim(), added.to_string());
+            assert_eq!(
+                servers.run(holder, &["counter", "get", &counter]).ok().trim(),
+                added.to_string()
+            );
             let all = servers.run(holder, &["set", "get", &set]).ok();
             assert_eq!(all.lines().count() as u64, added, "{all}");
         }
@@ -73,14 +78,20 @@ fn fill(servers: &Servers, rows: usize, bytes: usize) {
     let mut records = String::new();
     for row in 0..rows {
         let value = format!("{row}-{}", "x".repeat(bytes));
-        writeln!(records, r#"{{"collection":"c{row}","key":"k","value":{{"json":"{value}"}}}}"#).unwrap();
+        writeln!(records, r#"{{"collection":"c{row}","key":"k","value":{{"json":"{value}"}}}}"#)
+            .unwrap();
     }
     servers.run_with(0, &["import", "app"], records.as_bytes()).ok();
 }
 
 /// Returns the number of rows from `fill` that one node finds.
 fn filled(servers: &Servers, index: usize) -> usize {
-    servers.run(index, &["export", "app"]).ok().lines().filter(|line| line.contains("\"collection\":\"c")).count()
+    servers
+        .run(index, &["export", "app"])
+        .ok()
+        .lines()
+        .filter(|line| line.contains("\"collection\":\"c"))
+        .count()
 }
 
 #[test]
@@ -154,7 +165,9 @@ fn killing_a_joining_node_and_a_source_during_a_transfer_loses_nothing() {
     servers.start_again(1);
     servers.kill(3);
     servers.start_again_with(3, &slowly);
-    servers.until_says(0, &["cluster", "status"], |status| status["transfer"]["bytes_left"].as_u64() > Some(0));
+    servers.until_says(0, &["cluster", "status"], |status| {
+        status["transfer"]["bytes_left"].as_u64() > Some(0)
+    });
     let raise = ["repair", "rate", "64MiB", "--objects", "100000"];
     servers.until_says(0, &raise, |nodes| nodes[3]["rate"]["bytes_per_s"] == 64 << 20);
     servers.until_held_by(&[0, 1, 2, 3]);
@@ -178,7 +191,10 @@ fn consistent_keys_return_after_two_lost_disks_only_when_the_loss_is_confirmed()
 
     servers.until_says(0, &["status"], |status| status["metrics"]["lost_votes_partitions"] == 256);
     let unconfirmed = servers.run(0, &["cluster", "accept-data-loss"]);
-    assert!(unconfirmed.code == Some(2) && unconfirmed.err.contains("node1, node2 lost data"), "{unconfirmed:?}");
+    assert!(
+        unconfirmed.code == Some(2) && unconfirmed.err.contains("node1, node2 lost data"),
+        "{unconfirmed:?}"
+    );
     // The outcome is unknown if a retry is in flight at the deadline.
     let refused = servers.run(0, &["put", "core/c/k", "1"]);
     assert!(matches!(refused.code, Some(4 | 6)), "{refused:?}");
@@ -202,7 +218,9 @@ fn two_lost_nodes_can_be_removed_only_by_accepting_a_loss_and_the_others_have_al
     assert!(refused.err.contains("n=3 r=majority w=majority: "), "{refused:?}");
     servers.run(0, &["cluster", "remove", "node3", "--accept-data-loss"]).ok();
     let waits_for = |status: &Value| status["waits"][0]["unsynced"].as_array().map_or(0, Vec::len);
-    servers.until_says(0, &["cluster", "status"], |status| status["active"][1].is_string() && waits_for(status) > 0);
+    servers.until_says(0, &["cluster", "status"], |status| {
+        status["active"][1].is_string() && waits_for(status) > 0
+    });
     servers.run(0, &["cluster", "remove", "node4", "--accept-data-loss"]).ok();
     servers.until_held_by(&[0, 1, 2]);
     // At least one copy of every row was left.
@@ -216,11 +234,16 @@ fn with_manual_joining_the_plan_shows_the_data_that_would_move() {
     fill(&servers, 300, 100);
     servers.start_again(3);
     let node3 = |layouts: &Value| {
-        let found = layouts["nodes"].as_array()?.iter().find(|node| node["name"] == "node3").cloned();
-        found.map(|node| ["role", "staged", "partitions_before", "partitions_after"].map(|field| node[field].clone()))
+        let found =
+            layouts["nodes"].as_array()?.iter().find(|node| node["name"] == "node3").cloned();
+        found.map(|node| {
+            ["role", "staged", "partitions_before", "partitions_after"]
+                .map(|field| node[field].clone())
+        })
     };
-    let plan = servers
-        .until_says(0, &["cluster", "plan"], |plan| node3(plan).is_some_and(|[_, staged, ..]| !staged.is_null()));
+    let plan = servers.until_says(0, &["cluster", "plan"], |plan| {
+        node3(plan).is_some_and(|[_, staged, ..]| !staged.is_null())
+    });
     let [role, _, before, after] = node3(&plan).unwrap();
     assert!(role.is_null() && before == 0 && after.as_u64() > Some(0), "{plan}");
     assert!(plan["moves"][0]["bytes"].as_u64() > Some(0), "{plan}");
@@ -236,7 +259,9 @@ fn with_manual_joining_the_plan_shows_the_data_that_would_move() {
     let [role, ..] = node3(&status).unwrap();
     assert_eq!((&role["zone"], &role["weight"]), (&"b".into(), &1.into()), "{status}");
     assert!(servers.run(2, &["cluster", "status"]).ok().contains("There are two zones."));
-    let own = servers.until_says(3, &["status"], |own| own["warnings"].to_string().contains("the setting `zone` is"));
+    let own = servers.until_says(3, &["status"], |own| {
+        own["warnings"].to_string().contains("the setting `zone` is")
+    });
     assert_eq!(own["members"][0]["zone"], "b", "{own}");
     assert_eq!(filled(&servers, 3), 300);
 }
@@ -253,7 +278,12 @@ fn a_drained_node_refuses_clients_until_it_is_restarted() {
     servers.run(1, &["counter", "add", "app/a/n", "1"]).fails("not_serving", 4);
     servers.run(0, &["drain", "node2"]).fails("not_serving", 4);
     servers.stop(1);
-    assert!(servers.run(0, &["status"]).ok().contains("256 under-replicated partitions (node1: no response"));
+    assert!(
+        servers
+            .run(0, &["status"])
+            .ok()
+            .contains("256 under-replicated partitions (node1: no response")
+    );
     servers.run(0, &["counter", "add", "app/a/n", "1"]).ok();
     servers.start_again(1);
     servers.until_held_by(&[0, 1, 2]);

@@ -10,14 +10,16 @@ use shoal_e2e::programs::beside;
 use super::program::{Dev, signal};
 
 fn version(dev: &Dev, address: &str) -> String {
-    serde_json::from_str::<Value>(&dev.run(&["get", "--json", address]).ok()).unwrap()["version"].to_string()
+    serde_json::from_str::<Value>(&dev.run(&["get", "--json", address]).ok()).unwrap()["version"]
+        .to_string()
 }
 
 #[test]
 fn a_lifetime_outlasts_changes_and_an_export() {
     let dev = Dev::start();
     let expiry = |address: &str| {
-        let record: Value = serde_json::from_str(&dev.run(&["get", "--json", address]).ok()).unwrap();
+        let record: Value =
+            serde_json::from_str(&dev.run(&["get", "--json", address]).ok()).unwrap();
         record["values"][0]["expires_at"].as_u64()
     };
     dev.run(&["keyspace", "create", "holds", "--consistent", "--ttl", "3600"]).ok();
@@ -68,8 +70,10 @@ fn names_are_unique_and_stock_stays_above_its_bound() {
     sell("core/orders/1").ok();
     sell("core/orders/2").fails("refused", 5);
     sell("app/orders/2").fails("usage", 2);
-    let refused =
-        dev.place.run_with(&["transaction", "--json"], br#"[{"at": "core/stock/lamp", "add": -1, "least": 0}]"#);
+    let refused = dev.place.run_with(
+        &["transaction", "--json"],
+        br#"[{"at": "core/stock/lamp", "add": -1, "least": 0}]"#,
+    );
     let refusal: Value = serde_json::from_str(&refused.out).unwrap();
     assert_eq!(refused.code, Some(5));
     assert_eq!(
@@ -77,17 +81,22 @@ fn names_are_unique_and_stock_stays_above_its_bound() {
         ["core/stock/lamp", "too_little"]
     );
     let shown = dev.run(&["snapshot", "core/stock/lamp", "core/orders/1", "core/orders/2"]).ok();
-    assert_eq!(Vec::from_iter(shown.lines().filter_map(|line| line.rsplit('\t').next())), ["0", "\"lamp\"", "absent"]);
+    assert_eq!(
+        Vec::from_iter(shown.lines().filter_map(|line| line.rsplit('\t').next())),
+        ["0", "\"lamp\"", "absent"]
+    );
 }
 
 #[test]
 fn a_holder_that_is_paused_past_its_lease_cannot_overwrite_the_work_of_the_next_one() {
     let dev = Dev::start();
     let shoal = beside("shoal").display().to_string();
-    let write = |value: &str| format!("{shoal} put core/reports/today {value} --fence $SHOAL_FENCE");
+    let write =
+        |value: &str| format!("{shoal} put core/reports/today {value} --fence $SHOAL_FENCE");
 
     let script = format!("echo holds; read line; {}; echo exit $?", write("1"));
-    let mut command = dev.place.command(&["lock", "core/locks/report", "--for", "5", "--", "sh", "-c", &script]);
+    let mut command =
+        dev.place.command(&["lock", "core/locks/report", "--for", "5", "--", "sh", "-c", &script]);
     let mut first = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(first.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "holds");
@@ -103,7 +112,10 @@ fn a_holder_that_is_paused_past_its_lease_cannot_overwrite_the_work_of_the_next_
     signal("-CONT", first.id());
     assert_eq!(first.wait().unwrap().code(), Some(5));
 
-    let exit = dev.place.command(&["lock", "core/locks/report", "--wait", "0", "--", "sh", "-c", "exit 42"]).status();
+    let exit = dev
+        .place
+        .command(&["lock", "core/locks/report", "--wait", "0", "--", "sh", "-c", "exit 42"])
+        .status();
     assert_eq!(exit.unwrap().code(), Some(42));
 }
 
@@ -114,8 +126,13 @@ fn a_wrong_fencing_token_is_replaced_and_earlier_holders_stay_refused() {
     let wrong = u64::MAX.to_string();
     dev.run(&["put", key, "1", "--fence", &wrong]).ok();
     dev.run(&["put", key, "2", "--fence", "7"]).fails("fenced", 5);
-    let without_token =
-        send_request(&dev, "POST", &format!("data/{key}"), "Accept: */*", &format!(r#"{{"refence":{wrong}}}"#));
+    let without_token = send_request(
+        &dev,
+        "POST",
+        &format!("data/{key}"),
+        "Accept: */*",
+        &format!(r#"{{"refence":{wrong}}}"#),
+    );
     assert_eq!(without_token.0, 400);
 
     dev.run(&["refence", key, "--wrong", &wrong, "--fence", "7"]).ok();
@@ -123,15 +140,20 @@ fn a_wrong_fencing_token_is_replaced_and_earlier_holders_stay_refused() {
     dev.run(&["refence", key, "--wrong", &wrong, "--fence", "6"]).fails("fenced", 5);
     dev.run(&["put", key, "2", "--fence", "6"]).fails("fenced", 5);
     dev.run(&["put", key, "2", "--fence", "7"]).ok();
-    assert_eq!(send_request(&dev, "POST", &format!("data/{key}"), "Shoal-Fence: 5", r#"{"refence":7}"#).0, 200);
+    assert_eq!(
+        send_request(&dev, "POST", &format!("data/{key}"), "Shoal-Fence: 5", r#"{"refence":7}"#).0,
+        200
+    );
 }
 
 #[test]
 fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
     let dev = Dev::start();
-    let child = "trap 'echo cleans; read line <&3; exit' TERM; echo holds; while :; do sleep 1; done";
+    let child =
+        "trap 'echo cleans; read line <&3; exit' TERM; echo holds; while :; do sleep 1; done";
     let script = format!("exec 3<&0; ({child}) & wait");
-    let mut command = dev.place.command(&["lock", "core/locks/job", "--for", "600", "--", "sh", "-c", &script]);
+    let mut command =
+        dev.place.command(&["lock", "core/locks/job", "--for", "600", "--", "sh", "-c", &script]);
     let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "holds");
@@ -151,7 +173,8 @@ fn the_children_of_a_command_at_a_terminal_end_when_the_lock_is_lost() {
     let dev = Dev::start();
     let terminal = std::fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
     let script = "test -t 0 || exit; sh -c 'trap \"\" TERM; echo $$; exec sleep 600' & wait";
-    let mut command = dev.place.command(&["lock", "core/locks/job", "--for", "5", "--", "sh", "-c", script]);
+    let mut command =
+        dev.place.command(&["lock", "core/locks/job", "--for", "5", "--", "sh", "-c", script]);
     let mut holder = command.stdin(terminal).stdout(Stdio::piped()).spawn().unwrap();
     let child = BufReader::new(holder.stdout.take().unwrap()).lines().next().unwrap().unwrap();
 
@@ -168,14 +191,38 @@ fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
     dev.run(&["put", "core/names/gone", "1"]).ok();
     dev.run(&["del", "core/names/gone"]).ok();
     let shoal = beside("shoal").display().to_string();
-    let exported = dev.run(&["lock", "core/locks/export", "--for", "600", "--", &shoal, "export", "core"]).ok();
+    let exported = dev
+        .run(&["lock", "core/locks/export", "--for", "600", "--", &shoal, "export", "core"])
+        .ok();
     dev.run(&["backup", "init", "saved"]).ok();
-    dev.run(&["lock", "core/locks/export", "--for", "600", "--", &shoal, "backup", "create", "saved"]).ok();
+    dev.run(&[
+        "lock",
+        "core/locks/export",
+        "--for",
+        "600",
+        "--",
+        &shoal,
+        "backup",
+        "create",
+        "saved",
+    ])
+    .ok();
     assert_eq!(exported.matches("lamp").count(), 1);
     assert!(!exported.contains("gone") && !exported.contains("locks"), "{exported}");
 
     let row_stats = || version(&dev, "core/stock/lamp").parse::<u64>().unwrap();
-    let lock = ["lock", "core/locks/export", "--for", "600", "--wait", "0", "--", "sh", "-c", "echo $SHOAL_FENCE"];
+    let lock = [
+        "lock",
+        "core/locks/export",
+        "--for",
+        "600",
+        "--wait",
+        "0",
+        "--",
+        "sh",
+        "-c",
+        "echo $SHOAL_FENCE",
+    ];
     let fence = || dev.run(&lock).ok().trim().parse::<u64>().unwrap();
     let old_version = row_stats();
     let old_fence = fence();
@@ -192,21 +239,31 @@ fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
 fn an_import_can_leave_existing_keys_alone() {
     let dev = Dev::start();
     dev.run(&["put", "core/names/ada", "0"]).ok();
-    let lines =
-        [("ada", 1), ("bob", 2), ("bob", 3)].map(|(key, value)| json!({ "key": key, "value": { "json": value } }));
+    let lines = [("ada", 1), ("bob", 2), ("bob", 3)]
+        .map(|(key, value)| json!({ "key": key, "value": { "json": value } }));
     let file = dev.place.write("names.ndjson", &lines.map(|line| format!("{line}\n")).concat());
-    let import = |keyspace| dev.run(&["import", keyspace, &file, "--collection", "names", "--if-absent", "--json"]);
+    let import = |keyspace| {
+        dev.run(&["import", keyspace, &file, "--collection", "names", "--if-absent", "--json"])
+    };
 
     let counts: Value = serde_json::from_str(&import("core").ok()).unwrap();
-    assert_eq!(counts, json!({ "lines": 3, "imported": 1, "skipped": 2, "expired": 0, "obsolete": 0, "failed": 0 }));
-    assert_eq!(["core/names/ada", "core/names/bob"].map(|key| dev.run(&["get", key]).ok()), ["0\n", "2\n"]);
+    assert_eq!(
+        counts,
+        json!({ "lines": 3, "imported": 1, "skipped": 2, "expired": 0, "obsolete": 0, "failed": 0 })
+    );
+    assert_eq!(
+        ["core/names/ada", "core/names/bob"].map(|key| dev.run(&["get", key]).ok()),
+        ["0\n", "2\n"]
+    );
     import("app").fails("usage", 2);
 }
 
 #[test]
 fn a_preview_refuses_the_records_that_a_consistent_keyspace_refuses() {
     let dev = Dev::start();
-    let file = dev.place.write("counter.ndjson", r#"{"collection":"u","key":"c","type":"counter","value":5}"#);
+    let file = dev
+        .place
+        .write("counter.ndjson", r#"{"collection":"u","key":"c","type":"counter","value":5}"#);
     dev.run(&["import", "app", &file, "--dry-run"]).ok();
     dev.run(&["import", "core", &file, "--dry-run"]).fails("import", 1);
 }
@@ -214,28 +271,55 @@ fn a_preview_refuses_the_records_that_a_consistent_keyspace_refuses() {
 #[test]
 fn each_update_of_a_benchmark_counts_once() {
     let dev = Dev::start();
-    let mix =
-        ["--mix", "update", "--keys", "1", "--clients", "4", "--rounds", "1", "--count", "20", "--seconds", "600"];
+    let mix = [
+        "--mix",
+        "update",
+        "--keys",
+        "1",
+        "--clients",
+        "4",
+        "--rounds",
+        "1",
+        "--count",
+        "20",
+        "--seconds",
+        "600",
+    ];
     dev.run(&[&["bench", "--keyspace", "core"], &mix[..]].concat()).ok();
     assert_eq!(dev.run(&["get", "core/bench-0/bench-number-00000000"]).ok(), "20\n");
 }
 
 /// Sends a request with one more header. Returns the status, the ETag and the document.
-fn send_request(dev: &Dev, method: &str, path: &str, header: &str, body: &str) -> (u16, String, Value) {
+fn send_request(
+    dev: &Dev,
+    method: &str,
+    path: &str,
+    header: &str,
+    body: &str,
+) -> (u16, String, Value) {
     let mut stream = TcpStream::connect(dev.address(0)).unwrap();
-    let usual = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+    let usual = format!(
+        "Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}",
+        body.len()
+    );
     write!(stream, "{method} /v1/{path} HTTP/1.0\r\n{usual}\r\n{header}\r\n\r\n{body}").unwrap();
     let text = std::io::read_to_string(stream).unwrap();
 
     let (head, document) = text.split_once("\r\n\r\n").unwrap();
     let etag = head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap_or_default();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), etag.into(), serde_json::from_str(document).unwrap_or_default())
+    (
+        head.split(' ').nth(1).unwrap().parse().unwrap(),
+        etag.into(),
+        serde_json::from_str(document).unwrap_or_default(),
+    )
 }
 
 #[test]
 fn http_has_the_usual_conditional_requests() {
     let dev = Dev::start();
-    let ada = |method, header: &str, body| send_request(&dev, method, "data/core/names/ada", header, body);
+    let ada = |method, header: &str, body| {
+        send_request(&dev, method, "data/core/names/ada", header, body)
+    };
 
     let (status, first, _) = ada("PUT", "If-None-Match: *", "1");
     assert_eq!(status, 200);
@@ -255,8 +339,12 @@ fn http_has_the_usual_conditional_requests() {
     }
     let (status, _, refusal) = ada("POST", "Shoal-Idempotency-Key: a:1", r#"{"add":1}"#);
     assert_eq!((status, &refusal["code"]), (409, &json!("idempotency_key_refused")));
-    let idempotency_key = format!("Shoal-Idempotency-Key: {}", refusal["idempotency_key"].as_str().unwrap());
-    assert_eq!([0, 1].map(|_| ada("POST", &idempotency_key, r#"{"add":1}"#).2["value"].clone()), [4, 4]);
+    let idempotency_key =
+        format!("Shoal-Idempotency-Key: {}", refusal["idempotency_key"].as_str().unwrap());
+    assert_eq!(
+        [0, 1].map(|_| ada("POST", &idempotency_key, r#"{"add":1}"#).2["value"].clone()),
+        [4, 4]
+    );
 
     assert_eq!(
         ada("POST", &idempotency_key, r#"{"add":2}"#).2["code"],
@@ -264,8 +352,7 @@ fn http_has_the_usual_conditional_requests() {
         "another write cannot use it"
     );
 
-    let batch =
-        r#"[{"at":"core/locks/a","acquire":"me","for_s":600},{"at":"core/names/ada","put":5,"if_absent":true}]"#;
+    let batch = r#"[{"at":"core/locks/a","acquire":"me","for_s":600},{"at":"core/names/ada","put":5,"if_absent":true}]"#;
     let (_, _, responses) = send_request(&dev, "POST", "batch", "Accept: */*", batch);
     assert_eq!(responses[1]["code"], "exists");
     assert_eq!(

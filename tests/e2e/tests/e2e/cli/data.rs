@@ -13,12 +13,23 @@ fn values_written_through_one_node_can_be_read_scanned_counted_and_deleted_throu
     let dev = Dev::start();
     for (n, key) in ["a", "b", "c"].into_iter().enumerate() {
         let via = dev.address(n);
-        let put = dev.run(&["--via", via, "put", &format!("app/users/{key}"), &format!("{{\"n\": {n}}}")]);
-        assert_eq!((put.code, put.out.as_str(), put.err.as_str()), (Some(0), "", ""), "nothing was replaced");
+        let put = dev.run(&[
+            "--via",
+            via,
+            "put",
+            &format!("app/users/{key}"),
+            &format!("{{\"n\": {n}}}"),
+        ]);
+        assert_eq!(
+            (put.code, put.out.as_str(), put.err.as_str()),
+            (Some(0), "", ""),
+            "nothing was replaced"
+        );
     }
 
     for n in 0..3 {
-        let run = |arguments: &[&str]| dev.run(&[&["--via", dev.address(n)], arguments].concat()).ok();
+        let run =
+            |arguments: &[&str]| dev.run(&[&["--via", dev.address(n)], arguments].concat()).ok();
         assert_eq!(run(&["get", "app/users/b"]), "{\"n\":1}\n");
         assert_eq!(run(&["scan", "app/users"]), "a\t{\"n\":0}\nb\t{\"n\":1}\nc\t{\"n\":2}\n");
         assert_eq!(run(&["scan", "app/users", "--reverse", "--keys", "--limit", "2"]), "c\nb\n");
@@ -82,7 +93,10 @@ fn the_operations_of_every_type_work() {
     ok(&["map", "set-field", "app/t/ada", "name", "\"Ada\""]);
     ok(&["counter", "add", "app/t/ada", "--field", "visits"]);
     ok(&["set", "add", "app/t/ada", "x", "--field", "tags", "--field", "deep"]);
-    assert_eq!(ok(&["map", "get", "app/t/ada"]), "{\"name\":\"Ada\",\"tags\":{\"deep\":[\"x\"]},\"visits\":1}\n");
+    assert_eq!(
+        ok(&["map", "get", "app/t/ada"]),
+        "{\"name\":\"Ada\",\"tags\":{\"deep\":[\"x\"]},\"visits\":1}\n"
+    );
     ok(&["map", "remove-field", "app/t/ada", "name"]);
     assert_eq!(ok(&["map", "fields", "app/t/ada"]), "tags\nvisits\n");
 
@@ -106,18 +120,24 @@ fn json_text_and_bytes_are_returned_unchanged() {
     assert_eq!(dev.run(&["get", "app/v/text"]).ok(), "milk & honey\n");
     dev.run(&["put", "app/v/bare", "milk"]).fails("usage", 2);
     dev.run(&["put", "app/v/expired", "1", "--expires-in", "86400"]).ok();
-    let expires_at = &json_of(&dev.run(&["get", "app/v/expired", "--json"]).ok())["values"][0]["expires_at"];
+    let expires_at =
+        &json_of(&dev.run(&["get", "app/v/expired", "--json"]).ok())["values"][0]["expires_at"];
     assert!(expires_at.as_u64().is_some_and(|at| at > 1_700_000_000_000), "{expires_at}");
     dev.run(&["put", "app/v/expired", "2", "--keep-expiry"]).ok();
-    assert_eq!(&json_of(&dev.run(&["get", "app/v/expired", "--json"]).ok())["values"][0]["expires_at"], expires_at);
+    assert_eq!(
+        &json_of(&dev.run(&["get", "app/v/expired", "--json"]).ok())["values"][0]["expires_at"],
+        expires_at
+    );
 }
 
 #[test]
 fn a_document_keeps_its_lifetime_on_request_and_no_patch_prolongs_it() {
     let dev = Dev::start();
-    let lifetime = || json_of(&dev.run(&["find", "docs/visits", "--json"]).ok())["lifetime"].clone();
+    let lifetime =
+        || json_of(&dev.run(&["find", "docs/visits", "--json"]).ok())["lifetime"].clone();
     dev.run(&["put", "docs/visits/a", r#"{"a":1}"#, "--document", "--expires-in", "9000"]).ok();
-    dev.run(&["patch", "docs/visits/a", r#"{"b":1}"#, "--expires-in", "20000"]).fails("bad_request", 2);
+    dev.run(&["patch", "docs/visits/a", r#"{"b":1}"#, "--expires-in", "20000"])
+        .fails("bad_request", 2);
     dev.run(&["patch", "docs/visits/a", r#"{"b":1}"#, "--expires-in", "3000"]).ok();
     let first = lifetime();
     assert!(first["fields"]["b"]["expires_at"].as_u64() < first["expires_at"].as_u64(), "{first}");
@@ -147,11 +167,13 @@ fn successive_commands_share_one_session() {
 fn commands_print_the_nodes_of_a_key_and_of_a_keyspace() {
     let dev = Dev::start();
     let located = json_of(&dev.run(&["locate", "app/users/ada", "--json"]).ok());
-    let roles: Vec<_> = located["preference"].as_array().unwrap().iter().map(|node| &node["role"]).collect();
+    let roles: Vec<_> =
+        located["preference"].as_array().unwrap().iter().map(|node| &node["role"]).collect();
     assert_eq!(roles, ["primary"; 3]);
 
     let ring = json_of(&dev.run(&["ring", "app", "--json"]).ok());
-    let held: Vec<_> = ring["nodes"].as_array().unwrap().iter().map(|node| &node["partitions"]).collect();
+    let held: Vec<_> =
+        ring["nodes"].as_array().unwrap().iter().map(|node| &node["partitions"]).collect();
     assert_eq!(held, [256; 3]);
     assert!(ring["nodes"].as_array().unwrap().iter().all(|node| node["weight"] == 100), "{ring}");
 
@@ -159,7 +181,8 @@ fn commands_print_the_nodes_of_a_key_and_of_a_keyspace() {
         let status = json_of(&dev.run(&["--via", dev.address(n), "status", "--json"]).ok());
         assert_eq!(status["name"], format!("n{}", n + 1), "the requested node must respond");
         assert_eq!(status["serving"], true);
-        let weights: Vec<_> = status["members"].as_array().unwrap().iter().map(|member| &member["weight"]).collect();
+        let weights: Vec<_> =
+            status["members"].as_array().unwrap().iter().map(|member| &member["weight"]).collect();
         assert_eq!(weights, [100; 3]);
     }
     assert_eq!(
@@ -175,13 +198,19 @@ fn keyspaces_can_be_created_shown_changed_and_dropped() {
     dev.run(&["keyspace", "create", "k", "--conflict", "lww", "--n", "2"]).ok();
     dev.run(&["keyspace", "create", "k", "--conflict", "lww"]).fails("keyspace_exists", 5);
     dev.run(&["put", "k/c/a", "1"]).ok();
-    let names = |text: &str| text.lines().map(|line| json_of(line)["name"].clone()).collect::<Vec<_>>();
-    assert_eq!(names(&dev.run(&["keyspace", "list", "--json"]).ok()), ["app", "cache", "core", "docs", "k"]);
+    let names =
+        |text: &str| text.lines().map(|line| json_of(line)["name"].clone()).collect::<Vec<_>>();
+    assert_eq!(
+        names(&dev.run(&["keyspace", "list", "--json"]).ok()),
+        ["app", "cache", "core", "docs", "k"]
+    );
     dev.run(&["keyspace", "set", "k", "--ttl", "60"]).ok();
     assert_eq!(json_of(&dev.run(&["keyspace", "show", "k", "--json"]).ok())["ttl"], 60);
     dev.run(&["keyspace", "drop", "k"]).fails("usage", 2);
     assert_eq!(dev.run(&["get", "k/c/a"]).ok(), "1\n");
-    assert!(dev.run(&["keyspace", "drop", "k", "--yes"]).ok().starts_with("dropped keyspace k with "));
+    assert!(
+        dev.run(&["keyspace", "drop", "k", "--yes"]).ok().starts_with("dropped keyspace k with ")
+    );
     dev.run(&["get", "k/c/a"]).fails("unknown_keyspace", 3);
     dev.run(&["keyspace", "create", "k", "--conflict", "lww"]).ok();
     dev.run(&["get", "k/c/a"]).fails("not_found", 3);
@@ -190,27 +219,53 @@ fn keyspaces_can_be_created_shown_changed_and_dropped() {
 #[test]
 fn a_command_ends_silently_when_its_reader_closes_the_pipe() {
     let dev = Dev::start();
-    let lines: String = (0..20_000).map(|n| format!("{{\"key\":\"{n:05}\",\"value\":{{\"json\":{n}}}}}\n")).collect();
+    let lines: String = (0..20_000)
+        .map(|n| format!("{{\"key\":\"{n:05}\",\"value\":{{\"json\":{n}}}}}\n"))
+        .collect();
     dev.place.run_with(&["import", "cache"], lines.as_bytes()).ok();
     let mut command = dev.place.command(&["export", "cache"]);
-    let mut export = command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn().unwrap();
+    let mut export = command
+        .stdout(std::process::Stdio::piped())
+        .stderr(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut first = [0; 1];
     std::io::Read::read_exact(export.stdout.as_mut().unwrap(), &mut first).unwrap();
     drop(export.stdout.take());
     let output = export.wait_with_output().unwrap();
-    assert_eq!((output.status.code(), String::from_utf8(output.stderr).unwrap().as_str()), (Some(0), ""));
+    assert_eq!(
+        (output.status.code(), String::from_utf8(output.stderr).unwrap().as_str()),
+        (Some(0), "")
+    );
 }
 
 #[test]
 fn an_expiring_keyspace_takes_registers_and_deletes_and_keeps_its_limit() {
     let dev = Dev::start();
     let created = dev
-        .run(&["keyspace", "create", "visits", "--conflict", "lww", "--ttl-max", "600", "--no-dictionary", "--json"])
+        .run(&[
+            "keyspace",
+            "create",
+            "visits",
+            "--conflict",
+            "lww",
+            "--ttl-max",
+            "600",
+            "--no-dictionary",
+            "--json",
+        ])
         .ok();
     assert_eq!(json_of(&created)["no_dictionary"], true);
-    assert_eq!((&json_of(&created)["ttl"], &json_of(&created)["ttl_max"]), (&json!(600), &json!(600)));
+    assert_eq!(
+        (&json_of(&created)["ttl"], &json_of(&created)["ttl_max"]),
+        (&json!(600), &json!(600))
+    );
     for ttl in ["none", "601"] {
-        assert!(dev.run(&["keyspace", "set", "visits", "--ttl", ttl]).err.contains("`ttl` must be 1 to `ttl_max`"));
+        assert!(
+            dev.run(&["keyspace", "set", "visits", "--ttl", ttl])
+                .err
+                .contains("`ttl` must be 1 to `ttl_max`")
+        );
     }
 
     for key in ["visits/open/a", "visits/open/b"] {
@@ -220,14 +275,21 @@ fn an_expiring_keyspace_takes_registers_and_deletes_and_keeps_its_limit() {
     assert_eq!(dev.run(&["scan", "visits/open"]).ok(), "b\t1\n");
     dev.run(&["put", "visits/open/a", "2"]).ok();
     assert_eq!(dev.run(&["get", "visits/open/a"]).ok(), "2\n");
-    assert!(dev.run(&["counter", "add", "visits/open/c", "1"]).err.contains("only register values"));
-    assert!(dev.run(&["put", "visits/open/c", "1", "--expires-in", "700"]).err.contains("error[limit]"));
+    assert!(
+        dev.run(&["counter", "add", "visits/open/c", "1"]).err.contains("only register values")
+    );
+    assert!(
+        dev.run(&["put", "visits/open/c", "1", "--expires-in", "700"]).err.contains("error[limit]")
+    );
 }
 
 #[test]
 fn the_default_expiry_of_a_keyspace_can_be_set_and_removed() {
     let dev = Dev::start();
     for (given, shown) in [("60", json!(60)), ("none", Value::Null)] {
-        assert_eq!(json_of(&dev.run(&["keyspace", "set", "cache", "--ttl", given, "--json"]).ok())["ttl"], shown);
+        assert_eq!(
+            json_of(&dev.run(&["keyspace", "set", "cache", "--ttl", given, "--json"]).ok())["ttl"],
+            shown
+        );
     }
 }

@@ -7,10 +7,16 @@ use std::process::Stdio;
 use super::program::{Dev, Place, Ports, runs, signal};
 
 /// Sends a request, and returns the status and the whole response.
-pub(super) fn http(address: &str, line: &str, headers: &[&str], body: &str) -> Option<(u16, String)> {
+pub(super) fn http(
+    address: &str,
+    line: &str,
+    headers: &[&str],
+    body: &str,
+) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     let headers = headers.iter().fold(String::new(), |all, header| all + header + "\r\n");
-    let request = format!("{line} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
+    let request =
+        format!("{line} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).ok()?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response).ok()?;
@@ -23,7 +29,13 @@ fn the_program_alone_serves_the_console_the_demo_and_the_browser_client() {
     let dev = Dev::start_one();
     let get = |path: &str| http(dev.address(0), &format!("GET {path}"), &[], "").unwrap();
     assert!(get("/").1.contains("location: /console/"));
-    for path in ["/console/", "/console/runbooks/lost-node.txt", "/demo/", "/demo/worker.js", "/shoal/engine_bg.wasm"] {
+    for path in [
+        "/console/",
+        "/console/runbooks/lost-node.txt",
+        "/demo/",
+        "/demo/worker.js",
+        "/shoal/engine_bg.wasm",
+    ] {
         assert_eq!(get(path).0, 200, "{path}");
     }
 }
@@ -50,10 +62,14 @@ fn nodes_are_added_stopped_started_and_removed_and_the_next_start_remembers_them
     let (_, place, ports) = dev.interrupt();
     for arguments in [["get", "app/users/ada"], ["dev", "add"]] {
         let refused = place.run(&arguments);
-        assert!(refused.err.contains("the `shoal dev` of this directory does not run"), "{refused:?}");
+        assert!(
+            refused.err.contains("the `shoal dev` of this directory does not run"),
+            "{refused:?}"
+        );
     }
     let dev = Dev::start_in(place, ports);
-    let names: Vec<_> = dev.greeting["nodes"].as_array().unwrap().iter().map(|node| &node["name"]).collect();
+    let names: Vec<_> =
+        dev.greeting["nodes"].as_array().unwrap().iter().map(|node| &node["name"]).collect();
     assert_eq!(names, ["n2", "n3"]);
     assert_eq!(dev.run(&["get", "app/users/ada"]).ok(), "1\n");
 }
@@ -88,7 +104,10 @@ fn an_order_needs_the_secret_the_right_host_and_a_page_of_this_machine() {
     }
     assert_eq!(order(&[&host, &secret, &page], r#"{"remove":"n1"}"#), 403);
     assert_eq!(order(&[&host, &secret], r#"{"remove":"n1"}"#), 403);
-    assert_eq!(order(&[&host, &secret], r#"{"inject":{"node":"n1","fault":"wipe","is_chaos":false}}"#), 403);
+    assert_eq!(
+        order(&[&host, &secret], r#"{"inject":{"node":"n1","fault":"wipe","is_chaos":false}}"#),
+        403
+    );
     assert!(runs(dev.pids()[0]));
 
     assert_eq!(order(&[&host, &secret, &page], stop), 200);
@@ -102,7 +121,9 @@ fn an_order_of_more_than_a_kibibyte_is_refused() {
     let (port, secret) = access.split_once('-').unwrap();
     let address = format!("127.0.0.1:{port}");
     let headers = [&format!("Host: {address}")[..], &format!("Authorization: Bearer {secret}")];
-    let order = |bytes: usize| http(&address, "POST /", &headers, &format!("{:bytes$}", r#""list""#)).unwrap().0;
+    let order = |bytes: usize| {
+        http(&address, "POST /", &headers, &format!("{:bytes$}", r#""list""#)).unwrap().0
+    };
     assert_eq!([order(1_024), order(1_025)], [200, 413]);
 }
 
@@ -110,10 +131,12 @@ fn an_order_of_more_than_a_kibibyte_is_refused() {
 fn the_greeting_has_lines_for_curl_and_python_with_the_address_of_the_node() {
     let place = Place::new();
     let ports = Ports::reserve();
-    let mut command = place.command(&["dev", "--nodes", "1", "--port-base", &ports.base.to_string()]);
+    let mut command =
+        place.command(&["dev", "--nodes", "1", "--port-base", &ports.base.to_string()]);
     let mut dev = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(dev.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let greeting = lines.take_while(|line| !line.starts_with("ctrl-C")).collect::<Vec<_>>().join("\n");
+    let greeting =
+        lines.take_while(|line| !line.starts_with("ctrl-C")).collect::<Vec<_>>().join("\n");
     signal("-TERM", dev.id());
     dev.wait().unwrap();
 
@@ -127,12 +150,16 @@ fn a_wrong_port_in_via_is_reported_before_the_timeout_with_the_right_addresses()
     let dev = Dev::start_one();
     let unused = Ports::reserve();
     let via = format!("127.0.0.1:{}", unused.base);
-    let mut command = dev.place.command(&["--via", &via, "--timeout", "3600", "put", "app/users/ada", "1"]);
+    let mut command =
+        dev.place.command(&["--via", &via, "--timeout", "3600", "put", "app/users/ada", "1"]);
     let mut waiting = command.stderr(Stdio::piped()).spawn().unwrap();
     let note = BufReader::new(waiting.stderr.take().unwrap()).lines().next().unwrap().unwrap();
     waiting.kill().unwrap();
     waiting.wait().unwrap();
-    assert!(note.contains(&format!("no node responds at {via} yet")) && note.contains(dev.address(0)), "{note}");
+    assert!(
+        note.contains(&format!("no node responds at {via} yet")) && note.contains(dev.address(0)),
+        "{note}"
+    );
 
     let failed = dev.run(&["--via", &via, "--timeout", "0.5", "get", "app/users/ada"]);
     failed.fails("connect", 4);
@@ -171,8 +198,24 @@ fn a_refused_start_leaves_no_directory() {
 fn status_without_token(dev: &Dev, name: &str, more: &[&str]) -> u16 {
     let ports = Ports::reserve();
     let listen = format!("127.0.0.1:{}", ports.base);
-    let mut command = dev.place.command(&["server", "--until-stdin-closes", "--cluster", "dev", "--join", "manual"]);
-    command.args(["--name", name, "--data-dir", name, "--listen", &listen, "--seeds", dev.address(0)]);
+    let mut command = dev.place.command(&[
+        "server",
+        "--until-stdin-closes",
+        "--cluster",
+        "dev",
+        "--join",
+        "manual",
+    ]);
+    command.args([
+        "--name",
+        name,
+        "--data-dir",
+        name,
+        "--listen",
+        &listen,
+        "--seeds",
+        dev.address(0),
+    ]);
     command.args(["--secret-file", "shoal-dev/secret"]).args(more);
     let mut node = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(node.stderr.take().unwrap()).lines();

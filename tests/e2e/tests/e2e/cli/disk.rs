@@ -34,11 +34,17 @@ impl Small {
         fs::create_dir(&mount).unwrap();
         let data = mount.join("data");
         let settings = ["--data-dir", data.to_str().unwrap(), "--name", "a", "--listen", &listen];
-        let url = place.run(&[&["connect-info", "--offline"], &settings[..]].concat()).ok().trim().to_owned();
+        let url = place
+            .run(&[&["connect-info", "--offline"], &settings[..]].concat())
+            .ok()
+            .trim()
+            .to_owned();
 
         let mut command = place.command_of("unshare".into());
         command.args(["--map-root-user", "--mount", "sh", "-c"]);
-        command.arg("mount -t tmpfs -o size=48m tmpfs \"$0\" && echo mounted && exec \"$@\"").arg(&mount);
+        command
+            .arg("mount -t tmpfs -o size=48m tmpfs \"$0\" && echo mounted && exec \"$@\"")
+            .arg(&mount);
         command.arg(beside("shoal")).arg("server").args(settings);
         command.args(["--expect", "1", "--found-alone", "--until-stdin-closes"]);
         for (flag, mib) in [
@@ -55,7 +61,8 @@ impl Small {
         BufReader::new(server.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         assert_eq!(line, "mounted\n", "`unshare` must mount a tmpfs");
 
-        let disk = PathBuf::from(format!("/proc/{}/root", server.id())).join(mount.strip_prefix("/").unwrap());
+        let disk = PathBuf::from(format!("/proc/{}/root", server.id()))
+            .join(mount.strip_prefix("/").unwrap());
         let small = Self { place, server, url, disk, _ports: ports };
         while small.run(&["healthcheck"]).code != Some(0) {
             std::thread::yield_now();
@@ -81,7 +88,8 @@ impl Drop for Small {
 fn a_full_disk_refuses_writes_but_serves_reads_and_deletes_until_there_is_space_again() {
     let small = Small::start();
     // These digits compress only to about a half.
-    let digits: String = (1..=6_250u64).map(|n| format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
+    let digits: String =
+        (1..=6_250u64).map(|n| format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
     let value = format!("\"{digits}\"");
     small.run(&["put", "app/files/first", &value]).ok();
 
@@ -149,7 +157,8 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     dev.run(&["store", "inspect", &data]).fails("data_dir", 1);
     let (_, place, _ports) = dev.interrupt();
 
-    let inspected: Value = serde_json::from_str(&place.run(&["store", "inspect", &data, "--json"]).ok()).unwrap();
+    let inspected: Value =
+        serde_json::from_str(&place.run(&["store", "inspect", &data, "--json"]).ok()).unwrap();
     // A flush may have moved some records from the WAL to the rows.
     let store = &inspected["stores"][0];
     let records = store["wal"]["records"].as_u64().unwrap();
@@ -157,14 +166,24 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     assert_eq!(records + rows, 20, "{inspected}");
     let printed = place.run(&["store", "inspect", &data]).ok();
     assert!(printed.contains("rows.redb") && printed.contains("wal-000001"), "{printed}");
-    assert!(place.run(&["store", "verify", &data]).ok().contains(&format!("{records} records, 0 places damaged")));
+    assert!(
+        place
+            .run(&["store", "verify", &data])
+            .ok()
+            .contains(&format!("{records} records, 0 places damaged"))
+    );
     place.run(&["store", "verify", "nowhere"]).fails("io", 1);
 
     // `verify` skips the part of the WAL that is no longer needed. So the test damages the first record after it.
-    let (file, said) = if records > 0 { ("wal-000001", "wal-000001 is damaged") } else { ("rows.redb", "damaged") };
+    let (file, said) = if records > 0 {
+        ("wal-000001", "wal-000001 is damaged")
+    } else {
+        ("rows.redb", "damaged")
+    };
     let path = place.path(&format!("shoal-dev/n1/{file}"));
     let mut bytes = fs::read(&path).unwrap();
-    let found: Vec<usize> = (0..bytes.len() - 9).filter(|at| &bytes[*at..at + 9] == b"something").collect();
+    let found: Vec<usize> =
+        (0..bytes.len() - 9).filter(|at| &bytes[*at..at + 9] == b"something").collect();
     let first_needed = found.len() - usize::try_from(records).unwrap();
     let spoiled = if records > 0 { vec![found[first_needed]] } else { found };
     for at in spoiled {
@@ -173,7 +192,10 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     fs::write(&path, bytes).unwrap();
     let verified = place.run(&["store", "verify", &data]);
     assert_eq!(verified.code, Some(1), "{verified:?}");
-    assert!(verified.err.contains("error[damaged]: ") && verified.err.contains(said), "{verified:?}");
+    assert!(
+        verified.err.contains("error[damaged]: ") && verified.err.contains(said),
+        "{verified:?}"
+    );
 }
 
 #[test]
@@ -189,7 +211,10 @@ fn an_export_of_pages_on_which_redb_panics_prints_only_an_error() {
 
     let done = place.run(&["store", "export", data.to_str().unwrap(), "app"]);
     done.fails("data_dir", 1);
-    assert!(done.err.starts_with("error[") && done.err.contains("`rows.redb` is damaged: a page"), "{done:?}");
+    assert!(
+        done.err.starts_with("error[") && done.err.contains("`rows.redb` is damaged: a page"),
+        "{done:?}"
+    );
 }
 
 #[test]
@@ -198,13 +223,27 @@ fn a_single_node_with_a_damaged_file_ends_with_that_file_and_the_command() {
     let ports = Ports::reserve();
     let data = place.path("data");
     let listen = format!("127.0.0.1:{}", ports.base);
-    let server = ["server", "--data-dir", data.to_str().unwrap(), "--name", "a", "--listen", &listen, "--found-alone"];
+    let server = [
+        "server",
+        "--data-dir",
+        data.to_str().unwrap(),
+        "--name",
+        "a",
+        "--listen",
+        &listen,
+        "--found-alone",
+    ];
     assert_eq!(place.run(&[&server[..], &["--until-stdin-closes"]].concat()).code, Some(0));
     fs::write(data.join("rows.redb"), [7; 8_192]).unwrap();
 
     let ended = place.run(&server);
     assert_eq!(ended.code, Some(1), "{ended:?}");
-    assert!(ended.err.contains("rows.redb is damaged") && ended.err.contains("shoal store set-aside"), "{ended:?}");
+    assert!(
+        ended.err.contains("rows.redb is damaged") && ended.err.contains("shoal store set-aside"),
+        "{ended:?}"
+    );
     let moved = place.run(&["store", "set-aside", data.to_str().unwrap()]).ok();
-    assert!(PathBuf::from(moved.trim()).join("rows.redb").exists() && !data.join("rows.redb").exists());
+    assert!(
+        PathBuf::from(moved.trim()).join("rows.redb").exists() && !data.join("rows.redb").exists()
+    );
 }

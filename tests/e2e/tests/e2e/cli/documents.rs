@@ -16,13 +16,20 @@ fn documents_are_patched_and_found_with_and_without_an_index() {
     ok("import docs todos.csv --collection todos --key id --documents");
     ok(r#"put docs/todos/4 {"due":5,"done":true,"note":"x","price":1.50} --document"#);
     ok(r#"patch docs/todos/4 {"done":false,"note":null} --add due=10 --set-add tags=a"#);
-    assert_eq!(ok("get docs/todos/4").trim(), r#"{"done":false,"due":15,"price":1.50,"tags":["a"]}"#);
+    assert_eq!(
+        ok("get docs/todos/4").trim(),
+        r#"{"done":false,"due":15,"price":1.50,"tags":["a"]}"#
+    );
     run(&dev, "patch docs/todos/5 --add votes=1").fails("not_found", 3);
     run(&dev, "map set-field docs/todos/5 due 1").fails("not_found", 3);
     assert!(run(&dev, "put docs/todos/4 {}").err.contains("--document"));
 
     let misspelled = run(&dev, "find docs/todos --order due:desc");
-    assert!(misspelled.err.contains("rows without the field `due:desc` are left out"), "{}", misspelled.err);
+    assert!(
+        misspelled.err.contains("rows without the field `due:desc` are left out"),
+        "{}",
+        misspelled.err
+    );
 
     // The cursor of a scan continues in an index.
     let open = "find docs/todos --where done=false --order due --keys";
@@ -36,17 +43,27 @@ fn documents_are_patched_and_found_with_and_without_an_index() {
     assert_eq!(ok("index list docs --json"), "");
 
     let row: Value = serde_json::from_str(&ok("find docs --where due>20 --json")).unwrap();
-    assert_eq!(row, json!({ "collection": "todos", "key": "1", "value": { "id": 1, "due": 30, "done": false } }));
+    assert_eq!(
+        row,
+        json!({ "collection": "todos", "key": "1", "value": { "id": 1, "due": 30, "done": false } })
+    );
     assert_eq!(ok("count docs/todos --where due<=20 --to 4"), "2\n");
     assert_eq!(ok("scan docs --from 2 --to 4 --reverse --keys"), "todos/3\ntodos/2\n");
     run(&dev, "find docs/todos --where due=>1").fails("bad_query", 2);
 
     let either = "docs/todos --where done=false --any due=10 --any tags=a";
-    assert_eq!(ok(&format!("find {either} --select price,id")), "2\t{\"id\":2}\n4\t{\"price\":1.50}\n");
-    let spaced = dev.run(&["find", "docs/todos", "--to", "2", "--select", "id, done", "--select", "due"]);
+    assert_eq!(
+        ok(&format!("find {either} --select price,id")),
+        "2\t{\"id\":2}\n4\t{\"price\":1.50}\n"
+    );
+    let spaced =
+        dev.run(&["find", "docs/todos", "--to", "2", "--select", "id, done", "--select", "due"]);
     assert_eq!(spaced.out, "1\t{\"due\":30,\"id\":1}\n");
     assert!(spaced.err.contains("` done` begins with a space"), "{spaced:?}");
-    assert_eq!(ok(&format!("count {either} --sum due --max price")), "count\t2\nsum(due)\t25\nmax(price)\t1.5\n");
+    assert_eq!(
+        ok(&format!("count {either} --sum due --max price")),
+        "count\t2\nsum(due)\t25\nmax(price)\t1.5\n"
+    );
     let totals: Value = serde_json::from_str(&ok("count docs --min due --json")).unwrap();
     assert_eq!(totals, json!({ "rows": 4, "min": { "due": 10 }, "complete": true }));
     assert!(ok("index create docs/todos done,due --wait").contains("todos-done-due"));
@@ -59,7 +76,10 @@ fn documents_are_patched_and_found_with_and_without_an_index() {
     run(&dev, "patch core/orders/1 {} --any state=open --any state=new").fails("unmatched", 5);
     run(&dev, &pay.replace("core", "docs")).fails("usage", 2);
 
-    for line in ok("bench --keyspace docs --mix json,patch,find --keys 4 --count 4 --rounds 1 --json").lines() {
+    for line in
+        ok("bench --keyspace docs --mix json,patch,find --keys 4 --count 4 --rounds 1 --json")
+            .lines()
+    {
         assert_eq!(serde_json::from_str::<Value>(line).unwrap()["errors"], 0, "{line}");
     }
 }
@@ -68,7 +88,10 @@ fn documents_are_patched_and_found_with_and_without_an_index() {
 fn documents_under_delete_wins_survive_import_export_and_restore_with_their_indexes() {
     let dev = Dev::start_one();
     let ok = |command: &str| run(&dev, command).ok();
-    dev.place.write("rows", "{\"id\":1,\"to\":null,\"old\":1}\n{\"id\":1,\"to\":{\"city\":\"Turin\"}}\n");
+    dev.place.write(
+        "rows",
+        "{\"id\":1,\"to\":null,\"old\":1}\n{\"id\":1,\"to\":{\"city\":\"Turin\"}}\n",
+    );
     dev.place.write("votes", "id,votes\n2,3\n");
     for _ in 0..2 {
         ok("import docs rows --collection c --key id --documents");
@@ -81,7 +104,10 @@ fn documents_under_delete_wins_survive_import_export_and_restore_with_their_inde
 
     // This document is too large for one patch.
     let tags = json!({ "type": "set", "value": (0..260).collect::<Vec<_>>() });
-    dev.place.write("large", &json!({ "key": "large", "type": "map", "value": { "tags": tags } }).to_string());
+    dev.place.write(
+        "large",
+        &json!({ "key": "large", "type": "map", "value": { "tags": tags } }).to_string(),
+    );
     ok("import docs large --collection c");
     assert_eq!(ok("count docs/c --where tags=259"), "1\n");
 

@@ -8,7 +8,10 @@ const FIRST: [(&str, &str); 7] = [
         "document",
         "Some(Todo { title: \"Milk\", due: 12, done: true, votes: 1 })\nopen: Bread\nopen: Taxes\ndue soon: 2\n",
     ),
-    ("quickstart", "siblings: [\"London\", \"Turin\"]\nmerged: Some(\"London, Turin\")\nvisits: 1\n"),
+    (
+        "quickstart",
+        "siblings: [\"London\", \"Turin\"]\nmerged: Some(\"London, Turin\")\nvisits: 1\n",
+    ),
     (
         "register",
         "profile: Some(Profile { name: \"Ada\", age: 36 })\n\
@@ -19,7 +22,10 @@ const FIRST: [(&str, &str); 7] = [
     ("set", "apples in it: true\nbasket: {Text(\"apples\"), Int(7)}\n"),
     ("counter", "likes: 2\n"),
     ("flag", "dark mode: true\ndark mode: false\n"),
-    ("map", "fields: [\"members\", \"messages\", \"settings\", \"topic\"]\nmembers: {Text(\"ada\")}\nmessages: 2\n"),
+    (
+        "map",
+        "fields: [\"members\", \"messages\", \"settings\", \"topic\"]\nmembers: {Text(\"ada\")}\nmessages: 2\n",
+    ),
 ];
 
 fn run(dev: &Dev, example: &str, url: Option<&str>) -> Done {
@@ -30,7 +36,8 @@ fn run(dev: &Dev, example: &str, url: Option<&str>) -> Done {
 #[test]
 fn every_example_prints_the_expected_output() {
     let dev = Dev::start();
-    let there = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../client-rs/examples")).unwrap();
+    let there = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../client-rs/examples"))
+        .unwrap();
     assert_eq!(there.count(), FIRST.len(), "an example is missing in this test");
     for (example, printed) in FIRST {
         assert_eq!(run(&dev, example, Some(dev.url())).ok(), printed, "{example}");

@@ -25,7 +25,11 @@ fn until_written(dev: &Dev, node: usize, w: &str) {
 #[test]
 fn cuts_and_delays_hold_until_they_are_healed_also_if_nodes_restart_or_dial_from_other_ports() {
     for processors in ["1", "2"] {
-        let dev = Dev::start_with(&["--processors", processors, "--stores", "2"], Place::new(), Ports::reserve());
+        let dev = Dev::start_with(
+            &["--processors", processors, "--stores", "2"],
+            Place::new(),
+            Ports::reserve(),
+        );
         dev.run(&["dev", "delay", "n3", "20ms"]).ok();
         until_written(&dev, 2, "3");
         dev.run(&["dev", "delay", "n3", "10s"]).ok();
@@ -81,10 +85,14 @@ fn heal_brings_back_killed_and_paused_nodes_but_not_stopped_ones() {
 fn chaos_refills_a_wiped_node_and_returns_the_output_and_exit_code_of_its_command() {
     let dev = Dev::start();
     dev.run(&["put", "app/users/ada", "1"]).ok();
-    let marks = ["n1", "n2", "n3"].map(|node| dev.place.write(&format!("shoal-dev/{node}/mark"), ""));
+    let marks =
+        ["n1", "n2", "n3"].map(|node| dev.place.write(&format!("shoal-dev/{node}/mark"), ""));
     let wiped_count = || marks.iter().filter(|mark| !std::fs::exists(mark).unwrap()).count();
     let chaos = |seed: &str, script: &str| {
-        let options = ["dev", "chaos", "--seed", seed, "--for", "1s", "--faults", "wipe", "--", "sh", "-c", script];
+        let options = [
+            "dev", "chaos", "--seed", seed, "--for", "1s", "--faults", "wipe", "--", "sh", "-c",
+            script,
+        ];
         dev.run(&[&options[..], &[beside("shoal").to_str().unwrap()]].concat())
     };
 

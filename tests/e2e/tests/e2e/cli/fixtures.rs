@@ -15,7 +15,8 @@ use super::program::{Dev, Place, Ports};
 #[test]
 fn the_backups_of_earlier_programs_are_restored() {
     for version in VERSIONS.into_iter().filter(|version| *version != REFUSED) {
-        let dev = Dev::start_with(&["--nodes", "1", "--regions", "eu"], Place::new(), Ports::reserve());
+        let dev =
+            Dev::start_with(&["--nodes", "1", "--regions", "eu"], Place::new(), Ports::reserve());
         let backup = format!("{FIXTURES}/{version}/backup");
         dev.run(&["restore", &backup]).ok();
         check_content(&dev, version);
@@ -47,7 +48,11 @@ fn an_earlier_backup_keeps_its_edited_numbers_and_arrays_its_siblings_and_its_ex
         all
     };
     for keyspace in ["siblings", "lww", "delete_wins", "consistent", "expiring"] {
-        assert_eq!(others(&["export", keyspace]), others(&["backup", "export", &backup, keyspace]), "{keyspace}");
+        assert_eq!(
+            others(&["export", keyspace]),
+            others(&["backup", "export", &backup, keyspace]),
+            "{keyspace}"
+        );
     }
 
     dev.run(&["patch", "lww/c/edited", "--add", "n=1", "--set-remove", "appended=m"]).ok();
@@ -61,7 +66,16 @@ fn the_exports_of_earlier_programs_are_imported() {
         let dev = Dev::start_one();
         dev.run(&["keyspace", "create", "types", "--conflict", "siblings"]).ok();
         dev.run(&["keyspace", "create", "ttl", "--conflict", "lww", "--layout", "key"]).ok();
-        dev.run(&["keyspace", "create", "expiring", "--conflict", "lww", "--ttl-max", "3153600000"]).ok();
+        dev.run(&[
+            "keyspace",
+            "create",
+            "expiring",
+            "--conflict",
+            "lww",
+            "--ttl-max",
+            "3153600000",
+        ])
+        .ok();
         dev.run(&["keyspace", "create", "consistent", "--consistent"]).ok();
         dev.run(&["keyspace", "create", "documents", "--conflict", "delete_wins"]).ok();
         dev.run(&["keyspace", "create", "access", "--consistent", "--layout", "key"]).ok();
@@ -78,7 +92,9 @@ fn the_data_directories_of_earlier_releases_are_opened() {
     for version in VERSIONS.into_iter().filter(|version| !version.starts_with("format-")) {
         let place = Place::new();
         let archive = format!("{FIXTURES}/{version}/shoal-dev.tar.gz");
-        assert!(place.command_of("tar".into()).args(["-xzf", &archive]).status().unwrap().success());
+        assert!(
+            place.command_of("tar".into()).args(["-xzf", &archive]).status().unwrap().success()
+        );
         let dev = Dev::start_with(&["--auth", "on"], place, Ports::reserve());
         check_content(&dev, version);
         check_definitions(&dev, version);
@@ -89,7 +105,8 @@ fn the_data_directories_of_earlier_releases_are_opened() {
         let shown = json_of(&dev, &["group", "show", group["id"].as_str().unwrap(), "--json"]);
         assert_eq!(shown["members"][0]["role"], "admin", "{shown}");
 
-        let reader = Place::new().with("SHOAL_URL", dev.url()).with("SHOAL_TOKEN", read("token").trim());
+        let reader =
+            Place::new().with("SHOAL_URL", dev.url()).with("SHOAL_TOKEN", read("token").trim());
         reader.run(&["get", "documents/todos/1"]).ok();
         let refused = reader.run(&["get", "types/users/ada"]);
         assert!(refused.err.contains("error[forbidden]"), "{refused:?}");
@@ -105,7 +122,10 @@ fn the_data_directories_of_earlier_releases_are_opened() {
 fn a_data_directory_of_an_earlier_format_is_refused_untouched() {
     let place = Place::new();
     let ports = Ports::reserve();
-    let meta = Command::new("gzip").args(["-dc", &format!("{FIXTURES}/{REFUSED}/meta.redb.gz")]).output().unwrap();
+    let meta = Command::new("gzip")
+        .args(["-dc", &format!("{FIXTURES}/{REFUSED}/meta.redb.gz")])
+        .output()
+        .unwrap();
     assert!(meta.status.success(), "{meta:?}");
     fs::create_dir_all(place.path("shoal-dev/n1")).unwrap();
     fs::write(place.path("shoal-dev/n1/meta.redb"), meta.stdout).unwrap();
@@ -117,7 +137,16 @@ fn a_data_directory_of_an_earlier_format_is_refused_untouched() {
     let port = ports.base.to_string();
     let listen = format!("127.0.0.1:{}", ports.base);
     for arguments in [
-        &["server", "--data-dir", "shoal-dev/n1", "--name", "n1", "--listen", &listen, "--until-stdin-closes"][..],
+        &[
+            "server",
+            "--data-dir",
+            "shoal-dev/n1",
+            "--name",
+            "n1",
+            "--listen",
+            &listen,
+            "--until-stdin-closes",
+        ][..],
         &["store", "inspect", "shoal-dev/n1"],
         &["store", "verify", "shoal-dev/n1"],
         &["dev", "--port-base", &port],
@@ -127,7 +156,10 @@ fn a_data_directory_of_an_earlier_format_is_refused_untouched() {
         for words in ["has format 2", "`shoal backup create`", "`shoal restore`"] {
             assert!(refused.err.contains(words), "{refused:?}");
         }
-        assert!(snapshot(&place.path("shoal-dev")) == before, "{arguments:?} has changed the directory");
+        assert!(
+            snapshot(&place.path("shoal-dev")) == before,
+            "{arguments:?} has changed the directory"
+        );
     }
 }
 
@@ -135,7 +167,11 @@ fn a_data_directory_of_an_earlier_format_is_refused_untouched() {
 fn check_content(dev: &Dev, version: &str) {
     for (keyspace, path) in exports(version) {
         let expected = fs::read_to_string(path).unwrap();
-        assert_eq!(records(&dev.run(&["export", &keyspace]).ok()), records(&expected), "{keyspace} of {version}");
+        assert_eq!(
+            records(&dev.run(&["export", &keyspace]).ok()),
+            records(&expected),
+            "{keyspace} of {version}"
+        );
     }
     assert_eq!(dev.run(&["get", "types/users/ada"]).ok(), "{\"name\":\"Ada\",\"height\":1.650}\n");
     assert_eq!(dev.run(&["add", "consistent/stock/lamp", "-3"]).ok(), "9\n");
@@ -144,9 +180,18 @@ fn check_content(dev: &Dev, version: &str) {
 /// Checks the settings of the keyspaces, the indexes and the quota.
 fn check_definitions(dev: &Dev, version: &str) {
     for (keyspace, settings) in [
-        ("types", json!({ "conflict": "siblings", "layout": "collection", "quorum": "strict", "w": "majority" })),
-        ("ttl", json!({ "layout": "key", "quorum": "sloppy", "n": 2, "r": 1, "w": 2, "ttl": 1_576_800_000 })),
-        ("expiring", json!({ "conflict": "lww", "ttl": 1_576_800_000, "ttl_max": 3_153_600_000_u64 })),
+        (
+            "types",
+            json!({ "conflict": "siblings", "layout": "collection", "quorum": "strict", "w": "majority" }),
+        ),
+        (
+            "ttl",
+            json!({ "layout": "key", "quorum": "sloppy", "n": 2, "r": 1, "w": 2, "ttl": 1_576_800_000 }),
+        ),
+        (
+            "expiring",
+            json!({ "conflict": "lww", "ttl": 1_576_800_000, "ttl_max": 3_153_600_000_u64 }),
+        ),
         ("consistent", json!({ "consistent": true, "conflict": null, "n": 3, "ttl": null })),
     ] {
         let shown = json_of(dev, &["keyspace", "show", keyspace, "--json"]);
@@ -168,7 +213,8 @@ fn check_definitions(dev: &Dev, version: &str) {
         assert_eq!((&types["regions"], &types["level"]), (&json!(["eu"]), &json!("each")));
         assert!(dev.run(&["index", "list", "documents"]).ok().contains("title,due"));
         dev.run(&["index", "create", "documents/todos", "title,due", "--wait"]).ok();
-        let found = dev.run(&["find", "documents/todos", "--where", "title=Milk", "--order", "due"]);
+        let found =
+            dev.run(&["find", "documents/todos", "--where", "title=Milk", "--order", "due"]);
         assert!(found.err.contains("todos-title-due") && found.out.starts_with("1\t"), "{found:?}");
     }
 }
@@ -196,7 +242,9 @@ fn records(export: &str) -> BTreeSet<String> {
 
 /// Returns the exported files by their keyspaces.
 fn exports(version: &str) -> BTreeMap<String, PathBuf> {
-    let paths = fs::read_dir(format!("{FIXTURES}/{version}/export")).unwrap().map(|entry| entry.unwrap().path());
+    let paths = fs::read_dir(format!("{FIXTURES}/{version}/export"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     paths.map(|path| (path.file_stem().unwrap().to_str().unwrap().to_owned(), path)).collect()
 }
 
@@ -204,7 +252,10 @@ fn exports(version: &str) -> BTreeMap<String, PathBuf> {
 fn snapshot(path: &Path) -> BTreeMap<PathBuf, (Vec<u8>, fs::Permissions, SystemTime)> {
     let metadata = fs::metadata(path).unwrap();
     let bytes = if metadata.is_dir() { Vec::new() } else { fs::read(path).unwrap() };
-    let mut all = BTreeMap::from([(path.to_owned(), (bytes, metadata.permissions(), metadata.modified().unwrap()))]);
+    let mut all = BTreeMap::from([(
+        path.to_owned(),
+        (bytes, metadata.permissions(), metadata.modified().unwrap()),
+    )]);
     if metadata.is_dir() {
         all.extend(fs::read_dir(path).unwrap().flat_map(|entry| snapshot(&entry.unwrap().path())));
     }

@@ -28,12 +28,15 @@ fn a_node_is_awaited_until_it_is_removed_and_then_sets_its_files_aside_for_an_ex
     servers.stop(0);
     servers.stop(1);
     for collection in 0..6 {
-        servers.run(2, &["put", &format!("app/c{collection}/weak"), "222", "--blind", "--w", "1"]).ok();
+        servers
+            .run(2, &["put", &format!("app/c{collection}/weak"), "222", "--blind", "--w", "1"])
+            .ok();
     }
     servers.kill(2);
     servers.start_again(0);
     servers.start_again(1);
-    let is_awaited = |status: &Value| status["serving"] == true && warns(status, "`shoal cluster remove node2`");
+    let is_awaited =
+        |status: &Value| status["serving"] == true && warns(status, "`shoal cluster remove node2`");
     for node in [0, 1] {
         let status = servers.until_says(node, &["status"], is_awaited);
         assert!(status["tombstone_gc"]["waiting_since"].is_string(), "{status}");
@@ -44,7 +47,8 @@ fn a_node_is_awaited_until_it_is_removed_and_then_sets_its_files_aside_for_an_ex
     servers.until_says(0, &["status"], |status| status["metrics"]["gc_purged_rows"] != 0);
 
     servers.start_again(2);
-    let status = servers.until_says(2, &["status"], |status| status["metrics"]["set_aside_directories"] == 2);
+    let status = servers
+        .until_says(2, &["status"], |status| status["metrics"]["set_aside_directories"] == 2);
     let warnings = status["warnings"].to_string();
     let directory = warnings.split([' ', ':']).find(|word| word.ends_with("set-aside-1")).unwrap();
     servers.run(0, &["store", "export", directory, "other"]).fails("not_found", 3);

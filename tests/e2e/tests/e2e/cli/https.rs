@@ -19,8 +19,13 @@ fn a_program_can_verify_nodes_with_the_ca_from_connect_info() {
     let ca = dev.place.write("ca.pem", &dev.run(&["connect-info", "--ca"]).ok());
     let urls = [0, 1, 2].map(|node| format!("https://{}/healthz", dev.address(node)));
     let by_name = urls[0].replace("127.0.0.1", "localhost");
-    let done: Done =
-        Command::new("python3").args(["-c", VERIFIES, &ca]).args(urls).arg(by_name).output().unwrap().into();
+    let done: Done = Command::new("python3")
+        .args(["-c", VERIFIES, &ca])
+        .args(urls)
+        .arg(by_name)
+        .output()
+        .unwrap()
+        .into();
     assert_eq!(done.ok(), "ok\n".repeat(4));
 
     // The URL does not contain the CA for HTTPS, which is derived from the secret.
@@ -31,11 +36,15 @@ fn a_program_can_verify_nodes_with_the_ca_from_connect_info() {
 #[test]
 fn config_check_refuses_an_invalid_https_certificate() {
     let place = Place::new();
-    let check = |flags: &[&str]| place.run(&[&["config", "check", "--data-dir", "d", "--name", "a"], flags].concat());
+    let check = |flags: &[&str]| {
+        place.run(&[&["config", "check", "--data-dir", "d", "--name", "a"], flags].concat())
+    };
     check(&["--http-cert-file", "cert.pem"]).fails("config", 2);
     let files = ["--http-cert-file", "cert.pem", "--http-key-file", "key.pem"];
     let refused = check(&files);
     refused.fails("config", 2);
     assert!(refused.err.contains("cert.pem: "), "{refused:?}");
-    place.run(&[&["connect-info", "--ca", "--data-dir", "d", "--name", "a"], &files[..]].concat()).fails("config", 2);
+    place
+        .run(&[&["connect-info", "--ca", "--data-dir", "d", "--name", "a"], &files[..]].concat())
+        .fails("config", 2);
 }

@@ -15,9 +15,14 @@ use super::servers::Servers;
 pub(super) fn records() -> String {
     let mut lines = String::new();
     for n in 0..300 {
-        writeln!(lines, r#"{{"collection":"c{}","key":"r{n}","value":{{"json":{{"b":{n},"a":1.50}}}}}}"#, n % 3)
+        writeln!(
+            lines,
+            r#"{{"collection":"c{}","key":"r{n}","value":{{"json":{{"b":{n},"a":1.50}}}}}}"#,
+            n % 3
+        )
+        .unwrap();
+        writeln!(lines, r#"{{"collection":"n","key":"{n}","type":"counter","value":{}}}"#, n - 5)
             .unwrap();
-        writeln!(lines, r#"{{"collection":"n","key":"{n}","type":"counter","value":{}}}"#, n - 5).unwrap();
     }
     lines.push_str(concat!(
         r#"{"collection":"t","key":"siblings","values":[{"json":1},{"base64":"aGk=","content_type":"text/plain"}]}"#,
@@ -48,7 +53,8 @@ fn an_imported_export_is_exported_unchanged() {
     dev.run(&["keyspace", "create", "copy", "--conflict", "siblings"]).ok();
     dev.place.run_with(&["import", "copy"], first.as_bytes()).ok();
     let second = dev.place.path("second.ndjson");
-    dev.run(&["--via", dev.address(1), "export", "copy", "--output", second.to_str().unwrap()]).ok();
+    dev.run(&["--via", dev.address(1), "export", "copy", "--output", second.to_str().unwrap()])
+        .ok();
     let second = std::fs::read_to_string(second).unwrap();
     assert_eq!(sorted(&first), sorted(&second));
     assert!(!dev.place.path("second.ndjson.resume").exists());
@@ -57,7 +63,8 @@ fn an_imported_export_is_exported_unchanged() {
 /// Returns the records of documents that concurrent or many writes have made.
 fn merged_records(has_siblings: bool) -> Vec<Value> {
     let map = |fields: Value| json!({ "type": "map", "value": fields });
-    let values = [json!({ "json": "z", "expires_at": 32_503_680_000_000_u64 }), json!({ "json": "a" })];
+    let values =
+        [json!({ "json": "z", "expires_at": 32_503_680_000_000_u64 }), json!({ "json": "a" })];
     let text = json!({ "type": "register", "values": values[..=usize::from(has_siblings)] });
     let counter = json!({ "type": "counter", "value": 3 });
     let set = json!({ "type": "set", "value": { "json": [1] } });
@@ -76,7 +83,9 @@ fn merged_records(has_siblings: bool) -> Vec<Value> {
     }
     // The first key shows its document, and the last one a value that was written after its document.
     let last = (documents.len() - 1).to_string();
-    records.push(json!({ "collection": "c", "key": last, "type": "register", "values": [{ "json": 1 }] }));
+    records.push(
+        json!({ "collection": "c", "key": last, "type": "register", "values": [{ "json": 1 }] }),
+    );
     records
 }
 
@@ -95,11 +104,19 @@ fn type_conflicts_siblings_and_wide_documents_are_imported_in_their_order() {
                 let exported = dev.run(&["export", &name]).ok();
                 assert_eq!(exported.lines().count(), records.len(), "{name}");
                 for line in exported.lines() {
-                    assert!(records.contains(&serde_json::from_str::<Value>(line).unwrap()), "{name}: {line}");
+                    assert!(
+                        records.contains(&serde_json::from_str::<Value>(line).unwrap()),
+                        "{name}: {line}"
+                    );
                 }
-                let exported: Vec<Value> = exported.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+                let exported: Vec<Value> =
+                    exported.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
                 for types in [&records[..2], &records[records.len() - 2..]] {
-                    assert!(exported.windows(2).any(|pair| pair == types), "{name}: {}", types[0]["key"]);
+                    assert!(
+                        exported.windows(2).any(|pair| pair == types),
+                        "{name}: {}",
+                        types[0]["key"]
+                    );
                 }
             }
         }
@@ -114,7 +131,11 @@ fn importing_a_file_twice_counts_nothing_twice() {
     let once = dev.run(&["export", "app"]).ok();
     dev.run(&["counter", "add", "app/n/100", "1000"]).ok();
     dev.run(&["import", "app", &file]).ok();
-    assert_eq!(dev.run(&["counter", "get", "app/n/100"]).ok(), "1095\n", "additions of other clients stay");
+    assert_eq!(
+        dev.run(&["counter", "get", "app/n/100"]).ok(),
+        "1095\n",
+        "additions of other clients stay"
+    );
     dev.run(&["counter", "add", "app/n/100", "-1000"]).ok();
     let twice = dev.run(&["export", "app"]).ok();
     assert_eq!(sorted(&once), sorted(&twice));
@@ -153,10 +174,13 @@ fn content_counts_once_even_if_imported_as_a_file_and_as_a_stream() {
 fn a_killed_import_of_a_stream_continues_and_counts_nothing_twice() {
     let dev = Dev::start();
     let lines: String = (0..4_000)
-        .map(|n| format!("{{\"collection\":\"n\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n"))
+        .map(|n| {
+            format!("{{\"collection\":\"n\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n")
+        })
         .collect();
     let mut command = dev.place.command(&["import", "app"]);
-    let mut import = Stepped::start(command.stdin(Stdio::piped()).stderr(Stdio::null()), dev.address(0));
+    let mut import =
+        Stepped::start(command.stdin(Stdio::piped()).stderr(Stdio::null()), dev.address(0));
     let mut stdin = import.process.stdin.take().unwrap();
     let input = lines.clone();
     std::thread::spawn(move || stdin.write_all(input.as_bytes()));
@@ -175,10 +199,13 @@ fn a_killed_import_of_a_stream_continues_and_counts_nothing_twice() {
 #[test]
 fn a_killed_import_of_a_file_continues_and_counts_nothing_twice() {
     let dev = Dev::start();
-    let lines: String = (0..4_000).map(|n| format!("{{\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n")).collect();
+    let lines: String = (0..4_000)
+        .map(|n| format!("{{\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n"))
+        .collect();
     let file = dev.place.write("counters.ndjson", &lines);
     let arguments = ["import", "app", &file, "--collection", "n", "--resume", "state.import"];
-    let mut import = Stepped::start(dev.place.command(&arguments).stderr(Stdio::null()), dev.address(0));
+    let mut import =
+        Stepped::start(dev.place.command(&arguments).stderr(Stdio::null()), dev.address(0));
     import.run_until(|| dev.run(&["count", "app/n"]).ok().trim().parse::<u32>().unwrap() >= 500);
     import.kill();
 
@@ -207,17 +234,26 @@ fn invalid_lines_are_reported_by_number_and_valid_ones_are_imported() {
     let file = dev.place.write("lines.ndjson", &lines);
     let done = dev.run(&["import", "app", &file]);
     done.fails("import", 1);
-    let said = |line: &str, what: &str| done.err.lines().any(|said| said.starts_with(line) && said.contains(what));
+    let said = |line: &str, what: &str| {
+        done.err.lines().any(|said| said.starts_with(line) && said.contains(what))
+    };
     assert!(said("line 2: ", "expected"), "{}", done.err);
     assert!(said("line 3: ", "error[config]"), "{}", done.err);
     assert!(said("line 4: ", "error[wrong_type]"), "{}", done.err);
     assert!(said("line 5: ", "513 bytes"), "{}", done.err);
     assert!(done.err.contains("4 of 6 lines could not be imported"), "{}", done.err);
-    assert_eq!(dev.run(&["scan", "app/c"]).ok(), "good\t1\ngood too\t1\ntaken\t1\n".replace("good too", "good%20too"));
+    assert_eq!(
+        dev.run(&["scan", "app/c"]).ok(),
+        "good\t1\ngood too\t1\ntaken\t1\n".replace("good too", "good%20too")
+    );
 
     let strict = dev.run(&["import", "cache", &file, "--strict"]);
     strict.fails("import", 1);
-    assert!(strict.err.contains("line 1 was not imported") && !strict.err.contains("line 2"), "{}", strict.err);
+    assert!(
+        strict.err.contains("line 1 was not imported") && !strict.err.contains("line 2"),
+        "{}",
+        strict.err
+    );
 }
 
 #[test]
@@ -225,16 +261,29 @@ fn the_edits_of_a_field_do_not_apply_to_an_imported_sibling() {
     let dev = Dev::start_one();
     let record = |fields: &Value| {
         let each = fields.as_object().unwrap().iter().map(|(name, values)| {
-            let values: Value = values.as_array().unwrap().iter().map(|one| json!({ "json": one })).collect();
+            let values: Value =
+                values.as_array().unwrap().iter().map(|one| json!({ "json": one })).collect();
             (name.clone(), json!({ "type": "register", "values": values }))
         });
         json!({ "collection": "c", "key": "k", "type": "map", "value": each.collect::<Value>() })
     };
     let import = |fields: &Value| {
-        dev.place.run_with(&["import", "app", "--as-siblings"], record(fields).to_string().as_bytes()).ok();
+        dev.place
+            .run_with(&["import", "app", "--as-siblings"], record(fields).to_string().as_bytes())
+            .ok();
     };
     import(&json!({ "n": [10, 30], "tags": [["a", "b"]] }));
-    dev.run(&["patch", "app/c/k", "--add", "n=-3", "--set-remove", "tags=a", "--set-remove", "new=a"]).ok();
+    dev.run(&[
+        "patch",
+        "app/c/k",
+        "--add",
+        "n=-3",
+        "--set-remove",
+        "tags=a",
+        "--set-remove",
+        "new=a",
+    ])
+    .ok();
 
     let wanted = record(&json!({ "n": [7, 27, 20], "tags": [["b"], ["a"]], "new": [["a"]] }));
     for _ in 0..2 {
@@ -248,7 +297,8 @@ fn the_edits_of_a_field_do_not_apply_to_an_imported_sibling() {
 fn an_imported_sibling_takes_no_edits_in_a_field_that_also_shows_a_counter_or_a_set() {
     let dev = Dev::start_one();
     let register = |values: Value| {
-        let values: Value = values.as_array().unwrap().iter().map(|one| json!({ "json": one })).collect();
+        let values: Value =
+            values.as_array().unwrap().iter().map(|one| json!({ "json": one })).collect();
         json!({ "type": "register", "values": values })
     };
     let fields = |elements: Value, numbers: Value, sum: i64, arrays: Value| {

@@ -63,7 +63,8 @@ fn repeating_a_write_with_an_unknown_outcome_counts_once() {
     };
     unknown.fails("unknown", 6);
     assert!(unknown.err.contains("shoal repeat"), "{unknown:?}");
-    dev.run_until_connected(&["--via", dev.address(0), "--timeout", "1", "repeat"]).fails("unknown", 6);
+    dev.run_until_connected(&["--via", dev.address(0), "--timeout", "1", "repeat"])
+        .fails("unknown", 6);
     for pid in &pids[1..] {
         signal("-CONT", *pid);
     }

@@ -10,7 +10,12 @@ use super::program::{Dev, runs, signal};
 /// Starts the program under `nohup`. Returns it, and a function that reads its next line.
 fn start(dev: &Dev, arguments: &[&str]) -> (Child, impl FnMut() -> String + use<>) {
     let mut command = dev.place.command_of("nohup".into());
-    command.arg(beside("shoal")).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    command
+        .arg(beside("shoal"))
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
     let mut process = command.spawn().unwrap();
     let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
     (process, move || lines.next().unwrap().unwrap())
@@ -20,7 +25,8 @@ fn start(dev: &Dev, arguments: &[&str]) -> (Child, impl FnMut() -> String + use<
 fn signals_are_forwarded_as_they_are_and_ignored_ones_stay_ignored() {
     let dev = Dev::start_one();
     let script = "trap 'echo one' USR1; trap 'exit 42' TERM; kill -HUP $$; echo holds; while :; do sleep 0.1; done";
-    let (mut holder, mut line) = start(&dev, &["lock", "core/locks/job", "--for", "600", "--", "sh", "-c", script]);
+    let (mut holder, mut line) =
+        start(&dev, &["lock", "core/locks/job", "--for", "600", "--", "sh", "-c", script]);
     assert_eq!(line(), "holds");
     let (mut watcher, mut event) = start(&dev, &["watch", "core/locks", "--from", "current"]);
     event();
@@ -41,7 +47,8 @@ fn signals_are_forwarded_as_they_are_and_ignored_ones_stay_ignored() {
 fn a_job_in_the_background_keeps_the_lock_after_its_command_has_ended() {
     let dev = Dev::start_one();
     let script = "exec 3<&0; (while kill -0 $$; do sleep 0.1; done; echo alone; read line <&3) &";
-    let (mut holder, mut line) = start(&dev, &["lock", "core/locks/job", "--for", "600", "--", "sh", "-c", script]);
+    let (mut holder, mut line) =
+        start(&dev, &["lock", "core/locks/job", "--for", "600", "--", "sh", "-c", script]);
     assert_eq!(line(), "alone");
     dev.run(&["lock", "core/locks/job", "--wait", "0", "--", "true"]).fails("held", 5);
     // This closes the standard input, for which the job waits.
@@ -53,7 +60,8 @@ fn a_job_in_the_background_keeps_the_lock_after_its_command_has_ended() {
 fn an_orphan_in_another_session_is_killed_when_the_lease_cannot_be_renewed() {
     let dev = Dev::start_one();
     let script = "trap '' TERM; (setsid sh -c 'echo $$; exec sleep 60' &); read line";
-    let (mut holder, mut line) = start(&dev, &["lock", "core/locks/job", "--for", "5", "--", "sh", "-c", script]);
+    let (mut holder, mut line) =
+        start(&dev, &["lock", "core/locks/job", "--for", "5", "--", "sh", "-c", script]);
     let orphan = line().parse().unwrap();
     let _input = holder.stdin.take();
 

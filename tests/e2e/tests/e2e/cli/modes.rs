@@ -40,7 +40,8 @@ fn other_users_cannot_access_files_of_nodes_and_commands() {
     let (_, place, ports) = dev.interrupt();
     let data = place.path("shoal-dev/n1");
     let log = place.path("shoal-dev/n1.log");
-    let open = |path: &Path, mode| std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    let open =
+        |path: &Path, mode| std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     open(&data, 0o755);
     open(&log, 0o644);
     for entry in std::fs::read_dir(&data).unwrap() {

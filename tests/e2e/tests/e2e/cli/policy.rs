@@ -34,8 +34,10 @@ impl<'a> LoggedIn<'a> {
 
     fn http(&self, request: &str, body: &str) -> Value {
         let mut stream = TcpStream::connect(self.dev.address(0)).unwrap();
-        let head = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {}", self.token);
-        let text = format!("{request} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let head =
+            format!("Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {}", self.token);
+        let text =
+            format!("{request} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         stream.write_all(text.as_bytes()).unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
@@ -64,12 +66,18 @@ fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why
         let explanation = dev.run(&["policy", "check", token, at]).ok();
         assert!(explanation.contains(part), "{explanation}");
     };
-    explains(&bob.token, "refused: it needs the role admin or editor; the caller has no role in the private project");
+    explains(
+        &bob.token,
+        "refused: it needs the role admin or editor; the caller has no role in the private project",
+    );
     explains("anonymous", "read    refused");
     dev.run(&["policy", "check", "a.b.c", at]).fails("unauthenticated", 7);
 
     let secret = dev.run(&["group", "invite", &group, "editor"]).ok();
-    bob.http(&format!("POST /v1/groups/{group}/members"), &json!({ "secret": secret.trim() }).to_string());
+    bob.http(
+        &format!("POST /v1/groups/{group}/members"),
+        &json!({ "secret": secret.trim() }).to_string(),
+    );
     bob.run(&["put", "--document", at, r#"{"text": "mine"}"#]).ok();
     explains(&bob.token, "write   allowed");
     explains(&key[..32], "write   allowed");
@@ -80,7 +88,11 @@ fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why
 
     let forged = r#"{"text": "forged"}"#;
     for (method, body) in [("PUT", forged), ("PATCH", forged), ("POST", r#"{"counter_add": 1}"#)] {
-        assert_eq!(text(&ada.http(&format!("{method} /v1/data/{at}"), body), "code"), "forbidden", "{method}");
+        assert_eq!(
+            text(&ada.http(&format!("{method} /v1/data/{at}"), body), "code"),
+            "forbidden",
+            "{method}"
+        );
     }
     let batch = ada.http("POST /v1/batch", &json!([{ "at": at, "counter_add": 1 }]).to_string());
     assert!(batch.to_string().contains("forbidden"), "{batch}");
@@ -91,7 +103,10 @@ fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why
         [&["put", "--document", at, forged], &["patch", at, forged], &["import", "app", &records]];
     for command in commands {
         let done = ada.run(command);
-        assert!(done.code != Some(0) && done.err.contains("error[forbidden]"), "{command:?}: {done:?}");
+        assert!(
+            done.code != Some(0) && done.err.contains("error[forbidden]"),
+            "{command:?}: {done:?}"
+        );
     }
     assert!(ada.run(&["get", at]).ok().contains("mine"));
 
@@ -108,7 +123,13 @@ fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why
     assert!(bob.run(&["get", at]).err.contains("not_found"));
 
     let explain = format!("explain/{at}");
-    for path in ["status", &explain, "keyspaces/access", "keyspaces/app/indexes", "keyspaces/app/collections"] {
+    for path in [
+        "status",
+        &explain,
+        "keyspaces/access",
+        "keyspaces/app/indexes",
+        "keyspaces/app/collections",
+    ] {
         assert_eq!(text(&ada.http(&format!("GET /v1/{path}"), ""), "code"), "forbidden", "{path}");
     }
 }
@@ -124,7 +145,10 @@ fn a_backup_keeps_the_policy_and_a_restore_names_it_without_applying_it() {
     dev.run(&["policy", "apply", &dev.place.write("empty.toml", "")]).ok();
 
     let restored = dev.run(&["restore", "saved", "--into", "copy"]);
-    assert!(restored.code == Some(0) && restored.err.contains("shoal backup policy"), "{restored:?}");
+    assert!(
+        restored.code == Some(0) && restored.err.contains("shoal backup policy"),
+        "{restored:?}"
+    );
     assert_eq!(dev.run(&["policy", "show"]).ok(), "");
     let saved = dev.run(&["backup", "policy", "saved"]).ok();
     assert!(saved == shown && saved.contains("read:app/news"), "{saved}");
@@ -138,9 +162,10 @@ fn a_file_is_checked_without_a_cluster_and_an_error_names_its_place() {
     check(example()).ok();
     let risky = check(&example().replace("write:app/user:{user}", "write:app keys={user}:"));
     assert!(risky.code == Some(0) && risky.err.contains("private groups"), "{risky:?}");
-    for (right, wrong, place) in
-        [("require", "requires", "at line"), ("write:app/user", "admin:app/user", "issuer.main.grants")]
-    {
+    for (right, wrong, place) in [
+        ("require", "requires", "at line"),
+        ("write:app/user", "admin:app/user", "issuer.main.grants"),
+    ] {
         let done = check(&example().replace(right, wrong));
         assert!(done.code == Some(2) && done.err.contains(place), "{done:?}");
     }

@@ -87,7 +87,9 @@ impl Place {
 
     pub(super) fn command_of(&self, program: PathBuf) -> Command {
         let mut command = Command::new(program);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("SHOAL_")) {
+        for (name, _) in
+            std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("SHOAL_"))
+        {
             command.env_remove(name);
         }
         command.current_dir(self.directory.path()).env("XDG_STATE_HOME", self.path("state"));
@@ -101,7 +103,12 @@ impl Place {
 
     pub(super) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Done {
         let mut command = self.command(arguments);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         let mut stdin = child.stdin.take().unwrap();
         let input = input.to_vec();
         // The command may end without reading all of its input.
@@ -142,10 +149,16 @@ impl Dev {
     pub(super) fn start_with(options: &[&str], place: Place, ports: Ports) -> Self {
         let mut command = place.command(&["dev", "--json", "--restart-after", "never"]);
         let command = command.args(options).args(["--port-base", &ports.base.to_string()]);
-        let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn().unwrap();
+        let mut process = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::inherit())
+            .spawn()
+            .unwrap();
         let mut greeting = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut greeting).unwrap();
-        let greeting = serde_json::from_str(&greeting).expect("`shoal dev --json` prints one line when it is ready");
+        let greeting = serde_json::from_str(&greeting)
+            .expect("`shoal dev --json` prints one line when it is ready");
         Self { place, process, greeting, ports }
     }
 
@@ -155,7 +168,9 @@ impl Dev {
 
     /// Runs a command with a short timeout, and again if that has passed before a node responded.
     pub(super) fn run_until_connected(&self, arguments: &[&str]) -> Done {
-        std::iter::repeat_with(|| self.run(arguments)).find(|done| !done.err.contains("error[connect]")).unwrap()
+        std::iter::repeat_with(|| self.run(arguments))
+            .find(|done| !done.err.contains("error[connect]"))
+            .unwrap()
     }
 
     pub(super) fn url(&self) -> &str {

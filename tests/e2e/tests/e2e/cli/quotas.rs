@@ -14,7 +14,10 @@ fn a_quota_counts_existing_data_and_refuses_writes_but_no_deletes() {
     }
 
     let refused = run("put app/user:ada/b 1");
-    assert!(refused.err.contains("quota_exceeded") && refused.err.contains("app/user:ada"), "{refused:?}");
+    assert!(
+        refused.err.contains("quota_exceeded") && refused.err.contains("app/user:ada"),
+        "{refused:?}"
+    );
     run("put app/user:adam/b 1").ok();
     run("del app/user:ada:notes/a").ok();
     run("quota remove app/user:ada").ok();
@@ -26,7 +29,10 @@ fn a_quota_counts_existing_data_and_refuses_writes_but_no_deletes() {
 fn a_scope_that_looks_like_a_key_or_a_wildcard_gets_a_note() {
     let dev = Dev::start_one();
     let quota = dev.run(&["quota", "set", "app/c/key", "--bytes", "1KB", "--json"]);
-    assert!(quota.err.contains("`c/key`") && quota.out.contains(r#""used_bytes":null"#), "{quota:?}");
+    assert!(
+        quota.err.contains("`c/key`") && quota.out.contains(r#""used_bytes":null"#),
+        "{quota:?}"
+    );
     let index = dev.run(&["index", "create", "docs/clinic:*", "age"]);
     assert!(index.err.contains("not a wildcard"), "{index:?}");
 }
@@ -43,9 +49,12 @@ fn a_restore_sets_the_saved_quotas_of_its_keyspace_and_keeps_existing_ones() {
     let restored = || {
         run("restore backup --into copy");
         let listed = run("quota list --json");
-        let all = listed.lines().map(|line| serde_json::from_str::<shoal_client::QuotaInfo>(line).unwrap());
+        let all = listed
+            .lines()
+            .map(|line| serde_json::from_str::<shoal_client::QuotaInfo>(line).unwrap());
         let own = all.filter(|info| info.scope.keyspace.as_str() == "copy");
-        let mut lines: Vec<_> = own.map(|info| format!("{} {}", info.scope, info.limit_bytes)).collect();
+        let mut lines: Vec<_> =
+            own.map(|info| format!("{} {}", info.scope, info.limit_bytes)).collect();
         lines.sort();
         lines
     };

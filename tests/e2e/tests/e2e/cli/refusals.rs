@@ -70,7 +70,8 @@ fn an_absent_cluster_and_a_different_cluster_give_different_errors() {
     let nobody = format!("shoal://127.0.0.1:{}/?ca={OTHER_CA}", ports.base);
     dev.run(&["get", "app/a/b", "--timeout", "1", "--url", &nobody]).fails("connect", 4);
     let another = format!("shoal://{}/?ca={OTHER_CA}", dev.address(0));
-    dev.run_until_connected(&["get", "app/a/b", "--timeout", "1", "--url", &another]).fails("untrusted", 7);
+    dev.run_until_connected(&["get", "app/a/b", "--timeout", "1", "--url", &another])
+        .fails("untrusted", 7);
 }
 
 #[test]
@@ -81,9 +82,13 @@ fn a_node_does_not_start_if_its_port_is_in_use() {
     let _taken = UdpSocket::bind(("127.0.0.1", base + 1)).unwrap();
     let done = place.run(&["dev", "--port-base", &base.to_string()]);
     done.fails("port_in_use", 1);
-    assert!(done.err.contains(&(base + 1).to_string()) && done.err.contains("--port-base"), "{done:?}");
+    assert!(
+        done.err.contains(&(base + 1).to_string()) && done.err.contains("--port-base"),
+        "{done:?}"
+    );
     let listen = format!("127.0.0.1:{}", base + 1);
-    let server = ["server", "--name", "a", "--data-dir", "data", "--log", "off", "--listen", &listen];
+    let server =
+        ["server", "--name", "a", "--data-dir", "data", "--log", "off", "--listen", &listen];
     place.run(&server).fails("port_in_use", 1);
 }
 
@@ -92,7 +97,10 @@ fn a_servers_configuration_is_checked_without_starting_and_shown_without_secrets
     let place = Place::new();
     let secret = "11".repeat(32);
     let file = place.write("secret", &secret);
-    let config = place.write("shoal.toml", &format!("data_dir = \"d\"\nname = \"a\"\nsecret_file = \"{file}\"\n"));
+    let config = place.write(
+        "shoal.toml",
+        &format!("data_dir = \"d\"\nname = \"a\"\nsecret_file = \"{file}\"\n"),
+    );
     assert_eq!(place.run(&["config", "check", "--config", &config]).ok(), "ok\n");
     let shown = place.run(&["config", "show", "--config", &config, "--weight", "7"]).ok();
     assert!(shown.contains("weight = 7") && !shown.contains(&secret), "{shown}");
@@ -101,16 +109,28 @@ fn a_servers_configuration_is_checked_without_starting_and_shown_without_secrets
     let shown: serde_json::Value = serde_json::from_slice(&shown).unwrap();
     assert_eq!((&shown["zone"], &shown["name"]), (&"z1".into(), &"a".into()));
 
-    let limited =
-        place.write("limited.toml", "data_dir = \"d\"\nname = \"a\"\n[limits]\nrequests_max = 1\nsiblings_max = 2\n");
+    let limited = place.write(
+        "limited.toml",
+        "data_dir = \"d\"\nname = \"a\"\n[limits]\nrequests_max = 1\nsiblings_max = 2\n",
+    );
     let arguments = ["config", "show", "--json", "--config", &limited, "--siblings-max", "4"];
     let mut command = place.command(&arguments);
-    let shown = command.env("SHOAL_SIBLINGS_MAX", "3").env("SHOAL_CLIENT_BYTES_MAX", "5").output().unwrap().stdout;
+    let shown = command
+        .env("SHOAL_SIBLINGS_MAX", "3")
+        .env("SHOAL_CLIENT_BYTES_MAX", "5")
+        .output()
+        .unwrap()
+        .stdout;
     let limits = &serde_json::from_slice::<serde_json::Value>(&shown).unwrap()["limits"];
     let of = |name: &str| limits[name].as_u64();
-    assert_eq!([of("requests_max"), of("siblings_max"), of("client_bytes_max")], [Some(1), Some(4), Some(5)]);
+    assert_eq!(
+        [of("requests_max"), of("siblings_max"), of("client_bytes_max")],
+        [Some(1), Some(4), Some(5)]
+    );
     assert_eq!(of("link_requests_max"), Some(4_096), "defaults are shown as well");
-    place.run(&["config", "check", "--config", &limited, "--map-depth-max", "65"]).fails("config", 2);
+    place
+        .run(&["config", "check", "--config", &limited, "--map-depth-max", "65"])
+        .fails("config", 2);
 
     let unknown = place.write("unknown.toml", "data_dir = \"d\"\nname = \"a\"\ncolour = 1\n");
     place.run(&["config", "check", "--config", &unknown]).fails("config", 2);
@@ -118,7 +138,16 @@ fn a_servers_configuration_is_checked_without_starting_and_shown_without_secrets
     let open = ["config", "check", "--data-dir", "d", "--name", "a", "--listen", "0.0.0.0:7400"];
     place.run(&open).fails("config", 2);
     let wrong_secret = place.write("wrong", "not a secret");
-    let wrong = place.run(&["config", "check", "--data-dir", "d", "--name", "a", "--secret-file", &wrong_secret]);
+    let wrong = place.run(&[
+        "config",
+        "check",
+        "--data-dir",
+        "d",
+        "--name",
+        "a",
+        "--secret-file",
+        &wrong_secret,
+    ]);
     wrong.fails("config", 2);
     assert!(!wrong.err.contains("not a secret"), "{wrong:?}");
 }
@@ -126,8 +155,13 @@ fn a_servers_configuration_is_checked_without_starting_and_shown_without_secrets
 #[test]
 fn a_mistyped_variable_is_reported_and_an_empty_one_is_ignored() {
     let place = Place::new();
-    let mut command = place.command(&["config", "show", "--data-dir", "d", "--name", "a", "--json"]);
-    let variables = [("SHOAL_LISTN", "127.0.0.1:1"), ("SHOAL_PORT", "tcp://10.0.0.1:7400"), ("SHOAL_CONFIG", "")];
+    let mut command =
+        place.command(&["config", "show", "--data-dir", "d", "--name", "a", "--json"]);
+    let variables = [
+        ("SHOAL_LISTN", "127.0.0.1:1"),
+        ("SHOAL_PORT", "tcp://10.0.0.1:7400"),
+        ("SHOAL_CONFIG", ""),
+    ];
     let done: Done = command.envs(variables).env("SHOAL_WEIGHT", "").output().unwrap().into();
     assert!(done.err.contains("SHOAL_LISTN") && !done.err.contains("SHOAL_PORT"), "{done:?}");
     let shown = done.ok();
@@ -138,7 +172,9 @@ fn a_mistyped_variable_is_reported_and_an_empty_one_is_ignored() {
 fn an_error_does_not_show_a_value_from_a_file() {
     let place = Place::new();
     let file = format!("@{}", place.write("password", "hunter2"));
-    for arguments in [["put", "app/a/b", &file].as_slice(), &["set", "add", "app/a/b", "--int", &file]] {
+    for arguments in
+        [["put", "app/a/b", &file].as_slice(), &["set", "add", "app/a/b", "--int", &file]]
+    {
         let refused = place.run(arguments);
         refused.fails("usage", 2);
         assert!(!refused.err.contains("hunter2"), "{refused:?}");
@@ -152,7 +188,8 @@ fn the_data_directory_of_another_node_is_refused() {
     let ports = Ports::reserve();
     let listen = format!("127.0.0.1:{}", ports.base);
     let data = data.to_str().unwrap();
-    let server = ["server", "--name", "other", "--data-dir", data, "--log", "off", "--listen", &listen];
+    let server =
+        ["server", "--name", "other", "--data-dir", data, "--log", "off", "--listen", &listen];
     dev.run(&server).fails("data_dir", 1);
     let (_, place, _) = dev.interrupt();
     let refused = place.run(&server);

@@ -41,7 +41,10 @@ fn a_region_that_is_cut_off_serves_local_requests_and_its_additions_count_afterw
         assert_eq!(run(&format!("get app/stats/visits --via-region {region}")).ok(), "111\n");
     }
     let status: Value = serde_json::from_str(&run("region status --json").ok()).unwrap();
-    assert_eq!(status["regions"][0], json!({ "name": "ap", "nodes": 1, "responded": 1, "areas": ["default"] }));
+    assert_eq!(
+        status["regions"][0],
+        json!({ "name": "ap", "nodes": 1, "responded": 1, "areas": ["default"] })
+    );
     let status: Value = serde_json::from_str(&run("status --via-region ap --json").ok()).unwrap();
     assert_eq!(status["name"], "n3");
     run("status --via-region mars").fails("config", 2);
@@ -54,7 +57,8 @@ fn a_confined_keyspace_is_restored_as_confined_and_moves_only_on_command() {
     let settings = r#"{"conflict":"lww","regions":["eu"],"confined":true,"level":"each"}"#;
     assert_eq!(http(dev.address(0), "PUT /v1/keyspaces/people", &[], settings).unwrap().0, 201);
     run("put people/users/ada 1").ok();
-    let (status, response) = http(dev.address(1), "GET /v1/data/people/users/ada", &[], "").unwrap();
+    let (status, response) =
+        http(dev.address(1), "GET /v1/data/people/users/ada", &[], "").unwrap();
     assert!(status == 421 && response.contains(dev.address(0)), "{response}");
 
     run("backup init saved").ok();
@@ -62,7 +66,10 @@ fn a_confined_keyspace_is_restored_as_confined_and_moves_only_on_command() {
     run("restore saved --keyspace people --into app --as-new").fails("config", 2);
     run("restore saved --keyspace people --into copy").ok();
     let copy: Value = serde_json::from_str(&run("keyspace show copy --json").ok()).unwrap();
-    assert_eq!(json!([copy["regions"], copy["confined"], copy["level"]]), json!([["eu"], true, "each"]));
+    assert_eq!(
+        json!([copy["regions"], copy["confined"], copy["level"]]),
+        json!([["eu"], true, "each"])
+    );
 
     run("keyspace set app --regions us").fails("usage", 2);
     run("keyspace set copy --regions us --level local").fails("usage", 2);

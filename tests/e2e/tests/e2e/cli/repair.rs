@@ -15,7 +15,12 @@ fn pending_handoffs(status: &Value) -> Vec<(String, String, usize, u64)> {
         let pending = view["report"]["pending_handoffs"].as_array().cloned().unwrap_or_default();
         let one = |one: &Value| {
             let partitions = one["partitions"].as_array().unwrap().len();
-            (text(&view["name"]), text(&one["to"]), partitions, one["hints"]["keys"].as_u64().unwrap())
+            (
+                text(&view["name"]),
+                text(&one["to"]),
+                partitions,
+                one["hints"]["keys"].as_u64().unwrap(),
+            )
         };
         pending.iter().map(one).collect::<Vec<_>>()
     };
@@ -31,8 +36,13 @@ fn responded_count(status: &Value) -> usize {
 fn preference(servers: &Servers) -> (Vec<usize>, usize) {
     let explained = servers.until_says(0, &["explain", KEY], |_| true);
     let named = |role: &str| {
-        let replicas = explained["replicas"].as_array().unwrap().iter().filter(|replica| replica["role"] == role);
-        let index = |replica: &Value| Servers::names().position(|name| replica["name"] == *name).unwrap();
+        let replicas = explained["replicas"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|replica| replica["role"] == role);
+        let index =
+            |replica: &Value| Servers::names().position(|name| replica["name"] == *name).unwrap();
         replicas.map(index).collect::<Vec<_>>()
     };
     (named("primary"), named("fallback")[0])
@@ -53,25 +63,37 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
     servers.run(via, &["put", KEY, "1", "--w", "3"]).ok();
     servers.stop(away);
     let is_stopped = |member: &Value| member["name"] == name(away) && member["state"] == "stopped";
-    servers.until_says(via, &["members"], |members| members.as_array().unwrap().iter().any(is_stopped));
+    servers.until_says(via, &["members"], |members| {
+        members.as_array().unwrap().iter().any(is_stopped)
+    });
     servers.run(via, &["put", KEY, "2"]).ok();
     servers.run(via, &["put", KEY, "3", "--blind", "--sloppy", "--w", "3"]).ok();
     let is_pending = |status: &Value| {
         let pending = pending_handoffs(status);
         pending.iter().any(|(_, to, partitions, _)| *to == name(away) && *partitions > 0)
-            && pending.iter().any(|(by, to, _, hints)| *by == name(fallback) && *to == name(away) && *hints == 1)
+            && pending
+                .iter()
+                .any(|(by, to, _, hints)| *by == name(fallback) && *to == name(away) && *hints == 1)
     };
-    let status =
-        servers.until_says(via, &["repair", "status"], |status| responded_count(status) >= 3 && is_pending(status));
-    let silent: Vec<&Value> = status.as_array().unwrap().iter().filter(|view| view["responded"] == false).collect();
+    let status = servers.until_says(via, &["repair", "status"], |status| {
+        responded_count(status) >= 3 && is_pending(status)
+    });
+    let silent: Vec<&Value> =
+        status.as_array().unwrap().iter().filter(|view| view["responded"] == false).collect();
     assert_eq!(silent.len(), 1, "{status}");
     assert!(servers.run(via, &["repair", "status"]).ok().contains("no response"));
 
     let states = |explained: &Value| {
-        explained["replicas"].as_array().unwrap()[..3].iter().map(|one| one["state"].clone()).collect::<Vec<_>>()
+        explained["replicas"].as_array().unwrap()[..3]
+            .iter()
+            .map(|one| one["state"].clone())
+            .collect::<Vec<_>>()
     };
-    let silent_count = |explained: &Value| states(explained).iter().filter(|state| **state == "no response").count();
-    let explained = servers.until_says(via, &["explain", KEY], |it| silent_count(it) <= 1 && it["hints"] != json!([]));
+    let silent_count = |explained: &Value| {
+        states(explained).iter().filter(|state| **state == "no response").count()
+    };
+    let explained = servers
+        .until_says(via, &["explain", KEY], |it| silent_count(it) <= 1 && it["hints"] != json!([]));
     assert_eq!(states(&explained), ["complete", "complete", "no response"]);
     let hint = &explained["hints"][0];
     assert_eq!((&hint["holder"], &hint["target"]), (&json!(name(fallback)), &json!(name(away))));
@@ -83,8 +105,14 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
     let live = explained["live"].as_array().unwrap();
     let [first, second] = &live[..] else { panic!("{explained}") };
     assert_eq!([&first["content"], &second["content"]], ["2", "3"]);
-    assert_eq!((&first["had_seen_at_most"], &second["had_seen_at_most"]), (&explained["gone"], &explained["gone"]));
-    assert_eq!(explained["gone"], json!([[first["writer"], 1, first["number"].as_u64().unwrap() - 1]]));
+    assert_eq!(
+        (&first["had_seen_at_most"], &second["had_seen_at_most"]),
+        (&explained["gone"], &explained["gone"])
+    );
+    assert_eq!(
+        explained["gone"],
+        json!([[first["writer"], 1, first["number"].as_u64().unwrap() - 1]])
+    );
 
     servers.start_again(away);
     let is_compared = |view: &Value| {
@@ -106,9 +134,13 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
     assert!(servers.run(via, &["cluster", "plan"]).ok().contains("no change is staged"));
     servers.run(via, &["cluster", "leave", &name(away), "--stage"]).ok();
     let plan = servers.until_says(via, &["cluster", "plan"], |_| true);
-    let leaving = plan["nodes"].as_array().unwrap().iter().find(|node| node["name"] == name(away)).unwrap();
+    let leaving =
+        plan["nodes"].as_array().unwrap().iter().find(|node| node["name"] == name(away)).unwrap();
     let number = |value: &Value| value.as_u64().unwrap();
-    assert!(number(&leaving["partitions_before"]) > 0 && number(&leaving["bytes_before"]) > 0, "{plan}");
+    assert!(
+        number(&leaving["partitions_before"]) > 0 && number(&leaving["bytes_before"]) > 0,
+        "{plan}"
+    );
     assert_eq!((number(&leaving["partitions_after"]), number(&leaving["bytes_after"])), (0, 0));
     // With one key on three of four nodes, one copy moves.
     assert_eq!(plan["moves"][0]["bytes"], leaving["bytes_before"], "{plan}");
@@ -122,7 +154,9 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
 fn weak_and_sloppy_commands_need_no_quorum_for_their_read() {
     let mut servers = Servers::start_first(3);
     servers.until_held_by(&[0, 1, 2]);
-    servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings", "--r", "3", "--w", "2"]).ok();
+    servers
+        .run(0, &["keyspace", "create", "app", "--conflict", "siblings", "--r", "3", "--w", "2"])
+        .ok();
     servers.run(0, &["put", KEY, "1", "--w", "3"]).ok();
     servers.stop(2);
 
@@ -143,14 +177,19 @@ fn a_node_that_restarts_alone_is_ready_for_weak_writes_and_the_others_get_them()
         servers.kill(index);
     }
     servers.start_again(0);
-    servers.until_says(0, &["status"], |status| status["not_serving_because"].to_string().contains("only weak"));
+    servers.until_says(0, &["status"], |status| {
+        status["not_serving_because"].to_string().contains("only weak")
+    });
 
     while http(&servers, "GET /readyz?exclude=peers", None, "").0 != 200 {}
     assert_eq!(http(&servers, "GET /readyz", None, "").0, 503);
     servers.run(0, &["healthcheck"]).fails("not_serving", 4);
     assert!(servers.run(0, &["healthcheck", "--exclude-peers"]).ok().contains("serves only weak"));
     assert!(servers.run(0, &["status"]).ok().contains("serving   only weak"));
-    assert_eq!(http(&servers, "POST /v1/data/app/a/hits?w=1", None, r#"{"counter_add": 5}"#).0, 200);
+    assert_eq!(
+        http(&servers, "POST /v1/data/app/a/hits?w=1", None, r#"{"counter_add": 5}"#).0,
+        200
+    );
     servers.run(0, &["put", KEY, "2", "--w", "1"]).ok();
 
     servers.start_again(1);

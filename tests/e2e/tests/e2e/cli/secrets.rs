@@ -23,12 +23,17 @@ fn the_secret_can_be_replaced_in_three_rounds_without_a_failed_write() {
             writes_count += 2;
         }
     }
-    assert_eq!(servers.run(0, &["counter", "get", "app/c/n"]).ok().trim(), writes_count.to_string());
+    assert_eq!(
+        servers.run(0, &["counter", "get", "app/c/n"]).ok().trim(),
+        writes_count.to_string()
+    );
 
     let outsider = Place::new();
     let secret = outsider.write("secret", &old);
     let outsider = outsider.with("SHOAL_SECRET_FILE", secret);
-    outsider.run(&["--url", servers.url(0), "counter", "get", "app/c/n"]).fails("unauthenticated", 7);
+    outsider
+        .run(&["--url", servers.url(0), "counter", "get", "app/c/n"])
+        .fails("unauthenticated", 7);
 }
 
 #[test]

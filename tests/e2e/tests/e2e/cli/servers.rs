@@ -50,7 +50,8 @@ impl Servers {
         let ports = [Ports::reserve(), Ports::reserve()];
         let port_of = std::array::from_fn(|index| index);
         let (processes, urls) = Default::default();
-        let mut servers = Self { place, secret, ports, port_of, processes, urls, cluster_id: None, expect };
+        let mut servers =
+            Self { place, secret, ports, port_of, processes, urls, cluster_id: None, expect };
         for index in 0..expect {
             servers.start_again(index);
         }
@@ -125,18 +126,28 @@ impl Servers {
         let mut wanted: Vec<String> = holders.iter().copied().map(name).collect();
         wanted.sort();
         let mut last = String::new();
-        while let Err(seen) = (0..COUNT).filter(|index| self.processes[*index].is_some()).try_for_each(|index| {
-            let layouts = self.request(index, &["cluster", "status"])?;
-            let members = self.request(index, &["members"])?;
-            let holds = |node: &&Value| node["role"]["state"] == "active";
-            let nodes = layouts["nodes"].as_array().ok_or("no nodes")?.iter();
-            let mut found: Vec<String> =
-                nodes.filter(holds).map(|node| node["name"].to_string().replace('"', "")).collect();
-            found.sort();
-            let is_one = layouts["active"].as_array().is_some_and(|active| active.len() == 1);
-            let is_synced = members.as_array().is_some_and(|all| all.iter().all(|m| m["catching_up"] == false));
-            if found == wanted && is_one && is_synced { Ok(()) } else { Err(format!("{layouts} {members}")) }
-        }) {
+        while let Err(seen) =
+            (0..COUNT).filter(|index| self.processes[*index].is_some()).try_for_each(|index| {
+                let layouts = self.request(index, &["cluster", "status"])?;
+                let members = self.request(index, &["members"])?;
+                let holds = |node: &&Value| node["role"]["state"] == "active";
+                let nodes = layouts["nodes"].as_array().ok_or("no nodes")?.iter();
+                let mut found: Vec<String> = nodes
+                    .filter(holds)
+                    .map(|node| node["name"].to_string().replace('"', ""))
+                    .collect();
+                found.sort();
+                let is_one = layouts["active"].as_array().is_some_and(|active| active.len() == 1);
+                let is_synced = members
+                    .as_array()
+                    .is_some_and(|all| all.iter().all(|m| m["catching_up"] == false));
+                if found == wanted && is_one && is_synced {
+                    Ok(())
+                } else {
+                    Err(format!("{layouts} {members}"))
+                }
+            })
+        {
             if seen != last {
                 println!("waiting until {wanted:?} hold everything: {seen}");
                 last = seen;
@@ -145,7 +156,12 @@ impl Servers {
     }
 
     /// Repeats a command until its output satisfies `is_so`. Returns the output.
-    pub(super) fn until_says(&self, index: usize, arguments: &[&str], is_so: impl Fn(&Value) -> bool) -> Value {
+    pub(super) fn until_says(
+        &self,
+        index: usize,
+        arguments: &[&str],
+        is_so: impl Fn(&Value) -> bool,
+    ) -> Value {
         let mut last = String::new();
         loop {
             let seen = match self.request(index, arguments) {
@@ -165,14 +181,21 @@ impl Servers {
     pub(super) fn until_equal(&self) {
         let begin = Instant::now();
         let mut last = String::new();
-        while let Err(seen) = (0..COUNT).filter(|index| self.processes[*index].is_some()).try_for_each(|index| {
-            let passed_s = begin.elapsed().as_secs();
-            let metrics = &self.request(index, &["status"])?["metrics"];
-            let never = &metrics["repair_partitions_never_clean"];
-            let age_s = metrics["repair_partitions_clean_age_max_s"].as_u64().ok_or("no age")?;
-            let is_equal = *never == 0 && age_s + 1 < passed_s;
-            if is_equal { Ok(()) } else { Err(format!("{}: {never} never, {age_s} s ago", name(index))) }
-        }) {
+        while let Err(seen) =
+            (0..COUNT).filter(|index| self.processes[*index].is_some()).try_for_each(|index| {
+                let passed_s = begin.elapsed().as_secs();
+                let metrics = &self.request(index, &["status"])?["metrics"];
+                let never = &metrics["repair_partitions_never_clean"];
+                let age_s =
+                    metrics["repair_partitions_clean_age_max_s"].as_u64().ok_or("no age")?;
+                let is_equal = *never == 0 && age_s + 1 < passed_s;
+                if is_equal {
+                    Ok(())
+                } else {
+                    Err(format!("{}: {never} never, {age_s} s ago", name(index)))
+                }
+            })
+        {
             if seen != last {
                 println!("waiting until all are equal: {seen}");
                 last = seen;
@@ -204,7 +227,12 @@ impl Servers {
     /// Starts a server with additional environment variables.
     pub(super) fn start_again_with(&mut self, index: usize, variables: &[(&str, String)]) {
         let config = self.config(index);
-        self.urls[index] = self.place.run(&["connect-info", "--offline", "--config", &config]).ok().trim().to_owned();
+        self.urls[index] = self
+            .place
+            .run(&["connect-info", "--offline", "--config", &config])
+            .ok()
+            .trim()
+            .to_owned();
         let mut command = self.place.command(&["server", "--config", &config]);
         let process = command
             .envs(variables.iter().cloned())
@@ -232,8 +260,9 @@ impl Servers {
 
     /// Waits until all other nodes report this state of a node.
     pub(super) fn until_all_say(&self, index: usize, state: &str) {
-        let is_so =
-            |viewer: &str, seen: &Value| viewer == name(index) || seen["name"] != name(index) || seen["state"] == state;
+        let is_so = |viewer: &str, seen: &Value| {
+            viewer == name(index) || seen["name"] != name(index) || seen["state"] == state
+        };
         self.until(&format!("{} is {state}", name(index)), is_so);
     }
 
@@ -265,7 +294,10 @@ impl Servers {
             let done = self.run(index, &["--json", "--timeout", "2", "members"]);
             if done.code != Some(0) {
                 // A suspended node does not respond. That is accepted if the caller does not need its report.
-                if is_so(&viewer, &serde_json::json!({ "name": viewer, "state": "-", "linked": false })) {
+                if is_so(
+                    &viewer,
+                    &serde_json::json!({ "name": viewer, "state": "-", "linked": false }),
+                ) {
                     continue;
                 }
                 return Err(done.err);
@@ -283,7 +315,10 @@ impl Servers {
     /// Writes the configuration file of a server. Returns its path.
     fn config(&self, index: usize) -> String {
         let name = name(index);
-        let cluster = self.cluster_id.as_ref().map_or_else(String::new, |id| format!("cluster_id = \"{id}\"\n"));
+        let cluster = self
+            .cluster_id
+            .as_ref()
+            .map_or_else(String::new, |id| format!("cluster_id = \"{id}\"\n"));
         let text = format!(
             "{cluster}data_dir = \"{name}\"\nname = \"{name}\"\nlisten = \"{}\"\nseeds = [\"{}\"]\nexpect = {}\n\
              secret_file = \"{}\"\n[limits]\nwal_segment_bytes = 1048576\ndisk_reserve_bytes = 1048576\n\

@@ -34,9 +34,19 @@ impl Supervised {
         let address = format!("127.0.0.1:{}", ports.base);
         let path = place.path("supervisor");
         let supervisor = UnixDatagram::bind(&path).unwrap();
-        let mut command = place.command(&["server", "--until-stdin-closes", "--found-alone", "--expect", "1"]);
+        let mut command =
+            place.command(&["server", "--until-stdin-closes", "--found-alone", "--expect", "1"]);
         command
-            .args(["--log-format", "json", "--name", "n1", "--data-dir", "n1", "--listen", &address])
+            .args([
+                "--log-format",
+                "json",
+                "--name",
+                "n1",
+                "--data-dir",
+                "n1",
+                "--listen",
+                &address,
+            ])
             .args(flags)
             .env("NOTIFY_SOCKET", &path);
         let node = command.stdin(Stdio::piped()).stderr(log).spawn().unwrap();
@@ -55,7 +65,8 @@ impl Supervised {
     fn request(&self, first_line: &str, headers: &str, body: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         let length = body.len();
-        let head = format!("{first_line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}");
+        let head =
+            format!("{first_line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}");
         write!(stream, "{head}Content-Length: {length}\r\n\r\n{body}").unwrap();
         stream
     }
@@ -85,7 +96,10 @@ fn a_node_reports_to_its_supervisor_and_logs_the_request_ids_of_its_clients() {
     let lines: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let told = lines.iter().find(|line| line["target"] == "audit").unwrap();
     assert!(ended.status.success());
-    assert_eq!((&told["request"], &told["message"]), (&"release-7".into(), &"create keyspace app".into()));
+    assert_eq!(
+        (&told["request"], &told["message"]),
+        (&"release-7".into(), &"create keyspace app".into())
+    );
 }
 
 #[test]
@@ -117,7 +131,8 @@ fn a_stopping_node_is_not_ready_and_ends_at_once_after_a_second_signal() {
     let mut service = Supervised::start();
     service.create_keyspace();
     // A client waits for changes, so the node does not end by itself yet.
-    let mut watching = service.request("GET /v1/data/app/list/", "Accept: text/event-stream\r\n", "");
+    let mut watching =
+        service.request("GET /v1/data/app/list/", "Accept: text/event-stream\r\n", "");
     let mut seen = String::new();
     while !seen.contains("caught_up") {
         let mut bytes = [0; 1024];
@@ -131,7 +146,10 @@ fn a_stopping_node_is_not_ready_and_ends_at_once_after_a_second_signal() {
     // The supervisor is told before the node's thread is.
     let mut responses = std::iter::repeat_with(|| service.is_told("GET /readyz", "", ""));
     let response = responses.find(|response| !response.starts_with("HTTP/1.1 200")).unwrap();
-    assert!(response.starts_with("HTTP/1.1 503") && response.ends_with("the node is stopping\n"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 503") && response.ends_with("the node is stopping\n"),
+        "{response}"
+    );
     signal("-TERM", service.node.id());
     assert_eq!(service.node.wait().unwrap().code(), Some(1));
 }

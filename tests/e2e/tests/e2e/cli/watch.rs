@@ -27,7 +27,8 @@ impl Watching {
 
     /// Reads up to a JSON line that has this member, and returns the line.
     fn until_member(&mut self, name: &str) -> Value {
-        let mut lines = std::iter::repeat_with(|| serde_json::from_str::<Value>(&self.next()).unwrap());
+        let mut lines =
+            std::iter::repeat_with(|| serde_json::from_str::<Value>(&self.next()).unwrap());
         lines.find(|line| line.get(name).is_some()).unwrap()
     }
 
@@ -50,7 +51,8 @@ fn a_watch_continues_at_another_node_and_shows_later_writes() {
     dev.run(&["put", "app/users/ada", "1"]).ok();
     let mut text = Watching::start(&dev, &["watch", "app/users", "--from", "current"]);
     assert_eq!(text.next(), "ada\t1");
-    let mut json = Watching::start(&dev, &["watch", "--json", "app/users/ada", "--from", "current"]);
+    let mut json =
+        Watching::start(&dev, &["watch", "--json", "app/users/ada", "--from", "current"]);
     assert!(json.next().contains("\"ada\""));
     assert_eq!(serde_json::from_str::<Value>(&json.next()).unwrap()["caught_up"], true);
 
@@ -79,14 +81,26 @@ fn a_watch_continues_at_another_node_and_shows_later_writes() {
 fn a_watch_of_a_keyspace_of_either_layout_continues_after_the_last_batch_that_was_handled() {
     let dev = Dev::start();
     dev.run(&["put", "cache/gone", "1"]).ok();
-    let mut printing = Watching::start(&dev, &["watch", "cache", "--from", "current", "--position", ""]);
+    let mut printing =
+        Watching::start(&dev, &["watch", "cache", "--from", "current", "--position", ""]);
     printing.until_member("caught_up");
     let position = printing.until_member("position")["position"].as_str().unwrap().to_owned();
 
     // The command fails at the first batch that has the word.
     let fail_at = |word: &str| {
         let script = format!("! grep {word} || exit 9");
-        let done = dev.run(&["watch", "app", "--from", "current", "--position-file", "at", "--", "sh", "-c", &script]);
+        let done = dev.run(&[
+            "watch",
+            "app",
+            "--from",
+            "current",
+            "--position-file",
+            "at",
+            "--",
+            "sh",
+            "-c",
+            &script,
+        ]);
         assert!(done.code == Some(9) && done.out.contains("gone"), "{done:?}");
     };
     dev.run(&["put", "app/users/gone", "1"]).ok();
@@ -100,18 +114,34 @@ fn a_watch_of_a_keyspace_of_either_layout_continues_after_the_last_batch_that_wa
     }
     fail_at("deleted");
     assert_eq!(
-        Watching::start(&dev, &["watch", "cache", "--position", &position]).until_member("deleted")["key"],
+        Watching::start(&dev, &["watch", "cache", "--position", &position]).until_member("deleted")
+            ["key"],
         "gone"
     );
     dev.run(&["watch", "app", "--position", &position]).fails("config", 2);
-    assert_eq!(dev.run(&["watch", "app", "--position-file", "at"]).code, Some(2), "a pipe cannot confirm its lines");
+    assert_eq!(
+        dev.run(&["watch", "app", "--position-file", "at"]).code,
+        Some(2),
+        "a pipe cannot confirm its lines"
+    );
 }
 
 #[test]
 fn a_watch_waits_for_the_command_of_a_killed_one() {
     let dev = Dev::start_one();
     let script = "echo $$; exec sleep 600";
-    let arguments = ["watch", "app/users", "--from", "current", "--position-file", "at", "--", "sh", "-c", script];
+    let arguments = [
+        "watch",
+        "app/users",
+        "--from",
+        "current",
+        "--position-file",
+        "at",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ];
     let orphan = Watching::start(&dev, &arguments).next().parse().unwrap();
 
     let mut command = dev.place.command(&[&arguments[..7], &["false"]].concat());

@@ -16,10 +16,14 @@ struct Api(Lone);
 impl Api {
     async fn start() -> Self {
         let api = Self(Lone::start().await);
-        for (name, settings) in
-            [("kv", r#"{"conflict": "lww", "layout": "key"}"#), ("app", r#"{"conflict": "siblings", "layout": "key"}"#)]
-        {
-            assert_eq!(api.send(&format!("PUT /v1/keyspaces/{name}"), &[], settings).await.status, 201);
+        for (name, settings) in [
+            ("kv", r#"{"conflict": "lww", "layout": "key"}"#),
+            ("app", r#"{"conflict": "siblings", "layout": "key"}"#),
+        ] {
+            assert_eq!(
+                api.send(&format!("PUT /v1/keyspaces/{name}"), &[], settings).await.status,
+                201
+            );
         }
         api
     }
@@ -52,7 +56,10 @@ fn document(response: &Response) -> Value {
 
 /// Returns the status of a response, and whether its error text contains `name`.
 fn refusal(response: &Response, name: &str) -> (u16, bool) {
-    (response.status, document(response)["detail"].as_str().is_some_and(|detail| detail.contains(name)))
+    (
+        response.status,
+        document(response)["detail"].as_str().is_some_and(|detail| detail.contains(name)),
+    )
 }
 
 #[tokio::test]
@@ -91,14 +98,24 @@ async fn a_compressed_body_is_refused() {
     let api = Api::start().await;
     let zipped = api.send("PUT /v1/data/kv/a", &[("content-encoding", "gzip")], "1").await;
     assert_eq!(refusal(&zipped, "content-encoding"), (415, true));
-    assert_eq!(api.send("PUT /v1/data/kv/a", &[("content-encoding", "identity")], "1").await.status, 200);
+    assert_eq!(
+        api.send("PUT /v1/data/kv/a", &[("content-encoding", "identity")], "1").await.status,
+        200
+    );
 
     let mut stream = TcpStream::connect(api.0.address()).await.unwrap();
-    let chunked = "PUT /v1/data/kv/a HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ntransfer-encoding: ";
-    stream.write_all(format!("{chunked}gzip, chunked\r\n\r\n1\r\n2\r\n0\r\n\r\n").as_bytes()).await.unwrap();
+    let chunked =
+        "PUT /v1/data/kv/a HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ntransfer-encoding: ";
+    stream
+        .write_all(format!("{chunked}gzip, chunked\r\n\r\n1\r\n2\r\n0\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
     assert!(heard(stream).await.starts_with("HTTP/1.1 501 "));
     let mut stream = TcpStream::connect(api.0.address()).await.unwrap();
-    stream.write_all(format!("{chunked}chunked\r\n\r\n1\r\n2\r\n0\r\n\r\n").as_bytes()).await.unwrap();
+    stream
+        .write_all(format!("{chunked}chunked\r\n\r\n1\r\n2\r\n0\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
     assert!(heard(stream).await.starts_with("HTTP/1.1 200 "));
     assert_eq!(api.read("kv/a").await["values"][0]["json"], 2);
 }
@@ -136,15 +153,20 @@ async fn a_client_that_announces_a_body_above_the_limit_is_refused_before_it_sen
         stream.read_exact(&mut response).await.unwrap();
         String::from_utf8(response).unwrap()
     };
-    assert_eq!((send(20_000).await, send(20 << 20).await), ("HTTP/1.1 100".to_owned(), "HTTP/1.1 413".to_owned()));
+    assert_eq!(
+        (send(20_000).await, send(20 << 20).await),
+        ("HTTP/1.1 100".to_owned(), "HTTP/1.1 413".to_owned())
+    );
 }
 
 #[tokio::test]
 async fn json_is_returned_as_json_with_any_spelling_of_its_media_type() {
     let api = Api::start().await;
     let pretty = "\u{feff}{\r\n  \"a\": 1\r\n}\r\n";
-    for content_type in ["application/json", "application/json; charset=utf-8", "Application/JSON"] {
-        let written = api.send("PUT /v1/data/kv/a", &[("content-type", content_type)], pretty).await;
+    for content_type in ["application/json", "application/json; charset=utf-8", "Application/JSON"]
+    {
+        let written =
+            api.send("PUT /v1/data/kv/a", &[("content-type", content_type)], pretty).await;
         assert_eq!(written.status, 200, "{content_type}");
         assert_eq!(api.read("kv/a").await["values"], json!([{"json": {"a": 1}}]), "{content_type}");
     }
@@ -152,9 +174,20 @@ async fn json_is_returned_as_json_with_any_spelling_of_its_media_type() {
     assert_eq!(api.read("kv/b").await["values"], json!([{"json": {"b": 2}}]));
 
     let latin = [("content-type", "application/json; charset=iso-8859-1")];
-    assert_eq!(refusal(&api.send("PUT /v1/data/kv/a", &latin, b"\"\xe9\"").await, "content-type"), (415, true));
-    assert_eq!(refusal(&api.send("PUT /v1/data/kv/a", &[], b"\"\xe9\"").await, "UTF-8"), (400, true));
-    assert_eq!(api.send("PUT /v1/data/kv/a", &[("content-type", "application/ld+json")], "{ }").await.status, 200);
+    assert_eq!(
+        refusal(&api.send("PUT /v1/data/kv/a", &latin, b"\"\xe9\"").await, "content-type"),
+        (415, true)
+    );
+    assert_eq!(
+        refusal(&api.send("PUT /v1/data/kv/a", &[], b"\"\xe9\"").await, "UTF-8"),
+        (400, true)
+    );
+    assert_eq!(
+        api.send("PUT /v1/data/kv/a", &[("content-type", "application/ld+json")], "{ }")
+            .await
+            .status,
+        200
+    );
     let kept = json!([{"base64": "eyB9", "content_type": "application/ld+json"}]);
     assert_eq!(api.read("kv/a").await["values"], kept);
 }
@@ -172,7 +205,10 @@ async fn an_expiry_is_refused_if_no_register_is_written() {
         assert_eq!(refusal(&api.send(line, &[], body).await, "expires_in"), (400, true), "{line}");
     }
     let settings = r#"{"conflict": "lww", "ttl": 0}"#;
-    assert_eq!(refusal(&api.send("PUT /v1/keyspaces/short", &[], settings).await, "ttl"), (400, true));
+    assert_eq!(
+        refusal(&api.send("PUT /v1/keyspaces/short", &[], settings).await, "ttl"),
+        (400, true)
+    );
 
     let batch = r#"[{"at": "kv/a", "put": 1}, {"at": "kv/b", "path": ["f"], "put": 1}, {"at": "kv/c", "flag": true}]"#;
     let responses = document(&api.send("POST /v1/batch?expires_in=60", &[], batch).await);
@@ -184,9 +220,11 @@ async fn an_expiry_is_refused_if_no_register_is_written() {
 async fn writes_and_deletes_replace_only_values_in_the_clients_context() {
     let api = Api::start().await;
     let unsaid = async |key: &str| {
-        let batch = format!(r#"[{{"at": "app/{key}", "put": 3}}, {{"at": "app/{key}", "delete": true}}]"#);
+        let batch =
+            format!(r#"[{{"at": "app/{key}", "put": 3}}, {{"at": "app/{key}", "delete": true}}]"#);
         let batch = document(&api.send("POST /v1/batch", &[], batch).await);
-        let mut statuses = vec![batch[0]["status"].as_u64().unwrap(), batch[1]["status"].as_u64().unwrap()];
+        let mut statuses =
+            vec![batch[0]["status"].as_u64().unwrap(), batch[1]["status"].as_u64().unwrap()];
         for (method, body) in [
             ("PUT", "3"),
             ("DELETE", ""),
@@ -195,7 +233,9 @@ async fn writes_and_deletes_replace_only_values_in_the_clients_context() {
             ("POST", r#"{"put": 3, "path": ["field"]}"#),
             ("POST", r#"{"delete": true, "path": ["field"]}"#),
         ] {
-            statuses.push(api.send(&format!("{method} /v1/data/app/{key}"), &[], body).await.status.into());
+            statuses.push(
+                api.send(&format!("{method} /v1/data/app/{key}"), &[], body).await.status.into(),
+            );
         }
         statuses
     };
@@ -242,7 +282,11 @@ async fn unsupported_parameters_and_headers_are_refused_by_name() {
         ("DELETE /v1/keyspaces/kv", "shoal-context"),
         ("PUT /v1/data/kv/a", "shoal-contxt"),
     ] {
-        assert_eq!(refusal(&api.send(line, &[(header, "none")], "1").await, header), (400, true), "{line}");
+        assert_eq!(
+            refusal(&api.send(line, &[(header, "none")], "1").await, header),
+            (400, true),
+            "{line}"
+        );
     }
 
     let events = [("accept", "text/event-stream")];
@@ -251,7 +295,10 @@ async fn unsupported_parameters_and_headers_are_refused_by_name() {
         let refused = api.send(&format!("GET /v1/data/lists/a/?{parameter}"), &events, "").await;
         assert_eq!(refusal(&refused, name), (400, true), "{parameter}");
     }
-    assert_eq!(refusal(&api.send("GET /v1/data/lists/a/b", &events, "").await, "accept"), (406, true));
+    assert_eq!(
+        refusal(&api.send("GET /v1/data/lists/a/b", &events, "").await, "accept"),
+        (406, true)
+    );
 }
 
 #[tokio::test]
@@ -262,14 +309,19 @@ async fn the_items_of_a_batch_count_in_the_memory_for_clients_however_small_its_
     let server = serving(config).await;
     let address = server.facts().local_address;
     assert_eq!(
-        send_to(address, "PUT /v1/keyspaces/kv", &[], r#"{"conflict": "lww", "layout": "key"}"#).await.status,
+        send_to(address, "PUT /v1/keyspaces/kv", &[], r#"{"conflict": "lww", "layout": "key"}"#)
+            .await
+            .status,
         201
     );
 
     let batch = |count| json!(vec![json!({"at": "kv/a", "get": true}); count]).to_string();
     let few = send_to(address, "POST /v1/batch", &[], batch(3)).await;
     assert_eq!(document(&few)[2]["status"], 404);
-    assert_eq!(document(&send_to(address, "POST /v1/batch", &[], batch(500)).await)["code"], "overloaded");
+    assert_eq!(
+        document(&send_to(address, "POST /v1/batch", &[], batch(500)).await)["code"],
+        "overloaded"
+    );
 }
 
 #[tokio::test]
@@ -279,17 +331,24 @@ async fn a_listing_of_a_whole_keyspace_has_small_pages_if_its_client_has_little_
     config.limits.node.client_bytes_max = 512 << 10;
     let server = serving(config).await;
     let address = server.facts().local_address;
-    assert_eq!(send_to(address, "PUT /v1/keyspaces/app", &[], r#"{"conflict": "lww"}"#).await.status, 201);
+    assert_eq!(
+        send_to(address, "PUT /v1/keyspaces/app", &[], r#"{"conflict": "lww"}"#).await.status,
+        201
+    );
     for collection in 0..40 {
         let line = format!("PUT /v1/data/app/{collection}/a");
-        assert_eq!(send_to(address, &line, &[("content-type", "text/plain")], [b'x'; 40_000]).await.status, 200);
+        assert_eq!(
+            send_to(address, &line, &[("content-type", "text/plain")], [b'x'; 40_000]).await.status,
+            200
+        );
     }
 
     for (path, member) in [("data/app/", "rows"), ("keyspaces/app/collections", "collections")] {
         let mut query = Some(String::new());
         let mut count = 0;
         while let Some(requested) = query {
-            let page = document(&send_to(address, &format!("GET /v1/{path}{requested}"), &[], "").await);
+            let page =
+                document(&send_to(address, &format!("GET /v1/{path}{requested}"), &[], "").await);
             count += page[member].as_array().unwrap_or_else(|| panic!("{page}")).len();
             query = page["cursor"].as_str().map(|cursor| format!("?cursor={cursor}"));
         }
@@ -308,12 +367,23 @@ async fn weak_and_sloppy_writes_need_no_quorum_for_their_read_with_or_without_a_
     cluster.kill(2).await;
     cluster.settled().await.unwrap();
 
-    let all = [("content-type", "application/merge-patch+json"), ("shoal-session", session.as_str())];
-    let cases = [("w=1", &all[..1]), ("w=1", &all[..]), ("quorum=sloppy", &all[..1]), ("quorum=sloppy", &all[..])];
+    let all =
+        [("content-type", "application/merge-patch+json"), ("shoal-session", session.as_str())];
+    let cases = [
+        ("w=1", &all[..1]),
+        ("w=1", &all[..]),
+        ("quorum=sloppy", &all[..1]),
+        ("quorum=sloppy", &all[..]),
+    ];
     for (key, (option, headers)) in cases.into_iter().enumerate() {
-        let written = send_to(address, &format!("PATCH /v1/data/app/{key}?{option}"), headers, r#"{"n": 5}"#).await;
+        let written =
+            send_to(address, &format!("PATCH /v1/data/app/{key}?{option}"), headers, r#"{"n": 5}"#)
+                .await;
         assert_eq!(written.status, 200, "{key}: {}", document(&written));
-        assert_eq!(send_to(address, &format!("GET /v1/data/app/{key}?r=2"), &[], "").await.status, 200);
+        assert_eq!(
+            send_to(address, &format!("GET /v1/data/app/{key}?r=2"), &[], "").await.status,
+            200
+        );
     }
 }
 
@@ -321,7 +391,8 @@ async fn weak_and_sloppy_writes_need_no_quorum_for_their_read_with_or_without_a_
 async fn a_numbered_write_is_sloppy_if_its_keyspace_is() {
     let mut cluster = Cluster::start(4).await.unwrap();
     let address = cluster.address(0);
-    let settings = r#"{"conflict": "siblings", "layout": "key", "quorum": "sloppy", "r": 1, "w": 3}"#;
+    let settings =
+        r#"{"conflict": "siblings", "layout": "key", "quorum": "sloppy", "r": 1, "w": 3}"#;
     assert_eq!(send_to(address, "PUT /v1/keyspaces/app", &[], settings).await.status, 201);
     let granted = document(&send_to(address, "POST /v1/sessions", &[], "").await);
     let session = format!("{}:1", granted["session"].as_str().unwrap());
@@ -350,21 +421,31 @@ async fn an_expiring_keyspace_takes_deletes_and_refuses_long_lives_and_numbered_
     assert_eq!(api.send("DELETE /v1/data/visits/a", &[], "").await.status, 200);
     assert_eq!(api.send("GET /v1/data/visits/a", &[], "").await.status, 404);
 
-    assert!(refusal(&api.send("PUT /v1/data/visits/a?expires_in=600", &[json], "1").await, "ttl_max").1);
+    assert!(
+        refusal(&api.send("PUT /v1/data/visits/a?expires_in=600", &[json], "1").await, "ttl_max").1
+    );
     let granted = document(&api.send("POST /v1/sessions", &[], "").await);
     let session = format!("{}:1", granted["session"].as_str().unwrap());
-    let numbered = api.send("PUT /v1/data/visits/a", &[json, ("shoal-session", &session)], "1").await;
+    let numbered =
+        api.send("PUT /v1/data/visits/a", &[json, ("shoal-session", &session)], "1").await;
     assert_eq!(refusal(&numbered, "numbered"), (400, true));
 }
 
 #[tokio::test]
-async fn a_crowded_key_takes_numbered_writes_at_least_once_and_is_deleted_with_its_context_in_a_header() {
+async fn a_crowded_key_takes_numbered_writes_at_least_once_and_is_deleted_with_its_context_in_a_header()
+ {
     let api = Api::start().await;
-    let open = async || document(&api.send("POST /v1/sessions", &[], "").await)["session"].as_str().unwrap().to_owned();
+    let open = async || {
+        document(&api.send("POST /v1/sessions", &[], "").await)["session"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     let add = async |session: &str, number: u32| {
         let header = format!("{session}:{number}");
-        let response =
-            api.send("POST /v1/data/app/likes", &[("shoal-session", &header)], r#"{"counter_add": 1}"#).await;
+        let response = api
+            .send("POST /v1/data/app/likes", &[("shoal-session", &header)], r#"{"counter_add": 1}"#)
+            .await;
         assert_eq!(response.status, 200, "{}", document(&response));
         document(&response)["at_least_once"] == true
     };
@@ -381,8 +462,12 @@ async fn a_crowded_key_takes_numbered_writes_at_least_once_and_is_deleted_with_i
     assert_eq!(document(&read)["value"], 203);
 
     let third = format!("{late}:3");
-    let headers = [("shoal-context", read.header("shoal-context").unwrap()), ("shoal-session", &third)];
-    assert_eq!(document(&api.send("DELETE /v1/data/app/likes", &headers, "").await)["at_least_once"], true);
+    let headers =
+        [("shoal-context", read.header("shoal-context").unwrap()), ("shoal-session", &third)];
+    assert_eq!(
+        document(&api.send("DELETE /v1/data/app/likes", &headers, "").await)["at_least_once"],
+        true
+    );
     assert_eq!(api.send("GET /v1/data/app/likes", &[], "").await.status, 404);
 }
 
@@ -393,7 +478,10 @@ async fn a_repeated_numbered_write_keeps_the_content_outside_its_footprint() {
     for number in [1, 2, 3, 3, 1] {
         let session = format!("{}:{number}", granted["session"].as_str().unwrap());
         let addition = json!({ "set_add": number }).to_string();
-        assert_eq!(api.send("POST /v1/data/kv/set", &[("shoal-session", &session)], addition).await.status, 200);
+        assert_eq!(
+            api.send("POST /v1/data/kv/set", &[("shoal-session", &session)], addition).await.status,
+            200
+        );
     }
     assert_eq!(api.read("kv/set").await["value"]["json"], json!([1, 2, 3]));
 }

@@ -9,14 +9,15 @@ use bytes::{BufMut, BytesMut};
 use futures_util::future::{Either, select};
 use futures_util::stream::{BoxStream, StreamExt, select_all, unfold};
 use quinn::{
-    ApplicationClose, ClientConfig, Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream,
-    TransportConfig, WriteError,
+    ApplicationClose, ClientConfig, Connection, ConnectionError, Endpoint, ReadError, RecvStream,
+    SendStream, TransportConfig, WriteError,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_core::cluster::metadata::JoinMode;
 use shoal_protocol::client::{
-    ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS, Status, Welcome,
+    ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS,
+    Status, Welcome,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -31,7 +32,9 @@ use shoal_server::auth::secret::{ClusterSecret, ClusterSecrets};
 use shoal_server::config::limits::{LinkLimits, ServerLimits};
 use shoal_server::config::traces::TraceConfig;
 use shoal_server::config::{ServerConfig, WebConfig};
-use shoal_server::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ClusterCa, NODE_SERVER_NAME, Role, client_config};
+use shoal_server::tls::{
+    ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ClusterCa, NODE_SERVER_NAME, Role, client_config,
+};
 use shoal_server::{RunningServer, Server};
 
 pub(super) fn secret(byte: u8) -> ClusterSecret {
@@ -130,7 +133,8 @@ impl Caller {
         trusted: &ClusterSecret,
         role: Option<(ClusterSecret, Role)>,
     ) -> Result<Self, ConnectionError> {
-        let own = role.map(|(secret, role)| ClusterCa::derive(&secret).unwrap().issue(role).unwrap());
+        let own =
+            role.map(|(secret, role)| ClusterCa::derive(&secret).unwrap().issue(role).unwrap());
         let tls = client_config(&[ClusterCa::derive(trusted).unwrap()], own, alpn).unwrap();
         let mut endpoint = Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
         let mut transport = TransportConfig::default();
@@ -143,7 +147,15 @@ impl Caller {
         let (send, receive) = connection.open_bi().await?;
         let frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
         let one_way = select_all([(); 2].map(|()| one_way_frames(connection.clone()))).boxed();
-        Ok(Self { _endpoint: endpoint, connection, send, receive, frames, one_way, requests_count: 0 })
+        Ok(Self {
+            _endpoint: endpoint,
+            connection,
+            send,
+            receive,
+            frames,
+            one_way,
+            requests_count: 0,
+        })
     }
 
     /// Returns the connection with both directions of its stream, for a caller that only passes bytes on.
@@ -175,12 +187,16 @@ impl Caller {
 
     /// Connects to the protocol for nodes, without a hello.
     pub(super) async fn peer(address: SocketAddr, role: Option<Role>) -> Self {
-        Self::dial(address, ALPN_PEER, &secret(1), role.map(|role| (secret(1), role))).await.unwrap()
+        Self::dial(address, ALPN_PEER, &secret(1), role.map(|role| (secret(1), role)))
+            .await
+            .unwrap()
     }
 
     /// Connects to the gossip protocol, without a hello.
     pub(super) async fn gossip(address: SocketAddr, role: Option<Role>) -> Self {
-        Self::dial(address, ALPN_GOSSIP, &secret(1), role.map(|role| (secret(1), role))).await.unwrap()
+        Self::dial(address, ALPN_GOSSIP, &secret(1), role.map(|role| (secret(1), role)))
+            .await
+            .unwrap()
     }
 
     pub(super) fn datagram(&self, bytes: &[u8]) {
@@ -206,29 +222,42 @@ impl Caller {
 
     /// Sends a request. If the node has closed the connection, the error is its reason, or `None` if the
     /// reason was lost behind unread data.
-    pub(super) async fn try_send(&mut self, request: ClientRequest) -> Result<(), Option<ApplicationClose>> {
+    pub(super) async fn try_send(
+        &mut self,
+        request: ClientRequest,
+    ) -> Result<(), Option<ApplicationClose>> {
         self.requests_count += 1;
         let mut out = BytesMut::new();
         let call = ClientCall { deadline_ms: 5_000, request };
-        write_frame(&mut out, FrameKind::Request, RequestId(self.requests_count), |out| codec::encode_to(&call, out));
+        write_frame(&mut out, FrameKind::Request, RequestId(self.requests_count), |out| {
+            codec::encode_to(&call, out)
+        });
         match self.send.write_all(&out).await {
             Ok(()) => Ok(()),
-            Err(WriteError::ConnectionLost(ConnectionError::ApplicationClosed(close))) => Err(Some(close)),
+            Err(WriteError::ConnectionLost(ConnectionError::ApplicationClosed(close))) => {
+                Err(Some(close))
+            }
             Err(WriteError::ConnectionLost(ConnectionError::Reset)) => Err(None),
             Err(other) => panic!("the connection was not closed by the node: {other:?}"),
         }
     }
 
     pub(super) async fn send_request(&mut self, request: u64, body: ClientRequest) {
-        self.say(FrameKind::Request, request, &ClientCall { deadline_ms: 5_000, request: body }).await;
+        self.say(FrameKind::Request, request, &ClientCall { deadline_ms: 5_000, request: body })
+            .await;
     }
 
     /// Sends several requests for the status in one write, so that the node reads all of them at once.
     pub(super) async fn send_at_once(&mut self, requests: &[u64]) {
         let mut out = BytesMut::new();
-        let call = ClientCall { deadline_ms: 5_000, request: ClientRequest::Cluster(ClusterRequest::Status) };
+        let call = ClientCall {
+            deadline_ms: 5_000,
+            request: ClientRequest::Cluster(ClusterRequest::Status),
+        };
         for request in requests {
-            write_frame(&mut out, FrameKind::Request, RequestId(*request), |out| codec::encode_to(&call, out));
+            write_frame(&mut out, FrameKind::Request, RequestId(*request), |out| {
+                codec::encode_to(&call, out)
+            });
         }
         self.say_bytes(&out).await;
     }
@@ -240,7 +269,9 @@ impl Caller {
 
     /// Returns the next frame of any stream.
     pub(super) async fn frame(&mut self) -> Frame {
-        match select(pin!(next_frame(&mut self.receive, &mut self.frames)), self.one_way.next()).await {
+        match select(pin!(next_frame(&mut self.receive, &mut self.frames)), self.one_way.next())
+            .await
+        {
             Either::Left((frame, _)) => frame.unwrap().expect("the stream ended before a frame"),
             Either::Right((frame, _)) => frame.expect("the connection ended before a frame"),
         }
@@ -279,7 +310,10 @@ impl Caller {
 }
 
 /// Returns the next frame; `None` if the stream has ended.
-async fn next_frame(stream: &mut RecvStream, frames: &mut FrameReader) -> Result<Option<Frame>, ReadError> {
+async fn next_frame(
+    stream: &mut RecvStream,
+    frames: &mut FrameReader,
+) -> Result<Option<Frame>, ReadError> {
     loop {
         if let Some(frame) = frames.next_frame().unwrap() {
             return Ok(Some(frame));
@@ -293,7 +327,8 @@ async fn next_frame(stream: &mut RecvStream, frames: &mut FrameReader) -> Result
 fn one_way_frames(connection: Connection) -> BoxStream<'static, Frame> {
     let state = (connection, None::<RecvStream>, FrameReader::new(PEER_FRAME_BYTES_MAX));
     let frames = unfold(state, |(connection, stream, mut frames)| async move {
-        let mut stream = if let Some(stream) = stream { stream } else { connection.accept_uni().await.ok()? };
+        let mut stream =
+            if let Some(stream) = stream { stream } else { connection.accept_uni().await.ok()? };
         let frame = next_frame(&mut stream, &mut frames).await.ok()??;
         Some((frame, (connection, Some(stream), frames)))
     });
@@ -301,7 +336,13 @@ fn one_way_frames(connection: Connection) -> BoxStream<'static, Frame> {
 }
 
 pub(super) fn client_hello(versions: (u16, u16)) -> ClientHello {
-    ClientHello { versions, session: None, access_token: None, software: "test".to_owned(), features: Features::OWN }
+    ClientHello {
+        versions,
+        session: None,
+        access_token: None,
+        software: "test".to_owned(),
+        features: Features::OWN,
+    }
 }
 
 pub(super) fn peer_hello(cluster: ClusterId, node: NodeId) -> PeerHello {

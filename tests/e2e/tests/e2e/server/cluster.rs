@@ -58,8 +58,10 @@ async fn concurrent_writes_of_two_clients_become_siblings() {
     ann.create_keyspace("app", SIBLINGS).await.unwrap();
 
     cluster.cut(0, 1).await;
-    let topic = ann.keyspace("app").await.unwrap().collection("chat").unwrap().register("topic").unwrap();
-    let same_topic = ben.keyspace("app").await.unwrap().collection("chat").unwrap().register("topic").unwrap();
+    let topic =
+        ann.keyspace("app").await.unwrap().collection("chat").unwrap().register("topic").unwrap();
+    let same_topic =
+        ben.keyspace("app").await.unwrap().collection("chat").unwrap().register("topic").unwrap();
     let seen_by_ann = topic.read().await.unwrap();
     let seen_by_ben = same_topic.read().await.unwrap();
     seen_by_ann.replace("fish").await.unwrap();
@@ -79,7 +81,8 @@ async fn acknowledged_writes_survive_killing_and_restarting_all_nodes() {
     let mut cluster = Cluster::start(3).await.unwrap();
     let client = cluster.client().await.unwrap();
     client.create_keyspace("app", SIBLINGS).await.unwrap();
-    let count = client.keyspace("app").await.unwrap().collection("c").unwrap().counter("hits").unwrap();
+    let count =
+        client.keyspace("app").await.unwrap().collection("c").unwrap().counter("hits").unwrap();
     for _ in 0..20 {
         count.add(1).await.unwrap();
     }
@@ -91,8 +94,10 @@ async fn acknowledged_writes_survive_killing_and_restarting_all_nodes() {
     }
     cluster.settled().await.unwrap();
     let client = cluster.client().await.unwrap();
-    let count = client.keyspace("app").await.unwrap().collection("c").unwrap().counter("hits").unwrap();
+    let count =
+        client.keyspace("app").await.unwrap().collection("c").unwrap().counter("hits").unwrap();
     assert_eq!(count.read().await.unwrap(), 20);
 }
 
-pub(super) const SIBLINGS: KeyspaceSpec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };
+pub(super) const SIBLINGS: KeyspaceSpec =
+    KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };

@@ -16,7 +16,9 @@ impl EventLines {
     /// Requests events as nginx does, with HTTP/1.0.
     async fn open(address: SocketAddr, path: &str) -> Self {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        let request = format!("GET /v1/data/{path} HTTP/1.0\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
+        let request = format!(
+            "GET /v1/data/{path} HTTP/1.0\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n"
+        );
         stream.write_all(request.as_bytes()).await.unwrap();
         Self(BufReader::new(stream).lines())
     }
@@ -24,7 +26,12 @@ impl EventLines {
     /// Returns the rest of the next line that has this prefix.
     async fn after(&mut self, prefix: &str) -> String {
         loop {
-            let line = self.0.next_line().await.unwrap().unwrap_or_else(|| panic!("no line begins with `{prefix}`"));
+            let line = self
+                .0
+                .next_line()
+                .await
+                .unwrap()
+                .unwrap_or_else(|| panic!("no line begins with `{prefix}`"));
             if let Some(rest) = line.strip_prefix(prefix) {
                 return rest.to_owned();
             }
@@ -33,7 +40,10 @@ impl EventLines {
 
     async fn ends_with_error(&mut self, code: &str) {
         self.after("event: error").await;
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&self.after("data: ").await).unwrap()["code"], code);
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(&self.after("data: ").await).unwrap()["code"],
+            code
+        );
         while let Some(line) = self.0.next_line().await.unwrap() {
             assert_eq!(line, "");
         }
@@ -41,7 +51,10 @@ impl EventLines {
 }
 
 async fn create_keyspace(address: SocketAddr) {
-    assert_eq!(send_to(address, "PUT /v1/keyspaces/app", &[], r#"{"conflict": "lww"}"#).await.status, 201);
+    assert_eq!(
+        send_to(address, "PUT /v1/keyspaces/app", &[], r#"{"conflict": "lww"}"#).await.status,
+        201
+    );
 }
 
 #[tokio::test]
@@ -59,8 +72,14 @@ async fn a_stream_reports_that_its_keyspace_is_gone_and_its_position_restarts_in
         create_keyspace(address).await;
         send_to(address, "PUT /v1/data/app/c/new", &[], "1").await;
         let mut events = EventLines::open(address, &format!("{path}?position={position}")).await;
-        assert_eq!([events.after("event: ").await, events.after("event: ").await], ["restarted", "changed"]);
-        EventLines::open(address, &format!("app/other/?position={position}")).await.after("HTTP/1.0 400").await;
+        assert_eq!(
+            [events.after("event: ").await, events.after("event: ").await],
+            ["restarted", "changed"]
+        );
+        EventLines::open(address, &format!("app/other/?position={position}"))
+            .await
+            .after("HTTP/1.0 400")
+            .await;
     }
 }
 
@@ -69,7 +88,8 @@ async fn a_node_without_its_peers_ends_its_streams_and_is_not_ready() {
     let mut cluster = Cluster::start(3).await.unwrap();
     let address = cluster.address(0);
     create_keyspace(address).await;
-    let mut streams = [EventLines::open(address, "app/c/").await, EventLines::open(address, "app/").await];
+    let mut streams =
+        [EventLines::open(address, "app/c/").await, EventLines::open(address, "app/").await];
     // A stream that still lists its content would end with `not_serving`.
     for events in &mut streams {
         events.after("event: caught_up").await;
@@ -85,7 +105,8 @@ async fn a_node_without_its_peers_ends_its_streams_and_is_not_ready() {
 }
 
 #[tokio::test]
-async fn a_new_stream_beyond_the_limit_is_refused_and_an_accepted_one_continues_unbuffered_and_never_silent() {
+async fn a_new_stream_beyond_the_limit_is_refused_and_an_accepted_one_continues_unbuffered_and_never_silent()
+ {
     let mut limits = ServerLimits::default();
     // This allows 2,000 watches.
     limits.node.client_bytes_max = 10_000 << 10;

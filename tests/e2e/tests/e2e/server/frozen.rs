@@ -57,7 +57,9 @@ fn recordings() -> BTreeMap<String, Vec<Line>> {
 
 impl Line {
     fn parse(line: &str) -> Self {
-        let [who, kind, request, body] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let [who, kind, request, body] = line.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("{line}")
+        };
         let byte = |at| u8::from_str_radix(&body[at..at + 2], 16).unwrap();
         let body: Vec<u8> = (0..body.len()).step_by(2).map(byte).collect();
         let kind = KINDS.into_iter().find(|known| format!("{known:?}") == kind).unwrap();
@@ -77,7 +79,9 @@ impl Line {
 
     /// Decodes the body and encodes it again.
     fn renewed(&self) -> Result<Bytes, CodecError> {
-        fn again<T: serde::Serialize + serde::de::DeserializeOwned>(body: &[u8]) -> Result<Bytes, CodecError> {
+        fn again<T: serde::Serialize + serde::de::DeserializeOwned>(
+            body: &[u8],
+        ) -> Result<Bytes, CodecError> {
             codec::decode::<T>(body).map(|message| codec::encode(&message).freeze())
         }
         let body = &self.frame.body;
@@ -113,7 +117,10 @@ fn gossip_of_earlier_versions_is_read() {
     let own = peer_hello(shoal_protocol::id::ClusterId(1), NodeId(7)).member;
     for (file, lines) in recordings() {
         let mut gossip = Gossip::new(GossipConfig::default(), own.clone(), [1; 32], Instant(0));
-        let frames = lines.into_iter().map(|line| line.frame).filter(|frame| frame.kind == FrameKind::Gossip);
+        let frames = lines
+            .into_iter()
+            .map(|line| line.frame)
+            .filter(|frame| frame.kind == FrameKind::Gossip);
         for bytes in frames.map(|frame| frame.body) {
             gossip.handle(Instant(0), Input::Message { from: NodeId(8), bytes }, &mut Vec::new());
         }
@@ -132,7 +139,13 @@ async fn a_client_of_an_earlier_version_gets_the_responses_that_it_knows() {
         let mut responses = BTreeMap::new();
         for Line { frame, .. } in lines.iter().filter(|line| line.is_client) {
             if matches!(frame.kind, FrameKind::Hello | FrameKind::Request) {
-                caller.say_body(frame.kind, frame.request.0, &allow_new_stamp(learned.translate(&frame.body))).await;
+                caller
+                    .say_body(
+                        frame.kind,
+                        frame.request.0,
+                        &allow_new_stamp(learned.translate(&frame.body)),
+                    )
+                    .await;
                 continue;
             }
             while !responses.contains_key(&frame.request) {
@@ -142,7 +155,12 @@ async fn a_client_of_an_earlier_version_gets_the_responses_that_it_knows() {
             let response = responses.remove(&frame.request).unwrap();
             let expected = variant(&frame.body);
             let found = variant(&response.body);
-            assert_eq!((response.kind, found), (frame.kind, expected), "{file}, request {}", frame.request.0);
+            assert_eq!(
+                (response.kind, found),
+                (frame.kind, expected),
+                "{file}, request {}",
+                frame.request.0
+            );
             learned.learn(&frame.body, &response.body);
         }
     }

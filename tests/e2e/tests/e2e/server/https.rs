@@ -24,12 +24,17 @@ use super::caller::{Lone, config, secret, serving};
 use super::web::page::{Page, fetch, fetch_over, websocket_over};
 
 /// Connects as a client that trusts this authority (PEM) and expects a node with this name.
-async fn dial(address: SocketAddr, name: &str, authority: &str) -> io::Result<TlsStream<TcpStream>> {
+async fn dial(
+    address: SocketAddr,
+    name: &str,
+    authority: &str,
+) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.as_bytes()).unwrap()).unwrap();
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap();
-    let connector = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
+    let connector =
+        TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let stream = TcpStream::connect(address).await?;
     // Some tests connect thousands of times; without this, every port would stay in use for a minute.
@@ -46,13 +51,15 @@ async fn a_client_that_trusts_the_clusters_ca_accepts_every_name_of_a_node() {
     let data = tempfile::tempdir().unwrap();
     let access = AccessConfig { auth: Auth::On, ..AccessConfig::open() };
     let advertise_client = vec!["db.example:7400".to_owned(), "192.0.2.1:7400".to_owned()];
-    let server = serving(ServerConfig { access, advertise_client, ..config(data.path(), "a") }).await;
+    let server =
+        serving(ServerConfig { access, advertise_client, ..config(data.path(), "a") }).await;
     let address = server.facts().local_address;
     let token = format!("Bearer {}", secret(1).operator_token());
     for name in ["127.0.0.1", "::1", "localhost", "db.example", "192.0.2.1"] {
         let host = if name == "::1" { "[::1]" } else { name };
         let stream = dial(address, name, &own_authority()).await.unwrap();
-        let response = fetch_over(stream, "/v1/keyspaces", &[("host", host), ("authorization", &token)]).await;
+        let response =
+            fetch_over(stream, "/v1/keyspaces", &[("host", host), ("authorization", &token)]).await;
         assert_eq!(response.status, 200, "{name}");
     }
     assert!(dial(address, "evil.example", &own_authority()).await.is_err());
@@ -102,7 +109,8 @@ async fn stalled_handshakes_do_not_delay_other_clients_and_time_out() {
 /// Writes a certificate for `db.example` and its key into a new directory, and returns the certificate.
 fn issue(directory: &Path) -> String {
     let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(["db.example".to_owned()]).unwrap().self_signed(&key).unwrap().pem();
+    let certificate =
+        CertificateParams::new(["db.example".to_owned()]).unwrap().self_signed(&key).unwrap().pem();
     std::fs::create_dir(directory).unwrap();
     std::fs::write(directory.join("tls.crt"), &certificate).unwrap();
     std::fs::write(directory.join("tls.key"), key.serialize_pem()).unwrap();
@@ -111,7 +119,10 @@ fn issue(directory: &Path) -> String {
 
 fn with_files(data: &Path, files: &Path) -> ServerConfig {
     let files = HttpsFiles { certificate: files.join("tls.crt"), key: files.join("tls.key") };
-    ServerConfig { web: WebConfig { certificate: Some(files), ..WebConfig::default() }, ..config(data, "a") }
+    ServerConfig {
+        web: WebConfig { certificate: Some(files), ..WebConfig::default() },
+        ..config(data, "a")
+    }
 }
 
 /// Replaces the files like a secret mounted by Kubernetes: a link is exchanged for one to another directory.
@@ -147,5 +158,8 @@ async fn a_node_does_not_start_with_a_certificate_that_does_not_fit_its_key() {
     issue(&second);
     std::fs::copy(second.join("tls.key"), first.join("tls.key")).unwrap();
     let refused = Server::start(with_files(data.path(), &first)).await.unwrap_err();
-    assert!(matches!(&refused, StartError::Tls(TlsError::File { path, .. }) if path.ends_with("tls.key")), "{refused}");
+    assert!(
+        matches!(&refused, StartError::Tls(TlsError::File { path, .. }) if path.ends_with("tls.key")),
+        "{refused}"
+    );
 }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use shoal_client::Client;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    BATCH_COUNT_MAX, BatchItem, ClientCall, ClientRequest, ClusterRequest, Get, KeyspaceKind, KeyspaceRequest,
-    KeyspaceSpec,
+    BATCH_COUNT_MAX, BatchItem, ClientCall, ClientRequest, ClusterRequest, Get, KeyspaceKind,
+    KeyspaceRequest, KeyspaceSpec,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLOSE_SLOW_READER, FrameKind};
@@ -30,15 +30,27 @@ async fn a_short_response_passes_a_full_window_of_bulk() {
     let client = Client::builder().connect(&url).await.unwrap();
     client.create_keyspace("app", SIBLINGS).await.unwrap();
     let app = client.keyspace("app").await.unwrap();
-    app.collection("c").unwrap().register("k").unwrap().add_sibling(&"x".repeat(100_000)).await.unwrap();
+    app.collection("c")
+        .unwrap()
+        .register("k")
+        .unwrap()
+        .add_sibling(&"x".repeat(100_000))
+        .await
+        .unwrap();
 
     let mut peer = Caller::peer(node.address(), Some(Role::Node(NodeId(7)))).await;
     peer.say(FrameKind::Hello, 0, &peer_hello(node.cluster(), NodeId(7))).await;
     let _: PeerHello = peer.hear(FrameKind::Welcome).await;
     for (request, bytes_max) in [(1, None), (2, Some(1))] {
         let place = Place { keyspace: app.info().id, collection: "c".into(), key: "k".into() };
-        let get = PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max, footprint: None });
-        peer.say(FrameKind::Request, request, &PeerCall::new(Duration::from_secs(60), None, get)).await;
+        let get = PeerRequest::Replica(ReplicaRequest::Get {
+            place,
+            have: None,
+            bytes_max,
+            footprint: None,
+        });
+        peer.say(FrameKind::Request, request, &PeerCall::new(Duration::from_secs(60), None, get))
+            .await;
     }
     let short = peer.short_frame().await;
     assert_eq!(short.request.0, 2, "{short:?}");
@@ -124,7 +136,10 @@ async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempD
     };
     let node = Server::start(of("a", Vec::new())).await.unwrap();
     let seed = vec![node.facts().local_address.to_string()];
-    let others = [Server::start(of("b", seed.clone())).await.unwrap(), Server::start(of("c", seed)).await.unwrap()];
+    let others = [
+        Server::start(of("b", seed.clone())).await.unwrap(),
+        Server::start(of("c", seed)).await.unwrap(),
+    ];
     assert!(node.serves().await);
     for other in others {
         assert!(other.serves().await);
@@ -135,7 +150,11 @@ async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempD
 
 fn creation() -> ClientRequest {
     let spec = KeyspaceSpec { kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
-    ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec, area: None })
+    ClientRequest::Keyspace(KeyspaceRequest::Create {
+        name: KeyspaceName::new("k").unwrap(),
+        spec,
+        area: None,
+    })
 }
 
 #[tokio::test]
@@ -149,7 +168,10 @@ async fn above_the_memory_limit_requests_are_overloaded_but_the_status_is_availa
 
     // With no other request in progress, a request of any size is accepted.
     let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-    let items = vec![BatchItem::Get(Get { place, r: None, min_ctx: None, level: None }); BATCH_COUNT_MAX + 1];
+    let items = vec![
+        BatchItem::Get(Get { place, r: None, min_ctx: None, level: None });
+        BATCH_COUNT_MAX + 1
+    ];
     let large = ClientCall { deadline_ms: 60_000, request: ClientRequest::Batch(items) };
     one.say(FrameKind::Request, 1, &large).await;
     assert!(matches!(one.response().await, (1, Err(RequestError::Limit { .. }))));
@@ -158,7 +180,10 @@ async fn above_the_memory_limit_requests_are_overloaded_but_the_status_is_availa
     one.say(FrameKind::Request, 2, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
     one.status().await;
     other.say(FrameKind::Request, 1, &large).await;
-    assert!(matches!(other.response().await, (1, Err(RequestError::Overloaded { retry_after_ms: 1.., .. }))));
+    assert!(matches!(
+        other.response().await,
+        (1, Err(RequestError::Overloaded { retry_after_ms: 1.., .. }))
+    ));
     assert_eq!(other.status().await.node, node.facts().node);
 
     // When its client disconnects, the memory is released.

@@ -24,7 +24,13 @@ pub(super) fn free_address() -> SocketAddr {
 }
 
 /// Configures one of two nodes that form a cluster together.
-fn one_of_two(data_dir: &Path, name: &str, listen: SocketAddr, seed: SocketAddr, secret_byte: u8) -> ServerConfig {
+fn one_of_two(
+    data_dir: &Path,
+    name: &str,
+    listen: SocketAddr,
+    seed: SocketAddr,
+    secret_byte: u8,
+) -> ServerConfig {
     ServerConfig {
         listen,
         seeds: vec![seed.to_string()],
@@ -119,7 +125,8 @@ async fn a_seed_is_found_once_its_certificate_is_corrected() {
     let at_a = free_address();
     let at_b = free_address();
     let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_b, 1)).await.unwrap();
-    let wrong = Server::start(one_of_two(&data.path().join("wrong"), "b", at_b, at_b, 2)).await.unwrap();
+    let wrong =
+        Server::start(one_of_two(&data.path().join("wrong"), "b", at_b, at_b, 2)).await.unwrap();
     status_when(&a, |status| warns(status, ANOTHER_SECRET)).await;
     wrong.kill().await;
     let b = Server::start(one_of_two(&data.path().join("b"), "b", at_b, at_b, 1)).await.unwrap();
@@ -131,7 +138,8 @@ async fn a_seed_is_found_once_its_certificate_is_corrected() {
 #[tokio::test]
 async fn any_two_nodes_find_each_other_again_in_any_order_without_the_third() {
     let mut cluster = Cluster::start(3).await.unwrap();
-    for (first, second, third) in [(1, 2, 0), (2, 1, 0), (0, 2, 1), (2, 0, 1), (0, 1, 2), (1, 0, 2)] {
+    for (first, second, third) in [(1, 2, 0), (2, 1, 0), (0, 2, 1), (2, 0, 1), (0, 1, 2), (1, 0, 2)]
+    {
         for index in 0..3 {
             cluster.kill(index).await;
         }
@@ -155,9 +163,14 @@ async fn weights_reach_the_first_layout() {
     let b = Server::start(b_data.clone()).await.unwrap();
     for server in [&a, &b] {
         assert!(server.serves().await);
-        let status = status_when(server, |status| status.members.iter().all(|member| member.is_reachable())).await;
-        let weights: Vec<_> =
-            status.members.iter().map(|member| (&*member.endpoint.name, member.endpoint.weight)).collect();
+        let status =
+            status_when(server, |status| status.members.iter().all(|member| member.is_reachable()))
+                .await;
+        let weights: Vec<_> = status
+            .members
+            .iter()
+            .map(|member| (&*member.endpoint.name, member.endpoint.weight))
+            .collect();
         assert!(weights.contains(&("a", 30)) && weights.contains(&("b", 70)), "{weights:?}");
     }
     // The layout keeps the weights from its formation; a changed setting does not affect it.
@@ -176,7 +189,11 @@ async fn a_node_is_reached_although_its_name_resolves_to_another_address() {
     let at_b = SocketAddr::from(([127, 0, 0, 23], free_address().port()));
     let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_a, 1)).await.unwrap();
     let advertise_peer = vec![format!("localhost:{}", at_b.port())];
-    let b = ServerConfig { advertise_peer, ..one_of_two(&data.path().join("b"), "b", at_b, at_a, 1) };
+    let b =
+        ServerConfig { advertise_peer, ..one_of_two(&data.path().join("b"), "b", at_b, at_a, 1) };
     let _b = Server::start(b).await.unwrap();
-    status_when(&a, |status| status.members.iter().filter(|member| member.is_reachable()).count() == 2).await;
+    status_when(&a, |status| {
+        status.members.iter().filter(|member| member.is_reachable()).count() == 2
+    })
+    .await;
 }

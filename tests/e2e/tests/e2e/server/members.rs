@@ -33,7 +33,11 @@ async fn a_broken_path_is_reported_only_by_the_two_nodes_at_its_ends() {
     for (viewer, seen, is_reachable) in
         [(a, b, false), (b, a, false), (a, c, true), (c, a, true), (b, c, true), (c, b, true)]
     {
-        assert_eq!(reaches(&views, viewer, seen), Some(is_reachable), "{viewer} of {seen}: {views:?}");
+        assert_eq!(
+            reaches(&views, viewer, seen),
+            Some(is_reachable),
+            "{viewer} of {seen}: {views:?}"
+        );
     }
     // Asked from node 0, node 1 cannot be reached and is listed without a view.
     let views = cluster.client_of(0).await.unwrap().member_views().await.unwrap();
@@ -92,7 +96,8 @@ impl Two {
     async fn mint(&self, by: &RunningServer) {
         let Facts { local_address, ca_pin, .. } = by.facts();
         let builder = Client::builder().sessionless();
-        let client = builder.connect(&format!("shoal://{local_address}/?ca={ca_pin}")).await.unwrap();
+        let client =
+            builder.connect(&format!("shoal://{local_address}/?ca={ca_pin}")).await.unwrap();
         if client.keyspace("app").await.is_err() {
             client.create_keyspace("app", ON_BOTH).await.unwrap();
         }
@@ -148,12 +153,14 @@ async fn a_restored_data_directory_is_detected_and_gets_a_new_incarnation() {
     copy(backup.path(), &data);
 
     let b = two.start_b_without_repair().await;
-    let is_found_out = |status: &Status| status.members[0].catching_up && status.incarnation != before;
+    let is_found_out =
+        |status: &Status| status.members[0].catching_up && status.incarnation != before;
     let status = status_when(b, is_found_out).await;
     // The other node learns of it.
     let node = status.node;
-    let knows =
-        |status: &Status| status.members.iter().any(|member| member.endpoint.node == node && member.catching_up);
+    let knows = |status: &Status| {
+        status.members.iter().any(|member| member.endpoint.node == node && member.catching_up)
+    };
     status_when(&two.a, knows).await;
 }
 
@@ -172,7 +179,8 @@ async fn a_copy_without_the_latest_acknowledged_writes_is_detected() {
     fs::remove_dir_all(&data).unwrap();
     copy(snapshot.path(), &data);
 
-    let is_found_out = |status: &Status| status.members[0].catching_up && status.incarnation != before;
+    let is_found_out =
+        |status: &Status| status.members[0].catching_up && status.incarnation != before;
     status_when(two.start_b_without_repair().await, is_found_out).await;
 }
 
@@ -216,14 +224,18 @@ async fn a_second_copy_of_a_deployment_does_not_affect_the_running_cluster() {
     for (server, before) in [(&two.a, &before[0]), (b, &before[1])] {
         let status = server.status().await.unwrap();
         assert_eq!((status.incarnation, status.layout), (before.incarnation, before.layout));
-        assert!(status.serving.is_ok() && status.members.iter().all(|member| !member.catching_up), "{status:?}");
+        assert!(
+            status.serving.is_ok() && status.members.iter().all(|member| !member.catching_up),
+            "{status:?}"
+        );
         assert!(!warns(&status, "another process"), "{status:?}");
     }
 }
 
 /// Starts another process of a node with this data directory.
 async fn start_again(config: &ServerConfig, data_dir: &Path) -> RunningServer {
-    let config = ServerConfig { data_dir: data_dir.to_owned(), listen: free_address(), ..config.clone() };
+    let config =
+        ServerConfig { data_dir: data_dir.to_owned(), listen: free_address(), ..config.clone() };
     Server::start(config).await.unwrap()
 }
 

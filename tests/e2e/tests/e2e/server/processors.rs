@@ -23,8 +23,16 @@ async fn add_everywhere(clients: &[Client]) -> Vec<i64> {
     };
     let of_clients = join_all(clients.iter().map(counters)).await;
     let pairs = clients.iter().zip(&of_clients);
-    join_all(pairs.flat_map(|(client, counters)| counters.iter().map(move |counter| add_once(client, counter)))).await;
-    join_all(of_clients[0].iter().map(|counter| async move { retried(|| counter.read()).await.unwrap() })).await
+    join_all(pairs.flat_map(|(client, counters)| {
+        counters.iter().map(move |counter| add_once(client, counter))
+    }))
+    .await;
+    join_all(
+        of_clients[0]
+            .iter()
+            .map(|counter| async move { retried(|| counter.read()).await.unwrap() }),
+    )
+    .await
 }
 
 /// Adds 1, and repeats the same operation while its outcome is unknown.
@@ -41,12 +49,17 @@ async fn add_once(client: &Client, counter: &Counter) {
 }
 
 /// Makes a request again while it fails without an effect. On a busy machine, links time out, and clients use up their retries.
-async fn retried<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
+async fn retried<T, F: Future<Output = Result<T, Error>>>(
+    request: impl Fn() -> F,
+) -> Result<T, Error> {
     let attempts = async {
         loop {
             match request().await {
                 Err(error)
-                    if matches!(error.code(), "timeout" | "connect" | "unavailable" | "not_serving" | "overloaded") =>
+                    if matches!(
+                        error.code(),
+                        "timeout" | "connect" | "unavailable" | "not_serving" | "overloaded"
+                    ) =>
                 {
                     println!("{error}");
                 }
@@ -66,8 +79,10 @@ const RETRIED_FOR: Duration = Duration::from_secs(120);
 async fn every_write_counts_once_while_nodes_with_several_loops_fail_stop_and_return() {
     let mut cluster = Cluster::start_on_processors(3, 3).await.unwrap();
     let url = cluster.url();
-    let clients =
-        join_all((0..6).map(async |_| Client::builder().deadline(DEADLINE).connect(&url).await.unwrap())).await;
+    let clients = join_all(
+        (0..6).map(async |_| Client::builder().deadline(DEADLINE).connect(&url).await.unwrap()),
+    )
+    .await;
     clients[0].create_keyspace("app", SIBLINGS).await.unwrap();
     assert_eq!(add_everywhere(&clients).await, [6; COLLECTIONS_COUNT]);
 
@@ -93,9 +108,15 @@ async fn the_requests_of_another_node_arrive_at_the_loop_of_their_store() {
     let clients = [Client::builder().deadline(DEADLINE).unrouted().connect(&url).await.unwrap()];
     clients[0].create_keyspace("app", SIBLINGS).await.unwrap();
     let mail_count = async || -> usize {
-        let metrics = String::from_utf8(fetch(cluster.address(1), "/metrics", &[]).await.body).unwrap();
-        let of_loops = metrics.lines().filter_map(|line| line.strip_prefix("shoal_loop_mail_total")?.split_once(' '));
-        of_loops.map(|(_, count)| count.parse().unwrap()).reduce(|sum: usize, count| sum + count).unwrap()
+        let metrics =
+            String::from_utf8(fetch(cluster.address(1), "/metrics", &[]).await.body).unwrap();
+        let of_loops = metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix("shoal_loop_mail_total")?.split_once(' '));
+        of_loops
+            .map(|(_, count)| count.parse().unwrap())
+            .reduce(|sum: usize, count| sum + count)
+            .unwrap()
     };
 
     // Gossip and repair send mail, too, but not in every round.
@@ -111,9 +132,15 @@ async fn the_requests_of_another_node_arrive_at_the_loop_of_their_store() {
 #[tokio::test]
 async fn a_second_node_cannot_share_the_port_of_a_node_with_several_loops() {
     let data = tempfile::tempdir().unwrap();
-    let first = serving(ServerConfig { processors: 4, ..config(&data.path().join("a"), "a") }).await;
+    let first =
+        serving(ServerConfig { processors: 4, ..config(&data.path().join("a"), "a") }).await;
     let listen = first.facts().local_address;
-    let second = Server::start(ServerConfig { processors: 4, listen, ..config(&data.path().join("b"), "b") }).await;
+    let second = Server::start(ServerConfig {
+        processors: 4,
+        listen,
+        ..config(&data.path().join("b"), "b")
+    })
+    .await;
     assert!(matches!(second, Err(StartError::PortInUse { transport: "UDP", .. })), "{second:?}");
 
     // The kernel spreads these clients over the loops.
@@ -121,8 +148,10 @@ async fn a_second_node_cannot_share_the_port_of_a_node_with_several_loops() {
     for caller in &mut callers {
         assert_eq!(caller.status().await.node, first.facts().node);
     }
-    let (stopped, _) =
-        tokio::join!(first.shutdown(), join_all(callers.into_iter().map(async |mut caller| caller.goodbye().await)));
+    let (stopped, _) = tokio::join!(
+        first.shutdown(),
+        join_all(callers.into_iter().map(async |mut caller| caller.goodbye().await))
+    );
     stopped.unwrap();
     serving(ServerConfig { processors: 1, listen, ..config(&data.path().join("a"), "a") }).await;
 }
@@ -132,6 +161,9 @@ async fn too_few_and_too_many_processors_are_refused() {
     let data = tempfile::tempdir().unwrap();
     for processors in [0, 17] {
         let started = Server::start(ServerConfig { processors, ..config(data.path(), "a") }).await;
-        assert!(matches!(started, Err(StartError::Config(ConfigError::BadProcessors))), "{started:?}");
+        assert!(
+            matches!(started, Err(StartError::Config(ConfigError::BadProcessors))),
+            "{started:?}"
+        );
     }
 }

@@ -159,7 +159,10 @@ async fn a_malformed_body_fails_only_its_own_request() {
     peer.say(FrameKind::Hello, 0, &peer_hello(node.cluster(), UNKNOWN_NODE)).await;
     let _: PeerHello = peer.hear(FrameKind::Welcome).await;
     peer.say_body(FrameKind::Request, 6, &[0xff; 32]).await;
-    assert_eq!(peer.hear::<PeerResponse>(FrameKind::Response).await, PeerResponse::Refused(Refusal::Malformed));
+    assert_eq!(
+        peer.hear::<PeerResponse>(FrameKind::Response).await,
+        PeerResponse::Refused(Refusal::Malformed)
+    );
 }
 
 #[tokio::test]
@@ -179,7 +182,10 @@ async fn a_request_that_only_a_newer_version_knows_is_unsupported_and_the_connec
     let _: PeerHello = peer.hear(FrameKind::Welcome).await;
     for _ in 0..2 {
         peer.say_body(FrameKind::Request, 6, &call).await;
-        assert_eq!(peer.hear::<PeerResponse>(FrameKind::Response).await, PeerResponse::Refused(Refusal::Unsupported));
+        assert_eq!(
+            peer.hear::<PeerResponse>(FrameKind::Response).await,
+            PeerResponse::Refused(Refusal::Unsupported)
+        );
     }
 }
 
@@ -201,14 +207,18 @@ async fn each_of_many_concurrent_requests_gets_a_response_with_its_own_id() {
 
 #[tokio::test]
 async fn above_its_request_limit_a_connection_gets_overloaded_and_can_continue() {
-    let node = Lone::start_with(LinkLimits { in_flight_count_max: 2, ..LinkLimits::default() }).await;
+    let node =
+        Lone::start_with(LinkLimits { in_flight_count_max: 2, ..LinkLimits::default() }).await;
     let mut caller = Caller::client(node.address()).await;
     for _ in 0..AT_ONCE_ATTEMPTS {
         caller.send_at_once(&[1, 2, 3]).await;
-        let mut responses = [caller.response().await, caller.response().await, caller.response().await];
+        let mut responses =
+            [caller.response().await, caller.response().await, caller.response().await];
         responses.sort_by_key(|(request, _)| *request);
         match responses {
-            [(1, Ok(_)), (2, Ok(_)), (3, Err(RequestError::Overloaded { .. }))] => return drop(caller.status().await),
+            [(1, Ok(_)), (2, Ok(_)), (3, Err(RequestError::Overloaded { .. }))] => {
+                return drop(caller.status().await);
+            }
             [(1, Ok(_)), (2, Ok(_)), (3, Ok(_))] => {}
             _ => panic!("{responses:?}"),
         }
@@ -225,7 +235,10 @@ async fn the_id_of_a_request_in_flight_cannot_be_reused() {
         for _ in 0..2 {
             let frame = caller.frame().await;
             if frame.kind == FrameKind::Goodbye {
-                return assert!(matches!(codec::decode(&frame.body), Ok(RequestError::BadRequest { .. })));
+                return assert!(matches!(
+                    codec::decode(&frame.body),
+                    Ok(RequestError::BadRequest { .. })
+                ));
             }
         }
     }
@@ -248,16 +261,21 @@ async fn the_idle_connection_of_a_revoked_token_is_closed() {
     let access = AccessConfig { auth: Auth::On, ..AccessConfig::open() };
     let server = serving(ServerConfig { access, ..config(data.path(), "a") }).await;
     let url = format!("shoal://{}/?ca={}", server.facts().local_address, server.facts().ca_pin);
-    let operator = Client::builder().access_token(secret(1).operator_token()).connect(&url).await.unwrap();
+    let operator =
+        Client::builder().access_token(secret(1).operator_token()).connect(&url).await.unwrap();
     let connect = async |name| {
-        let token = operator.create_token(name, vec!["read:*".parse().unwrap()], None).await.unwrap();
+        let token =
+            operator.create_token(name, vec!["read:*".parse().unwrap()], None).await.unwrap();
         Caller::with_token(server.facts().local_address, token).await
     };
     let mut revoked = connect("ada").await;
     let mut valid = connect("bob").await;
 
     let credentials = operator.credentials().await.unwrap();
-    operator.revoke(credentials.iter().find(|credential| credential.name == "ada").unwrap().id()).await.unwrap();
+    operator
+        .revoke(credentials.iter().find(|credential| credential.name == "ada").unwrap().id())
+        .await
+        .unwrap();
 
     assert!(matches!(revoked.goodbye().await, RequestError::Unauthenticated { .. }));
     assert_eq!(valid.status().await.node, server.facts().node);
@@ -266,7 +284,8 @@ async fn the_idle_connection_of_a_revoked_token_is_closed() {
 #[tokio::test]
 async fn a_one_way_stream_ends_the_connection_of_a_native_client() {
     let node = Lone::start().await;
-    let (_endpoint, connection, _send, _receive) = Caller::client(node.address()).await.into_parts();
+    let (_endpoint, connection, _send, _receive) =
+        Caller::client(node.address()).await.into_parts();
     connection.open_uni().await.unwrap().reset(0_u32.into()).unwrap();
     assert!(matches!(connection.closed().await, ConnectionError::ApplicationClosed(_)));
     node.goes_on().await;

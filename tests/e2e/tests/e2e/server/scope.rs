@@ -5,7 +5,8 @@ mod any_request;
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate, Scan, ScanScope,
+    ClientRequest, ClientResponse, DataRequest, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
+    Operate, Scan, ScanScope,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -18,7 +19,12 @@ use super::caller::{Caller, Lone};
 const OWN: &str = "user:ada";
 const CLASS: ReplicationClass = ReplicationClass::new(1, 0, 0);
 
-fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: bool) -> ClientRequest {
+fn scan(
+    keyspace: KeyspaceId,
+    scope: ScanScope,
+    cursor: Option<Bytes>,
+    reverse: bool,
+) -> ClientRequest {
     let prefix = Bytes::new();
     let limit = 1_000;
     let values = true;
@@ -40,13 +46,21 @@ fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: 
 
 async fn keyspace(caller: &mut Caller, name: &str) -> KeyspaceId {
     let spec = KeyspaceSpec { class: CLASS, layout: KeyspaceLayout::Collection, ..USUAL };
-    let creation =
-        ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new(name).unwrap(), spec, area: None });
-    let Ok(ClientResponse::Keyspace(keyspace)) = send_request(caller, creation).await else { panic!("no keyspace") };
+    let creation = ClientRequest::Keyspace(KeyspaceRequest::Create {
+        name: KeyspaceName::new(name).unwrap(),
+        spec,
+        area: None,
+    });
+    let Ok(ClientResponse::Keyspace(keyspace)) = send_request(caller, creation).await else {
+        panic!("no keyspace")
+    };
     keyspace.id
 }
 
-async fn send_request(caller: &mut Caller, request: ClientRequest) -> Result<ClientResponse, RequestError> {
+async fn send_request(
+    caller: &mut Caller,
+    request: ClientRequest,
+) -> Result<ClientResponse, RequestError> {
     caller.send_request(1, request).await;
     caller.response().await.1
 }
@@ -62,7 +76,11 @@ async fn a_scan_with_any_cursor_returns_no_row_of_another_collection() {
         let place = Place { keyspace, collection: collection.into(), key: "k".into() };
         let operation = Operation::AddSibling { value: Value::json("1") };
         let write = Operate { place, operation, context: None, w: None, quorum: None, level: None };
-        assert!(send_request(&mut caller, ClientRequest::Data(DataRequest::Operate(write))).await.is_ok());
+        assert!(
+            send_request(&mut caller, ClientRequest::Data(DataRequest::Operate(write)))
+                .await
+                .is_ok()
+        );
     }
 
     let names = ["", "\0", "a", OWN, "user:ad", "user:ada\0", "user:adb", "user:0", "\u{10ffff}"];
@@ -73,12 +91,19 @@ async fn a_scan_with_any_cursor_returns_no_row_of_another_collection() {
             let cursor = Some(codec::encode(&position).freeze());
             for reverse in [false, true] {
                 let scope = ScanScope::Collection(OWN.into());
-                match send_request(&mut caller, scan(keyspace, scope, cursor.clone(), reverse)).await {
+                match send_request(&mut caller, scan(keyspace, scope, cursor.clone(), reverse))
+                    .await
+                {
                     Ok(ClientResponse::Page(page)) => {
-                        assert!(page.rows.iter().all(|row| row.collection == OWN), "{position:?}: {page:?}");
+                        assert!(
+                            page.rows.iter().all(|row| row.collection == OWN),
+                            "{position:?}: {page:?}"
+                        );
                         pages_count += 1;
                     }
-                    Err(RequestError::BadRequest { reason }) => assert!(reason.contains("another collection")),
+                    Err(RequestError::BadRequest { reason }) => {
+                        assert!(reason.contains("another collection"))
+                    }
                     other => panic!("{other:?}"),
                 }
             }

@@ -22,7 +22,9 @@ async fn the_error_for_a_used_port_names_it() {
     let mut second = config(other.path(), "b");
     second.listen = server.facts().local_address;
     match Server::start(second).await {
-        Err(StartError::PortInUse { address, .. }) => assert_eq!(address, server.facts().local_address),
+        Err(StartError::PortInUse { address, .. }) => {
+            assert_eq!(address, server.facts().local_address)
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -42,12 +44,18 @@ async fn data_of_another_node_or_cluster_is_refused_and_not_changed() {
     Server::start(config(data.path(), "a")).await.unwrap().shutdown().await.unwrap();
 
     let error = Server::start(config(data.path(), "b")).await.unwrap_err();
-    assert!(matches!(error, StartError::Store { error: OpenError::OtherNode { .. }, .. }), "{error}");
+    assert!(
+        matches!(error, StartError::Store { error: OpenError::OtherNode { .. }, .. }),
+        "{error}"
+    );
     let mut foreign = config(data.path(), "a");
     foreign.secrets = Some(ClusterSecrets::one(secret(2)));
     let error = Server::start(foreign).await.unwrap_err();
     // A node's id depends on its cluster, so the same name stands for another node there.
-    assert!(matches!(error, StartError::Store { error: OpenError::OtherNode { .. }, .. }), "{error}");
+    assert!(
+        matches!(error, StartError::Store { error: OpenError::OtherNode { .. }, .. }),
+        "{error}"
+    );
 
     Server::start(config(data.path(), "a")).await.unwrap().shutdown().await.unwrap();
 }
@@ -96,7 +104,8 @@ async fn nodes_trust_each_other_while_the_secret_is_replaced() {
     a.found_alone = false;
     a.cluster_id = Some(ClusterId(5));
     a.secrets = both(1, 2);
-    let mut b = ServerConfig { data_dir: data_b.path().to_owned(), name: "b".to_owned(), ..a.clone() };
+    let mut b =
+        ServerConfig { data_dir: data_b.path().to_owned(), name: "b".to_owned(), ..a.clone() };
     b.secrets = both(2, 1);
     let a = Server::start(a).await.unwrap();
     b.seeds = vec![a.facts().local_address.to_string()];
@@ -147,8 +156,13 @@ async fn a_node_with_three_stores_keeps_its_data_and_refuses_another_number() {
     }
 
     for stores in [1, 2, 4] {
-        let error = Server::start(ServerConfig { stores: Some(stores), ..first.clone() }).await.unwrap_err();
-        assert!(matches!(error, StartError::Store { error: OpenError::OtherCells { .. }, .. }), "{error}");
+        let error = Server::start(ServerConfig { stores: Some(stores), ..first.clone() })
+            .await
+            .unwrap_err();
+        assert!(
+            matches!(error, StartError::Store { error: OpenError::OtherCells { .. }, .. }),
+            "{error}"
+        );
     }
     let server = serving(ServerConfig { stores: None, ..first.clone() }).await;
     let app = client_of(&server).await.keyspace("app").await.unwrap();

@@ -37,9 +37,14 @@ impl Collector {
         let mut length = 0;
         while stream.read_line(&mut head).await.unwrap() > 2 {
             let line = head.lines().last().unwrap().to_lowercase();
-            length = line.strip_prefix("content-length: ").map_or(length, |length| length.parse().unwrap());
+            length = line
+                .strip_prefix("content-length: ")
+                .map_or(length, |length| length.parse().unwrap());
         }
-        assert!(head.starts_with("POST /v1/traces HTTP/1.1\r\n") && head.contains("application/json"), "{head}");
+        assert!(
+            head.starts_with("POST /v1/traces HTTP/1.1\r\n") && head.contains("application/json"),
+            "{head}"
+        );
         let mut body = vec![0; length];
         stream.read_exact(&mut body).await.unwrap();
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await.unwrap();
@@ -62,7 +67,8 @@ impl Collector {
 }
 
 fn attribute(of: &Json, key: &str) -> String {
-    let found = of["attributes"].as_array().unwrap().iter().find(|attribute| attribute["key"] == key);
+    let found =
+        of["attributes"].as_array().unwrap().iter().find(|attribute| attribute["key"] == key);
     found.unwrap()["value"]["stringValue"].as_str().unwrap().to_owned()
 }
 
@@ -70,10 +76,13 @@ fn attribute(of: &Json, key: &str) -> String {
 /// coordinator may have asked an additional replica because one was slow.
 fn is_whole(trace: &[&Json], name: &str, replicas_count: usize) -> bool {
     let Some(request) = trace.iter().find(|span| span["name"] == name) else { return false };
-    let requests: Vec<_> = trace.iter().filter(|span| span["parentSpanId"] == request["spanId"]).collect();
+    let requests: Vec<_> =
+        trace.iter().filter(|span| span["parentSpanId"] == request["spanId"]).collect();
     let nodes: BTreeSet<_> = requests.iter().map(|span| attribute(span, "shoal.node")).collect();
     let responded = requests.iter().filter(|request| {
-        let is_response = |span: &&&Json| span["parentSpanId"] == request["spanId"] && span["node"] != request["node"];
+        let is_response = |span: &&&Json| {
+            span["parentSpanId"] == request["spanId"] && span["node"] != request["node"]
+        };
         // The coordinator asks its own replica without a message.
         request["kind"] == 1 || trace.iter().any(|span| is_response(&span))
     });
@@ -86,7 +95,9 @@ async fn a_request_and_all_its_replica_requests_share_one_trace() {
     let data: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let mut servers = Vec::new();
     for (index, data) in data.iter().enumerate() {
-        let seeds = servers.first().map(|first: &shoal_server::RunningServer| first.facts().local_address.to_string());
+        let seeds = servers
+            .first()
+            .map(|first: &shoal_server::RunningServer| first.facts().local_address.to_string());
         servers.push(
             Server::start(ServerConfig {
                 expect: 3,
@@ -104,7 +115,9 @@ async fn a_request_and_all_its_replica_requests_share_one_trace() {
         assert!(server.serves().await);
     }
     let facts = servers[0].facts();
-    let client = Client::connect(&format!("shoal://{}/?ca={}", facts.local_address, facts.ca_pin)).await.unwrap();
+    let client = Client::connect(&format!("shoal://{}/?ca={}", facts.local_address, facts.ca_pin))
+        .await
+        .unwrap();
     let spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };
     client.create_keyspace("app", spec).await.unwrap();
     let people = client.keyspace("app").await.unwrap().collection("people").unwrap();
@@ -128,7 +141,9 @@ async fn a_request_and_all_its_replica_requests_share_one_trace() {
     assert!(collector.of(&unrecorded).is_empty());
     let written = |collector: &Collector| {
         let writes = collector.spans.iter().filter(|span| span["name"] == "write");
-        writes.filter_map(|span| span["traceId"].as_str()).any(|trace| is_whole(&collector.of(trace), "write", 3))
+        writes
+            .filter_map(|span| span["traceId"].as_str())
+            .any(|trace| is_whole(&collector.of(trace), "write", 3))
     };
     while !written(&collector) {
         collector.receive().await;

@@ -23,13 +23,22 @@ use page::{Page, Session, fetch, http3, place, websocket, webtransport};
 async fn puts_and_gets(page: &mut Page) {
     let place = place(page).await;
     let operation = Operation::Put { value: Value::json("\"Ada\"") };
-    let put = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
+    let put = Operate {
+        place: place.clone(),
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+    };
     assert!(matches!(
         page.send_request(ClientRequest::Data(DataRequest::Operate(put))).await,
         Ok(ClientResponse::Written(_))
     ));
     let get = Get { place, r: None, min_ctx: None, level: None };
-    let Ok(ClientResponse::Got(got)) = page.send_request(ClientRequest::Data(DataRequest::Get(get))).await else {
+    let Ok(ClientResponse::Got(got)) =
+        page.send_request(ClientRequest::Data(DataRequest::Get(get))).await
+    else {
         panic!("not read")
     };
     assert_ne!(Object::decode(&got.object).unwrap(), Object::default());
@@ -46,7 +55,8 @@ async fn a_page_puts_and_gets_over_a_websocket() {
 async fn a_page_puts_and_gets_over_webtransport() {
     let node = Lone::start().await;
     let origin = format!("http://{}", node.address());
-    let mut page = Page::welcomed(webtransport(node.address(), "/shoal/wt", &origin).await.unwrap()).await;
+    let mut page =
+        Page::welcomed(webtransport(node.address(), "/shoal/wt", &origin).await.unwrap()).await;
     puts_and_gets(&mut page).await;
 }
 
@@ -54,8 +64,10 @@ async fn a_page_puts_and_gets_over_webtransport() {
 async fn a_closed_webtransport_session_ends_the_connection() {
     let node = Lone::start().await;
     let origin = format!("http://{}", node.address());
-    let page = Page::welcomed(webtransport(node.address(), "/shoal/wt", &origin).await.unwrap()).await;
-    let (_endpoint, connection, _settings, (mut request, _response)) = *page.beside.downcast::<Session>().unwrap();
+    let page =
+        Page::welcomed(webtransport(node.address(), "/shoal/wt", &origin).await.unwrap()).await;
+    let (_endpoint, connection, _settings, (mut request, _response)) =
+        *page.beside.downcast::<Session>().unwrap();
     request.finish().unwrap();
     assert!(matches!(connection.closed().await, ConnectionError::ApplicationClosed(_)));
 }
@@ -75,7 +87,10 @@ async fn webtransport_is_refused_at_other_paths_and_to_other_origins() {
     let node = Lone::start().await;
     let own = format!("http://{}", node.address());
     assert_eq!(webtransport(node.address(), "/", &own).await.err(), Some(404));
-    assert_eq!(webtransport(node.address(), "/shoal/wt", "https://evil.example").await.err(), Some(403));
+    assert_eq!(
+        webtransport(node.address(), "/shoal/wt", "https://evil.example").await.err(),
+        Some(403)
+    );
     node.goes_on().await;
 }
 
@@ -92,8 +107,10 @@ async fn the_hash_of_the_certificate_is_published_and_survives_a_restart() {
         let server = serving(config(data.path(), "a")).await;
         let address = server.facts().local_address;
         let (endpoint, connection) = http3(address).await;
-        let shown = connection.peer_identity().unwrap().downcast::<Vec<CertificateDer<'static>>>().unwrap();
-        let hash = Sha256::digest(&shown[0]).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let shown =
+            connection.peer_identity().unwrap().downcast::<Vec<CertificateDer<'static>>>().unwrap();
+        let hash =
+            Sha256::digest(&shown[0]).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let hashes = before.get_or_insert(published(address).await);
         assert!(hashes.contains(&hash.into()), "{hashes:?}");
         endpoint.close(0_u32.into(), b"");
@@ -105,7 +122,8 @@ async fn the_hash_of_the_certificate_is_published_and_survives_a_restart() {
 async fn frames_can_be_split_and_joined_across_websocket_messages() {
     let node = Lone::start().await;
     let mut page = Page::welcomed(websocket(node.address(), None).await.unwrap()).await;
-    let frames: Vec<u8> = (1..=50).flat_map(|request| page::status_frame(request).to_vec()).collect();
+    let frames: Vec<u8> =
+        (1..=50).flat_map(|request| page::status_frame(request).to_vec()).collect();
     page.stream.write_all(&frames).await.unwrap();
     for request in 51..=52 {
         for byte in page::status_frame(request).iter() {
@@ -139,33 +157,52 @@ async fn only_pages_of_the_node_and_of_listed_origins_are_allowed() {
     let server = serving(ServerConfig { web, ..config(data.path(), "a") }).await;
     let address = server.facts().local_address;
 
-    for (origin, status) in
-        [("https://app.example", 200), (&*format!("http://{address}"), 200), ("https://evil.example", 403)]
-    {
+    for (origin, status) in [
+        ("https://app.example", 200),
+        (&*format!("http://{address}"), 200),
+        ("https://evil.example", 403),
+    ] {
         let is_allowed = status == 200;
         assert_eq!(websocket(address, Some(origin)).await.is_ok(), is_allowed, "{origin}");
         let response = fetch(address, "/shoal.json", &[("origin", origin)]).await;
         assert_eq!(response.status, status, "{origin}");
         assert_eq!(response.header("access-control-allow-origin"), Some(origin));
-        for (path, is_readable) in
-            [("/v1/keyspaces", is_allowed), ("/shoal/app.js", is_allowed), ("/shoal/index.js", true)]
-        {
+        for (path, is_readable) in [
+            ("/v1/keyspaces", is_allowed),
+            ("/shoal/app.js", is_allowed),
+            ("/shoal/index.js", true),
+        ] {
             let response = fetch(address, path, &[("origin", origin)]).await;
-            assert_eq!(response.header("access-control-allow-origin"), is_readable.then_some(origin), "{path}");
+            assert_eq!(
+                response.header("access-control-allow-origin"),
+                is_readable.then_some(origin),
+                "{path}"
+            );
         }
     }
 
     // A page that was loaded from this node under a foreign name sends no origin.
     let telling = ["/v1/keyspaces", "/v1/openapi.json", "/metrics", "/shoal.json", "/console/"];
-    for (host, is_known) in
-        [("app.example", true), (&*address.to_string(), true), ("evil.example:7400", false), ("é.example", false)]
-    {
+    for (host, is_known) in [
+        ("app.example", true),
+        (&*address.to_string(), true),
+        ("evil.example:7400", false),
+        ("é.example", false),
+    ] {
         for path in telling {
             let status = if is_known { 200 } else { 403 };
-            assert_eq!(fetch(address, path, &[("host", host)]).await.status, status, "{path} at {host}");
+            assert_eq!(
+                fetch(address, path, &[("host", host)]).await.status,
+                status,
+                "{path} at {host}"
+            );
         }
         for path in ["/healthz", "/readyz"] {
-            assert_eq!(fetch(address, path, &[("host", host)]).await.status, 200, "{path} at {host}");
+            assert_eq!(
+                fetch(address, path, &[("host", host)]).await.status,
+                200,
+                "{path} at {host}"
+            );
         }
     }
 }
@@ -174,11 +211,17 @@ async fn only_pages_of_the_node_and_of_listed_origins_are_allowed() {
 async fn malformed_and_oversized_frames_close_only_their_own_connection() {
     let node = Lone::start().await;
     let mut bystander = Page::welcomed(websocket(node.address(), None).await.unwrap()).await;
-    for bytes in [(CLIENT_FRAME_BYTES_MAX + 1).to_be_bytes().to_vec(), vec![0, 0, 0, 9, 200, 0, 0, 0, 0, 0, 0, 0, 0]] {
+    for bytes in [
+        (CLIENT_FRAME_BYTES_MAX + 1).to_be_bytes().to_vec(),
+        vec![0, 0, 0, 9, 200, 0, 0, 0, 0, 0, 0, 0, 0],
+    ] {
         let mut page = Page::welcomed(websocket(node.address(), None).await.unwrap()).await;
         page.stream.write_all(&bytes).await.unwrap();
         let goodbye: RequestError = page.hear(FrameKind::Goodbye).await;
-        assert!(matches!(goodbye, RequestError::Limit { .. } | RequestError::BadRequest { .. }), "{goodbye:?}");
+        assert!(
+            matches!(goodbye, RequestError::Limit { .. } | RequestError::BadRequest { .. }),
+            "{goodbye:?}"
+        );
         assert!(page.frame().await.is_none(), "data after a goodbye");
     }
     bystander.status().await;
@@ -189,7 +232,8 @@ async fn a_stopping_node_sends_pages_a_goodbye() {
     let node = Lone::start().await;
     let mut page = Page::welcomed(websocket(node.address(), None).await.unwrap()).await;
     let Lone { server, .. } = node;
-    let (goodbye, stopped) = tokio::join!(page.hear::<RequestError>(FrameKind::Goodbye), server.shutdown());
+    let (goodbye, stopped) =
+        tokio::join!(page.hear::<RequestError>(FrameKind::Goodbye), server.shutdown());
     assert!(matches!(goodbye, RequestError::NotServing { .. }));
     stopped.unwrap();
 }
@@ -210,8 +254,13 @@ async fn a_page_finds_the_nodes_and_the_clients_files() {
     assert_eq!(found.header("content-type"), Some("application/json"));
     let found: serde_json::Value = serde_json::from_slice(&found.body).unwrap();
     let urls = |kind: &str| found["nodes"][0][kind].as_array().unwrap().clone();
-    assert_eq!(urls("websocket"), ["ws://tunnel.example:1/shoal/ws".to_owned(), format!("ws://{address}/shoal/ws")]);
-    let proxied = fetch(address, "/shoal.json", &[("host", "db.example"), ("x-forwarded-proto", "https")]).await;
+    assert_eq!(
+        urls("websocket"),
+        ["ws://tunnel.example:1/shoal/ws".to_owned(), format!("ws://{address}/shoal/ws")]
+    );
+    let proxied =
+        fetch(address, "/shoal.json", &[("host", "db.example"), ("x-forwarded-proto", "https")])
+            .await;
     let proxied: serde_json::Value = serde_json::from_slice(&proxied.body).unwrap();
     assert_eq!(proxied["nodes"][0]["websocket"][0], "wss://db.example/shoal/ws");
     assert_eq!(proxied["nodes"][0]["webtransport"][0], format!("https://{address}/shoal/wt"));
@@ -219,7 +268,10 @@ async fn a_page_finds_the_nodes_and_the_clients_files() {
     let module = fetch(address, "/shoal/index.js", &[]).await;
     assert_eq!((module.status, &module.body[..]), (200, &b"export const connect = 1;"[..]));
     assert_eq!(module.header("content-type"), Some("text/javascript; charset=utf-8"));
-    assert_eq!(fetch(address, "/shoal/shoal_bg.wasm", &[]).await.header("content-type"), Some("application/wasm"));
+    assert_eq!(
+        fetch(address, "/shoal/shoal_bg.wasm", &[]).await.header("content-type"),
+        Some("application/wasm")
+    );
     assert_eq!(fetch(address, "/shoal/../index.js", &[]).await.status, 404);
     assert_eq!(fetch(address, "/healthz", &[]).await.status, 200);
 }
@@ -236,13 +288,20 @@ async fn endless_headers_are_refused_without_affecting_other_clients() {
 async fn missing_files_invalid_origins_and_a_used_tcp_port_prevent_the_start() {
     let data = tempfile::tempdir().unwrap();
     let with = |web| ServerConfig { web, ..config(&data.path().join("a"), "a") };
-    let no_files = with(WebConfig { dir: Some(data.path().join("absent")), ..WebConfig::default() });
+    let no_files =
+        with(WebConfig { dir: Some(data.path().join("absent")), ..WebConfig::default() });
     assert!(matches!(Server::start(no_files).await, Err(StartError::WebFiles { .. })));
-    let no_origin = with(WebConfig { origins: vec!["app.example".to_owned()], ..WebConfig::default() });
-    assert!(matches!(Server::start(no_origin).await, Err(StartError::Config(ConfigError::BadOrigin { .. }))));
+    let no_origin =
+        with(WebConfig { origins: vec!["app.example".to_owned()], ..WebConfig::default() });
+    assert!(matches!(
+        Server::start(no_origin).await,
+        Err(StartError::Config(ConfigError::BadOrigin { .. }))
+    ));
 
     let taken = std::net::TcpListener::bind(free_address()).unwrap();
     let address = taken.local_addr().unwrap();
-    let error = Server::start(ServerConfig { listen: address, ..with(WebConfig::default()) }).await.unwrap_err();
+    let error = Server::start(ServerConfig { listen: address, ..with(WebConfig::default()) })
+        .await
+        .unwrap_err();
     assert_eq!(error.to_string(), format!("TCP port {} is in use on 127.0.0.1", address.port()));
 }

@@ -57,7 +57,8 @@ impl BrowserDevice {
         held: Vec<Collection>,
         mut dice: Dice,
     ) -> Self {
-        let tab = Tab::load(Vec::new(), None, dice.number(), &mut Vec::new()).expect("an empty store can be loaded");
+        let tab = Tab::load(Vec::new(), None, dice.number(), &mut Vec::new())
+            .expect("an empty store can be loaded");
         let mut device = Self {
             index,
             dice,
@@ -133,7 +134,12 @@ impl BrowserDevice {
         self.act(cx, Tab::closed);
     }
 
-    pub(super) fn on_response(&mut self, cx: &mut BrowserContext<'_>, attempt: u64, mut outcome: Outcome) {
+    pub(super) fn on_response(
+        &mut self,
+        cx: &mut BrowserContext<'_>,
+        attempt: u64,
+        mut outcome: Outcome,
+    ) {
         let Some(link) = self.link.as_mut().filter(|link| link.awaits(attempt)) else { return };
         // Under the low limits of some histories, three writes that were given up fill a key with gaps that never close.
         // A tab repeats a write to it until its session ends, which is days after the history. So make that refusal final.
@@ -148,16 +154,20 @@ impl BrowserDevice {
         if !self.has_faults
             && cx.world.is_risky()
             && link.is_write(attempt)
-            && let Outcome::Response(Err(error @ RequestError::Unavailable { replied: 0, .. })) = &mut outcome
+            && let Outcome::Response(Err(error @ RequestError::Unavailable { replied: 0, .. })) =
+                &mut outcome
         {
             *error = RequestError::CounterChanged;
         }
         // Only the response to a write without a session has a delta. It lets the changes of others show again.
-        let is_exact_ack =
-            matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());
-        let Some(frame) = link.receive(cx.world, attempt, outcome) else { return self.disconnect(cx) };
+        let is_exact_ack = matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());
+        let Some(frame) = link.receive(cx.world, attempt, outcome) else {
+            return self.disconnect(cx);
+        };
         if is_exact_ack {
-            self.act_unseen(cx, "an acknowledgement", |tab, now, out| tab.received(now, &frame, out));
+            self.act_unseen(cx, "an acknowledgement", |tab, now, out| {
+                tab.received(now, &frame, out)
+            });
         } else {
             self.act(cx, |tab, now, out| tab.received(now, &frame, out));
         }
@@ -170,7 +180,10 @@ impl BrowserDevice {
     pub(super) fn write(&mut self, cx: &mut BrowserContext<'_>) {
         let key = self.dice.index(cx.ledger.keys_count());
         let shown = self.view(cx.ledger.place(key));
-        let Some(write) = cx.ledger.draw_write(&mut self.dice, self.index, key, shown.as_ref()) else { return };
+        let Some(write) = cx.ledger.draw_write(&mut self.dice, self.index, key, shown.as_ref())
+        else {
+            return;
+        };
         self.trace(cx, "writes", || format!("{write:?} on {shown:?}"));
         self.act(cx, |tab, now, out| tab.write(now, write, out));
     }
@@ -196,7 +209,9 @@ impl BrowserDevice {
             self.store.commits.push(records);
         }
         self.store.is_behind = false;
-        self.trace(cx, "reloads", || format!("{} commits, {:?}", self.store.commits.len(), self.store.witness));
+        self.trace(cx, "reloads", || {
+            format!("{} commits, {:?}", self.store.commits.len(), self.store.witness)
+        });
 
         let mut latest = BTreeMap::new();
         for record in self.store.commits.iter().flatten() {
@@ -207,8 +222,8 @@ impl BrowserDevice {
         let records: Vec<StoredRecord> =
             latest.into_values().filter(|record| record.value.is_some()).cloned().collect();
         let mut actions = Vec::new();
-        self.tab =
-            Tab::load(records, self.store.witness, self.dice.number(), &mut actions).expect("a tab can load its store");
+        self.tab = Tab::load(records, self.store.witness, self.dice.number(), &mut actions)
+            .expect("a tab can load its store");
         self.perform(cx, actions);
         self.hold(cx);
     }
@@ -237,7 +252,8 @@ impl BrowserDevice {
     /// Widens, narrows or moves the range. Keys are the names of their types, from `Counter` to `Set`.
     pub(super) fn change_range(&mut self, cx: &mut BrowserContext<'_>) {
         cx.world.count("browser ranges changed");
-        let (from, to) = self.dice.pick(&[("", "Z"), ("", "Map"), ("Document", "Set"), ("Map", "Z")]);
+        let (from, to) =
+            self.dice.pick(&[("", "Z"), ("", "Map"), ("Document", "Set"), ("Map", "Z")]);
         self.trace(cx, "keeps", || format!("{from}..{to}"));
         self.range = KeyRange { from: from.into(), to: to.into() };
         self.hold(cx);
@@ -247,7 +263,8 @@ impl BrowserDevice {
     fn hold(&mut self, cx: &mut BrowserContext<'_>) {
         let keyspace = Input::Keyspace(self.keyspace.clone());
         let range = self.range.clone();
-        let holds = self.held.clone().into_iter().map(|collection| Input::Hold(collection, range.clone()));
+        let holds =
+            self.held.clone().into_iter().map(|collection| Input::Hold(collection, range.clone()));
         for input in [keyspace].into_iter().chain(holds) {
             self.act(cx, |tab, now, out| tab.handle(now, input, out));
         }
@@ -261,7 +278,11 @@ impl BrowserDevice {
     }
 
     /// Tells the tab of an event, and performs its actions.
-    fn act(&mut self, cx: &mut BrowserContext<'_>, event: impl FnOnce(&mut Tab, Now, &mut Vec<Action>)) {
+    fn act(
+        &mut self,
+        cx: &mut BrowserContext<'_>,
+        event: impl FnOnce(&mut Tab, Now, &mut Vec<Action>),
+    ) {
         let mut actions = Vec::new();
         event(&mut self.tab, client_clock(cx.world.now, 0), &mut actions);
         self.perform(cx, actions);
@@ -284,7 +305,10 @@ impl BrowserDevice {
         if before != after {
             cx.world.find(
                 "browsers",
-                format!("{what} has changed the items of browser {} from {before:x?} to {after:x?}", self.index),
+                format!(
+                    "{what} has changed the items of browser {} from {before:x?} to {after:x?}",
+                    self.index
+                ),
             );
         }
         self.perform(cx, actions);
@@ -292,7 +316,9 @@ impl BrowserDevice {
     }
 
     fn shown_items(&self, cx: &BrowserContext<'_>) -> Vec<Option<Items>> {
-        (0..cx.ledger.keys_count()).map(|key| self.view(cx.ledger.place(key)).as_ref().map(items)).collect()
+        (0..cx.ledger.keys_count())
+            .map(|key| self.view(cx.ledger.place(key)).as_ref().map(items))
+            .collect()
     }
 
     fn perform(&mut self, cx: &mut BrowserContext<'_>, actions: Vec<Action>) {
@@ -303,7 +329,10 @@ impl BrowserDevice {
             match action {
                 Action::Commit(records) => {
                     let end = now.instant + self.dice.millis((0, 3));
-                    assert!(self.store.running.replace((end, records)).is_none(), "two commits at once");
+                    assert!(
+                        self.store.running.replace((end, records)).is_none(),
+                        "two commits at once"
+                    );
                     self.store.is_behind = true;
                 }
                 Action::Keep(witness) => self.store.witness = Some(witness),
@@ -324,7 +353,9 @@ impl BrowserDevice {
                 Action::Delayed(RequestError::WrongRegion { .. })
                 | Action::Subscription(
                     _,
-                    SubscriptionState::Failed(QueryError::Refused(RequestError::WrongRegion { .. })),
+                    SubscriptionState::Failed(QueryError::Refused(RequestError::WrongRegion {
+                        ..
+                    })),
                 ) => self.must_move = true,
                 Action::Welcomed(_)
                 | Action::Changed(_)

@@ -7,7 +7,9 @@
 //! back. A refused write has not happened, and any other at most once. A patch shows whole or not at all.
 
 use shoal_client::nested::wrap;
-use shoal_client_wasm::replica::{Basis, Collection, Failure, GivenUp, LocalWrite, Outcome, WriteId};
+use shoal_client_wasm::replica::{
+    Basis, Collection, Failure, GivenUp, LocalWrite, Outcome, WriteId,
+};
 use shoal_protocol::address::Place;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Element, Object, Operation, Patch, Value, View};
@@ -89,9 +91,16 @@ pub(super) fn collections(keyspace: KeyspaceId, seed: u64) -> [Collection; 2] {
 
 impl BrowserLedger {
     /// Draws the keys. Crowded ones have no counters, because their additions may count twice.
-    pub(super) fn draw(dice: &mut Dice, collections: &[Collection; 2], backdrop: Backdrop, is_crowded: bool) -> Self {
+    pub(super) fn draw(
+        dice: &mut Dice,
+        collections: &[Collection; 2],
+        backdrop: Backdrop,
+        is_crowded: bool,
+    ) -> Self {
         let mut drawn = dice.shuffled(KEYS.to_vec());
-        drawn.retain(|(_, kind)| !is_crowded || matches!(kind, DataType::Set | DataType::Register | DataType::Flag));
+        drawn.retain(|(_, kind)| {
+            !is_crowded || matches!(kind, DataType::Set | DataType::Register | DataType::Flag)
+        });
         drawn.truncate(dice.pick(&[2, 4, KEYS.len()]));
         let keys = drawn.into_iter().map(|(collection, kind)| {
             let Collection { keyspace, name } = collections[collection].clone();
@@ -126,7 +135,8 @@ impl BrowserLedger {
         let mut may_remove = removes.unwrap_or(0);
         if removes.is_some() {
             // The open writes of a browser count as seen, also where it shows nothing.
-            may_remove |= record.written[browser] & if shown.is_some() { record.uncertain } else { Items::MAX };
+            may_remove |= record.written[browser]
+                & if shown.is_some() { record.uncertain } else { Items::MAX };
             if is_document {
                 record.halved |= shown.map_or(0, |shown| field(shown, "c") ^ field(shown, "s"));
                 // The write of a document reads first if its key is not held, or if its counter was summed meanwhile.
@@ -194,7 +204,9 @@ impl BrowserLedger {
     /// Returns whether two views differ only by writes that may or may not have happened.
     pub(super) fn agree_on_certain(&self, key: usize, one: &View, other: &View) -> bool {
         let is_open = |write: &PageWrite| matches!(write.told, Promise::Nothing | Promise::Void);
-        (items(one) ^ items(other)) & !self.union(key, is_open, |write| write.adds | write.may_remove) == 0
+        (items(one) ^ items(other))
+            & !self.union(key, is_open, |write| write.adds | write.may_remove)
+            == 0
     }
 
     /// Checks what a page shows at any moment.
@@ -213,7 +225,8 @@ impl BrowserLedger {
         let refused = self.union(key, |write| write.told == Promise::Refused, |write| write.adds);
         let may_be_gone = self.union(key, |_| true, |write| write.may_remove);
         // A second attempt without a session adds its item again.
-        let may_return = if self.is_crowded { Items::MAX } else { record.uncertain | record.halved };
+        let may_return =
+            if self.is_crowded { Items::MAX } else { record.uncertain | record.halved };
         let faults = [
             (TWICE, shown & !record.all()),
             ("are lost", added & !may_be_gone & !shown),
@@ -224,8 +237,16 @@ impl BrowserLedger {
         record.report(stored, &faults)
     }
 
-    fn union(&self, key: usize, filter: impl Fn(&PageWrite) -> bool, part: impl Fn(&PageWrite) -> Items) -> Items {
-        self.writes.iter().filter(|write| write.key == key && filter(write)).fold(0, |all, write| all | part(write))
+    fn union(
+        &self,
+        key: usize,
+        filter: impl Fn(&PageWrite) -> bool,
+        part: impl Fn(&PageWrite) -> Items,
+    ) -> Items {
+        self.writes
+            .iter()
+            .filter(|write| write.key == key && filter(write))
+            .fold(0, |all, write| all | part(write))
     }
 }
 
@@ -244,7 +265,9 @@ impl BrowserKey {
 
     fn report(&self, shown: &View, faults: &[(&str, Items)]) -> Result<(), String> {
         let fault = faults.iter().find(|(_, items)| *items != 0);
-        fault.map_or(Ok(()), |(what, items)| Err(format!("items {items:#x} of {:?} {what}: {shown:?}", self.place)))
+        fault.map_or(Ok(()), |(what, items)| {
+            Err(format!("items {items:#x} of {:?} {what}: {shown:?}", self.place))
+        })
     }
 }
 
@@ -268,7 +291,9 @@ impl DataType {
             (Self::Counter, 1) => (Operation::CounterReset, Some(all)),
             (Self::Counter, _) => (add, None),
             (Self::Set, 1) => (Operation::SetClear, Some(all)),
-            (Self::Set, 2) => (Operation::SetRemove { element: Element::Int(first as i64) }, Some(first)),
+            (Self::Set, 2) => {
+                (Operation::SetRemove { element: Element::Int(first as i64) }, Some(first))
+            }
             (Self::Set, _) => (insert, None),
             (Self::Register, 1 | 2) => (Operation::Replace { value }, Some(all)),
             (Self::Register, 3) => (Operation::Put { value }, Some(all)),
@@ -277,7 +302,9 @@ impl DataType {
             (Self::Map, 2) => (wrap(&["s".into()], Operation::SetClear), Some(field(shown, "s"))),
             (Self::Map, 3 | 4) => (wrap(&["s".into()], insert), None),
             (Self::Map, _) => (wrap(&["c".into()], add), None),
-            (Self::Document, 1) => (Operation::Patch(Patch::whole(Vec::new()).expect("it has no fields")), Some(all)),
+            (Self::Document, 1) => {
+                (Operation::Patch(Patch::whole(Vec::new()).expect("it has no fields")), Some(all))
+            }
             (Self::Document, 2) => (patch(Operation::Delete, Operation::Delete), Some(all)),
             (Self::Document, _) => (patch(add, insert), None),
         }
@@ -348,10 +375,24 @@ mod tests {
 
     #[test]
     fn a_write_that_is_doubled_lost_undone_or_shown_after_its_refusal_is_found() {
-        let mut ledger = BrowserLedger::draw(&mut Dice::new(0), &collections(KeyspaceId(1), 0), Backdrop::Quiet, false);
+        let mut ledger = BrowserLedger::draw(
+            &mut Dice::new(0),
+            &collections(KeyspaceId(1), 0),
+            Backdrop::Quiet,
+            false,
+        );
         ledger.keys[0].written = [1 | 4 | 16, 0];
-        for (adds, removes, told) in [(1, 0, Promise::Acked), (4, 1, Promise::Durable), (16, 0, Promise::Refused)] {
-            ledger.writes.push(PageWrite { browser: 0, key: 0, adds, removes, may_remove: removes, told });
+        for (adds, removes, told) in
+            [(1, 0, Promise::Acked), (4, 1, Promise::Durable), (16, 0, Promise::Refused)]
+        {
+            ledger.writes.push(PageWrite {
+                browser: 0,
+                key: 0,
+                adds,
+                removes,
+                may_remove: removes,
+                told,
+            });
         }
 
         assert_eq!(ledger.check(0, &View::Counter(4)), Ok(()));

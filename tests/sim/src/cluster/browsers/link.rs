@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
-use shoal_protocol::client::{ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, SessionGrant};
+use shoal_protocol::client::{
+    ClientCall, ClientHello, ClientRequest, ClientResponse, DataRequest, SessionGrant,
+};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
@@ -35,7 +37,14 @@ pub(super) struct BrowserLink {
 impl BrowserLink {
     pub(super) const fn new(now: Instant, client: usize, node: usize) -> Self {
         // Links begin milliseconds apart, so a late response to an earlier link names no attempt of this one.
-        Self { client, node, session: None, in_flight: BTreeMap::new(), writes: BTreeSet::new(), last_attempt: now.0 }
+        Self {
+            client,
+            node,
+            session: None,
+            in_flight: BTreeMap::new(),
+            writes: BTreeSet::new(),
+            last_attempt: now.0,
+        }
     }
 
     pub(super) fn awaits(&self, attempt: u64) -> bool {
@@ -57,10 +66,15 @@ impl BrowserLink {
         frames.buffer().extend_from_slice(bytes);
         let sent = frames.next_frame().ok().flatten().expect("a tab sends whole frames");
         let (message, deadline_ms) = if let Some(session) = self.session {
-            let call: ClientCall = codec::decode(&sent.body).expect("a node can read the requests of a tab");
-            if matches!(call.request, ClientRequest::Data(DataRequest::Write(_) | DataRequest::OperateOnCopy(_))) {
+            let call: ClientCall =
+                codec::decode(&sent.body).expect("a node can read the requests of a tab");
+            if matches!(
+                call.request,
+                ClientRequest::Data(DataRequest::Write(_) | DataRequest::OperateOnCopy(_))
+            ) {
                 if refuses {
-                    let refusal: Result<ClientResponse, RequestError> = Err(RequestError::ClockSkew { ahead_ms: 0 });
+                    let refusal: Result<ClientResponse, RequestError> =
+                        Err(RequestError::ClockSkew { ahead_ms: 0 });
                     return Some(frame(FrameKind::Response, sent.request, &refusal));
                 }
                 self.writes.insert(self.last_attempt + 1);
@@ -73,21 +87,30 @@ impl BrowserLink {
         };
 
         self.last_attempt += 1;
-        self.in_flight
-            .insert(self.last_attempt, (sent.request, world.now + Duration::from_millis(deadline_ms) + SLACK));
+        self.in_flight.insert(
+            self.last_attempt,
+            (sent.request, world.now + Duration::from_millis(deadline_ms) + SLACK),
+        );
         world.send_request(self.client, self.node, self.last_attempt, message);
         None
     }
 
     /// Returns the frame with which an attempt has ended; `None` if the link is broken.
-    pub(super) fn receive(&mut self, world: &mut World, attempt: u64, outcome: Outcome) -> Option<Bytes> {
+    pub(super) fn receive(
+        &mut self,
+        world: &mut World,
+        attempt: u64,
+        outcome: Outcome,
+    ) -> Option<Bytes> {
         let (request, _) = self.in_flight.remove(&attempt)?;
         match outcome {
             Outcome::Welcome(welcome) => {
                 self.session = Some(welcome.session);
                 Some(frame(FrameKind::Welcome, request, &welcome))
             }
-            Outcome::Response(Err(error)) if self.session.is_none() => Some(frame(FrameKind::Goodbye, request, &error)),
+            Outcome::Response(Err(error)) if self.session.is_none() => {
+                Some(frame(FrameKind::Goodbye, request, &error))
+            }
             Outcome::Response(mut response) => {
                 inspect(world, &mut response);
                 Some(frame(FrameKind::Response, request, &response))
@@ -106,9 +129,13 @@ impl BrowserLink {
 /// Reports an error that a correct browser never gets, and lets a mutant change the response.
 fn inspect(world: &mut World, response: &mut Result<ClientResponse, RequestError>) {
     match response {
-        Ok(ClientResponse::Changes(changes)) if changes.cursor.is_none() => world.count("browser watches restarted"),
+        Ok(ClientResponse::Changes(changes)) if changes.cursor.is_none() => {
+            world.count("browser watches restarted")
+        }
         Ok(ClientResponse::Changes(changes)) if world.mutant == Some(Mutant::DeletesNotWatched) => {
-            changes.rows.retain(|row| Object::decode(&row.object).is_ok_and(|object| !object.is_vacant()));
+            changes
+                .rows
+                .retain(|row| Object::decode(&row.object).is_ok_and(|object| !object.is_vacant()));
         }
         Err(
             error @ (RequestError::BadRequest { .. }

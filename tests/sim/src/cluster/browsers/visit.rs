@@ -26,7 +26,8 @@ impl Visit {
     pub(super) fn begin(cx: &mut BrowserContext<'_>, device: BrowserDevice, pace_ms: u64) -> Self {
         let step_at = cx.world.now + Duration::from_millis(pace_ms);
         let connect_at = Some(cx.world.now);
-        let mut visit = Self { device, pace_ms, steps_left: STEPS_COUNT, step_at, connect_at, wake_at: None };
+        let mut visit =
+            Self { device, pace_ms, steps_left: STEPS_COUNT, step_at, connect_at, wake_at: None };
         visit.drive(cx, None);
         visit
     }
@@ -62,7 +63,9 @@ impl Visit {
         self.wake_at.take_if(|at| *at <= now);
         let step_at = (!self.is_over()).then_some(self.step_at);
         let connect_at = self.connect_at.filter(|_| !self.device.is_linked());
-        if let Some(at) = [step_at, connect_at, self.device.next_deadline()].into_iter().flatten().min() {
+        if let Some(at) =
+            [step_at, connect_at, self.device.next_deadline()].into_iter().flatten().min()
+        {
             let at = at.max(now + TIMER_MIN);
             if self.wake_at.is_none_or(|planned| at < planned) {
                 self.wake_at = Some(at);
@@ -83,7 +86,8 @@ impl Visit {
             0..=2 if device.is_linked() => {
                 cx.world.count("browser absences");
                 device.disconnect(cx);
-                self.connect_at = Some(now + device.dice.millis((0, AWAY_PACES_MAX * self.pace_ms)));
+                self.connect_at =
+                    Some(now + device.dice.millis((0, AWAY_PACES_MAX * self.pace_ms)));
             }
             3..=8 => device.disconnect(cx),
             9..=14 => device.reload(cx),

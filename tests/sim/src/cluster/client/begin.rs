@@ -50,7 +50,8 @@ impl Client {
             return;
         }
         if let Some(session) = self.sessions.remove(&current) {
-            let stored = StoredSession::decode(&session.suspend().encode()).expect("it is what was encoded");
+            let stored =
+                StoredSession::decode(&session.suspend().encode()).expect("it is what was encoded");
             self.sessions.insert(current, stored.resume());
         }
     }
@@ -68,7 +69,11 @@ impl Client {
         let loose = history.keys[key].kind.is_loose();
         match self.memory.get(&key).cloned() {
             _ if blind => {
-                self.bind(world, history, Intent { key, operation, observed: Observed::default(), w });
+                self.bind(
+                    world,
+                    history,
+                    Intent { key, operation, observed: Observed::default(), w },
+                );
             }
             // Sometimes a write is based on an old reading, or only on its context.
             Some(memory) if loose || world.dice.percent(25) => {
@@ -82,20 +87,43 @@ impl Client {
             }
             Some(_) | None => {
                 let floor = history.floor(key, None);
-                let get = Get { place: history.keys[key].place.clone(), r: None, min_ctx: None, level: None };
-                self.begin(world, history, Task::Read { key, get, floor, then: Some((operation, w)) });
+                let get = Get {
+                    place: history.keys[key].place.clone(),
+                    r: None,
+                    min_ctx: None,
+                    level: None,
+                };
+                self.begin(
+                    world,
+                    history,
+                    Task::Read { key, get, floor, then: Some((operation, w)) },
+                );
             }
         }
     }
 
-    fn operate(&self, history: &mut History, key: usize, operation: Operation, w: Option<u8>) -> Task {
+    fn operate(
+        &self,
+        history: &mut History,
+        key: usize,
+        operation: Operation,
+        w: Option<u8>,
+    ) -> Task {
         let removes = matches!(operation, Operation::SetRemove { .. });
         let memory = self.memory.get(&key).filter(|_| removes);
         let context = memory.map(|memory| memory.context.clone());
         let observed = memory.map(|memory| memory.object.clone()).unwrap_or_default();
         let place = history.keys[key].place.clone();
-        let operate = Box::new(Operate { place, operation: operation.clone(), context, w, quorum: None, level: None });
-        let write = history.begin_write(key, Write { operation, observed, bound: None, fate: Fate::Open });
+        let operate = Box::new(Operate {
+            place,
+            operation: operation.clone(),
+            context,
+            w,
+            quorum: None,
+            level: None,
+        });
+        let write =
+            history.begin_write(key, Write { operation, observed, bound: None, fate: Fate::Open });
         Task::Operate { key, write, operate }
     }
 

@@ -33,9 +33,12 @@ struct Floor {
 pub(super) fn draw(world: &mut World, history: &History, space: usize) -> (Scan, Floors) {
     let info = &history.spaces[space];
     let r = world.dice.percent(20).then_some(info.n);
-    let keys: Vec<usize> = (0..history.keys.len()).filter(|key| history.keys[*key].space == space).collect();
+    let keys: Vec<usize> =
+        (0..history.keys.len()).filter(|key| history.keys[*key].space == space).collect();
     let scope = match info.spec.layout {
-        KeyspaceLayout::Collection if world.dice.percent(70) => ScanScope::Collection(COLLECTION.into()),
+        KeyspaceLayout::Collection if world.dice.percent(70) => {
+            ScanScope::Collection(COLLECTION.into())
+        }
         KeyspaceLayout::Collection | KeyspaceLayout::Key => {
             let key = world.dice.pick(&keys);
             ScanScope::Partition(history.keys[key].place.partition(info.spec.class).index)
@@ -58,7 +61,9 @@ pub(super) fn draw(world: &mut World, history: &History, space: usize) -> (Scan,
         to: None,
         level: None,
     };
-    let floor = |key: &usize| (*key, Floor { context: history.floor(*key, r), is_live: is_live(history, *key, r) });
+    let floor = |key: &usize| {
+        (*key, Floor { context: history.floor(*key, r), is_live: is_live(history, *key, r) })
+    };
     (scan, Floors { r, by_key: keys.iter().map(floor).collect() })
 }
 
@@ -90,7 +95,11 @@ impl Floors {
             if scan.values {
                 let object = Object::decode(&row.object).expect("nodes send canonical objects");
                 let none = Context::default();
-                let floor = self.by_key.get(&key).filter(|_| page.complete).map_or(&none, |floor| &floor.context);
+                let floor = self
+                    .by_key
+                    .get(&key)
+                    .filter(|_| page.complete)
+                    .map_or(&none, |floor| &floor.context);
                 history.shown(world, BegunRead { key, floor }, "scan", &object);
             }
         }
@@ -111,7 +120,10 @@ impl Floors {
                 ScanScope::Keyspace | ScanScope::Subtree(_) => true,
             };
             if wanted && !seen.contains(key) && is_live(history, *key, self.r) {
-                world.find("scan", format!("{:?} is missing, {:?}", history.keys[*key].place, floor.context));
+                world.find(
+                    "scan",
+                    format!("{:?} is missing, {:?}", history.keys[*key].place, floor.context),
+                );
             }
         }
     }
@@ -122,8 +134,10 @@ impl Floors {
 fn is_live(history: &History, key: usize, r: Option<u8>) -> bool {
     let writes = &history.keys[key].writes;
     let adds = |operation: &Operation| {
-        matches!(operation, Operation::AddSibling { .. } | Operation::Put { .. } | Operation::Replace { .. })
-            || matches!(operation, Operation::SetAdd { .. } | Operation::Enable)
+        matches!(
+            operation,
+            Operation::AddSibling { .. } | Operation::Put { .. } | Operation::Replace { .. }
+        ) || matches!(operation, Operation::SetAdd { .. } | Operation::Enable)
     };
     let floor = history.floor(key, r);
     let standing = |write: &crate::cluster::history::Write| {

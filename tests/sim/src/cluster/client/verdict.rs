@@ -13,14 +13,24 @@ use crate::cluster::history::{BegunRead, Fate, History, SentWrite, Write, opened
 use crate::cluster::world::World;
 
 impl Client {
-    pub(super) fn complete(&mut self, world: &mut World, history: &mut History, task: Task, response: ClientResponse) {
+    pub(super) fn complete(
+        &mut self,
+        world: &mut World,
+        history: &mut History,
+        task: Task,
+        response: ClientResponse,
+    ) {
         match (task, response) {
             (Task::Read { key, get, floor, then }, ClientResponse::Got(got)) => {
                 let object = history.got(world, BegunRead { key, floor: &floor }, &get, &got);
-                let view = object.view(history.space_of(key).spec.conflict(), self.clock(world).wall);
+                let view =
+                    object.view(history.space_of(key).spec.conflict(), self.clock(world).wall);
                 let memory = Memory { object, context: got.context, view };
                 if let Some((operation, w)) = then {
-                    let observed = Observed { object: memory.object.clone(), contexts: vec![memory.context.clone()] };
+                    let observed = Observed {
+                        object: memory.object.clone(),
+                        contexts: vec![memory.context.clone()],
+                    };
                     self.bind(world, history, Intent { key, operation, observed, w });
                 }
                 self.memory.insert(key, memory);
@@ -29,7 +39,11 @@ impl Client {
                 if let Some(session) = self.sessions.get_mut(&write.bound.grant.actor) {
                     session.verdict(write.bound.dot, Verdict::Applied);
                 }
-                history.written(world, SentWrite { key: write.key, write: write.write, w: write.bound.w }, &written);
+                history.written(
+                    world,
+                    SentWrite { key: write.key, write: write.write, w: write.bound.w },
+                    &written,
+                );
             }
             (Task::Operate { key, write, operate }, ClientResponse::Written(written)) => {
                 history.written(world, SentWrite { key, write, w: operate.w }, &written);
@@ -37,14 +51,17 @@ impl Client {
             (Task::Scan { scan, floors }, ClientResponse::Page(page)) => {
                 floors.check(world, history, &scan, &page);
             }
-            (Task::Batch(tasks), ClientResponse::Batch(results)) if tasks.len() == results.len() => {
+            (Task::Batch(tasks), ClientResponse::Batch(results))
+                if tasks.len() == results.len() =>
+            {
                 for (task, result) in tasks.into_iter().zip(results) {
                     match result {
                         Ok(response) => self.complete(world, history, task, response),
                         Err(error) => {
                             judge(world, &error, Some(&task));
                             let may_have_happened = error.may_have_happened();
-                            let why = GiveUp { may_have_happened, response: Some(error), sent: true };
+                            let why =
+                                GiveUp { may_have_happened, response: Some(error), sent: true };
                             self.fail(world, history, task, &why);
                         }
                     }
@@ -54,24 +71,42 @@ impl Client {
         }
     }
 
-    pub(super) fn fail(&mut self, world: &mut World, history: &mut History, task: Task, why: &GiveUp) {
+    pub(super) fn fail(
+        &mut self,
+        world: &mut World,
+        history: &mut History,
+        task: Task,
+        why: &GiveUp,
+    ) {
         let fate = if why.may_have_happened { Fate::Unknown } else { Fate::Refused };
         match task {
             Task::Read { .. } | Task::Scan { .. } => world.count("reads failed"),
             Task::Write(write) => {
-                let verdict = if why.may_have_happened { Verdict::Unknown } else { Verdict::Refused };
+                let verdict =
+                    if why.may_have_happened { Verdict::Unknown } else { Verdict::Refused };
                 let session = self.sessions.get_mut(&write.bound.grant.actor);
-                let verdict = session.map_or(verdict, |session| session.verdict(write.bound.dot, verdict));
+                let verdict =
+                    session.map_or(verdict, |session| session.verdict(write.bound.dot, verdict));
                 let fate = if verdict == Verdict::Refused { Fate::Refused } else { Fate::Unknown };
-                world.count(if fate == Fate::Refused { "writes refused" } else { "writes unknown" });
+                world.count(if fate == Fate::Refused {
+                    "writes refused"
+                } else {
+                    "writes unknown"
+                });
                 history.keys[write.key].writes[write.write].fate = fate;
-                let text = || format!("{} of {:?}: {fate:?}, {why:?}", write.write, place_text(&write.bound));
+                let text = || {
+                    format!("{} of {:?}: {fate:?}, {why:?}", write.write, place_text(&write.bound))
+                };
                 world.trace_event(CLIENTS + self.index, "gives up", &[], text);
-                let hopeless = why.response.as_ref().is_some_and(|response| !response.is_retryable());
+                let hopeless =
+                    why.response.as_ref().is_some_and(|response| !response.is_retryable());
                 if write.can_fall_back {
                     self.fall_back(world, history, &write, why);
                 } else if why.response == Some(RequestError::Crowded) {
-                    world.find("honest responses", "a client that cannot fall back was told that its key is crowded");
+                    world.find(
+                        "honest responses",
+                        "a client that cannot fall back was told that its key is crowded",
+                    );
                 }
                 if fate == Fate::Unknown && !hopeless {
                     self.unknown.push(*write);
@@ -88,7 +123,13 @@ impl Client {
 
     /// Sends an operation again without the session, if the native client would. The history has it as a second
     /// write. So the oracle lets it count twice only if the outcome of the first one is unknown.
-    fn fall_back(&mut self, world: &mut World, history: &mut History, refused: &BoundWrite, why: &GiveUp) {
+    fn fall_back(
+        &mut self,
+        world: &mut World,
+        history: &mut History,
+        refused: &BoundWrite,
+        why: &GiveUp,
+    ) {
         let BoundWrite { key, bound, .. } = refused;
         let Write { operation, observed, fate, .. } = &history.keys[*key].writes[refused.write];
         let read = Observed { object: observed.clone(), contexts: bound.contexts.clone() };
@@ -107,12 +148,22 @@ impl Client {
             None => return,
             Some(NextForm::WithoutSession(operate)) => operate,
             Some(NextForm::Rebound | NextForm::Repeated) => {
-                return world.find("honest responses", "a write without a value was refused for its date");
+                return world
+                    .find("honest responses", "a write without a value was refused for its date");
             }
         };
-        world.count(if *fate == Fate::Refused { "fallen back" } else { "fallen back after an unknown outcome" });
+        world.count(if *fate == Fate::Refused {
+            "fallen back"
+        } else {
+            "fallen back after an unknown outcome"
+        });
 
-        let second = Write { operation: operation.clone(), observed: observed.clone(), bound: None, fate: Fate::Open };
+        let second = Write {
+            operation: operation.clone(),
+            observed: observed.clone(),
+            bound: None,
+            fate: Fate::Open,
+        };
         let task = Task::Operate { key: *key, write: history.begin_write(*key, second), operate };
         let (op, running) = self.prepare(world, task, bound.grant.actor);
         self.running.insert(op, running);

@@ -46,7 +46,9 @@ impl StorageBackend for SimFile {
         }
         let seen = &state.opened(self.number)?.seen;
         let from = index(offset);
-        let bytes = seen.get(from..from + out.len()).ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+        let bytes = seen
+            .get(from..from + out.len())
+            .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         out.copy_from_slice(bytes);
         Ok(())
     }

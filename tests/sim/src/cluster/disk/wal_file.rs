@@ -38,5 +38,9 @@ impl StorageBackend for SimWalFile {
 fn in_blocks(offset: u64, bytes: &[u8]) -> io::Result<()> {
     let block = BLOCK_BYTES;
     let fits = index(offset).is_multiple_of(block) && bytes.len().is_multiple_of(block);
-    if fits && bytes.as_ptr().addr().is_multiple_of(block) { Ok(()) } else { Err(io::ErrorKind::InvalidInput.into()) }
+    if fits && bytes.as_ptr().addr().is_multiple_of(block) {
+        Ok(())
+    } else {
+        Err(io::ErrorKind::InvalidInput.into())
+    }
 }

@@ -4,7 +4,9 @@
 
 use shoal_protocol::causality::Context;
 use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
-use shoal_protocol::conditional::{Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version};
+use shoal_protocol::conditional::{
+    Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Value;
 use shoal_protocol::time::Hlc;
@@ -22,14 +24,17 @@ impl Application<'_> {
         let Some(edit) = document.draw(&mut world.dice, world.now, false) else { return };
         let condition = Condition::Always;
         let change = match &edit.parts[..] {
-            [(_, FieldEdit::Put(json))] => Change::Put { value: Value::json(json.clone()), condition },
+            [(_, FieldEdit::Put(json))] => {
+                Change::Put { value: Value::json(json.clone()), condition }
+            }
             _ => Change::Delete { condition },
         };
 
         // The ledger knows no value that outlasts its expiry, as a consistent one may.
         let number = document.writes.len();
         let seen = document.select(|_| true);
-        let binding = Some(Binding { date: Hlc::default(), session: None, context: Context::default() });
+        let binding =
+            Some(Binding { date: Hlc::default(), session: None, context: Context::default() });
         document.push(Edit { expires_at: None, seen, binding, ..edit });
 
         let place = document.place.clone();
@@ -38,10 +43,18 @@ impl Application<'_> {
         let idempotency_key = IdempotencyKey { slot: world.dice.number(), stamp };
         let request = if world.dice.percent(50) {
             let actions = vec![KeyAction { place, kind: ActionKind::Write(change), fence }];
-            ClientRequest::Transaction(Box::new(Transaction { actions, idempotency_key, is_sent_once: true }))
+            ClientRequest::Transaction(Box::new(Transaction {
+                actions,
+                idempotency_key,
+                is_sent_once: true,
+            }))
         } else {
             let write = Some(Box::new(ConditionalWrite { change, fence, idempotency_key }));
-            ClientRequest::Data(DataRequest::ProposeOnce(Proposal { place, write, is_failover: false }))
+            ClientRequest::Data(DataRequest::ProposeOnce(Proposal {
+                place,
+                write,
+                is_failover: false,
+            }))
         };
         self.call(self.grant(), request, Awaited::Decision(index, number));
     }

@@ -57,7 +57,9 @@ impl Filter {
     }
 
     fn add_condition(&mut self, dice: &mut Dice) {
-        let operator = dice.pick(&["eq", "eq", "eq", "lt", "le", "gt", "ge", "prefix", "in", "in", "ne", "exists"]);
+        let operator = dice.pick(&[
+            "eq", "eq", "eq", "lt", "le", "gt", "ge", "prefix", "in", "in", "ne", "exists",
+        ]);
         let operand = match operator {
             "prefix" => json!("x".repeat(dice.pick(&[1, ORDERED_BYTES + 1]))),
             "in" => (0..dice.pick(&[2, 3, 7])).map(|_| draw_scalar(dice)).collect(),
@@ -69,12 +71,17 @@ impl Filter {
 
     /// Draws a query for an index of these paths.
     pub(super) fn served_by(dice: &mut Dice, paths: &[&'static str]) -> Self {
-        let conditions = paths.iter().rev().skip(1).map(|path| (*path, BTreeMap::from([("eq", draw_scalar(dice))])));
+        let conditions = paths
+            .iter()
+            .rev()
+            .skip(1)
+            .map(|path| (*path, BTreeMap::from([("eq", draw_scalar(dice))])));
         Self { conditions: conditions.collect(), order: paths.last().copied(), ..Self::default() }
     }
 
     pub(super) fn query(&self) -> Query {
-        let mut form = json!({"where": self.conditions, "order": self.order, "reverse": self.reverse});
+        let mut form =
+            json!({"where": self.conditions, "order": self.order, "reverse": self.reverse});
         if !self.or.is_empty() {
             form["where"]["or"] = self.or.iter().map(|branch| json!(branch.conditions)).collect();
         }
@@ -94,7 +101,9 @@ impl Filter {
             _ => self.first(reading, path).is_some(),
         };
         let mut paths = self.conditions.iter();
-        if !paths.all(|(path, tests)| tests.iter().all(|(operator, operand)| holds(path, operator, operand))) {
+        if !paths.all(|(path, tests)| {
+            tests.iter().all(|(operator, operand)| holds(path, operator, operand))
+        }) {
             return None;
         }
         if !self.or.is_empty() && self.or.iter().all(|branch| branch.term(reading).is_none()) {
@@ -105,10 +114,15 @@ impl Filter {
 
     /// Returns whether all `readings` owe their term to the same write, in each field whose index can serve the query.
     pub(super) fn has_same_write(&self, readings: &[&Reading]) -> bool {
-        let equalities = self.conditions.iter().filter(|(_, tests)| tests.contains_key("eq")).map(|(path, _)| *path);
+        let equalities = self
+            .conditions
+            .iter()
+            .filter(|(_, tests)| tests.contains_key("eq"))
+            .map(|(path, _)| *path);
         let is_steady = |branch: &Self| {
             let compares = |operator: &&str| !["ne", "exists"].contains(operator);
-            let mut compared = branch.conditions.iter().filter(|(_, tests)| tests.keys().any(compares));
+            let mut compared =
+                branch.conditions.iter().filter(|(_, tests)| tests.keys().any(compares));
             readings.iter().all(|reading| branch.term(reading).is_some())
                 && compared.all(|(path, _)| branch.has_same_write_at(readings, path))
         };
@@ -117,13 +131,19 @@ impl Filter {
     }
 
     fn has_same_write_at(&self, readings: &[&Reading], path: &str) -> bool {
-        let writes = readings.iter().map(|reading| self.first(reading, path).map_or(0, |(_, writes)| writes));
+        let writes = readings
+            .iter()
+            .map(|reading| self.first(reading, path).map_or(0, |(_, writes)| writes));
         writes.fold(Edits::MAX, |common, writes| common & writes) != 0
     }
 
     fn order_path(&self) -> Option<&'static str> {
         let is_range = |operator: &&str| ["lt", "le", "gt", "ge", "prefix"].contains(operator);
-        let mut ranged = self.conditions.iter().filter(|(_, tests)| tests.keys().any(is_range)).map(|(path, _)| *path);
+        let mut ranged = self
+            .conditions
+            .iter()
+            .filter(|(_, tests)| tests.keys().any(is_range))
+            .map(|(path, _)| *path);
         self.order.or(ranged.next().filter(|_| ranged.next().is_none()))
     }
 
@@ -144,7 +164,8 @@ impl Filter {
 }
 
 fn compare(term: &Scalar, operator: &str, operand: &Value) -> bool {
-    let mut alike = scalars(operand).into_iter().filter(|operand| discriminant(operand) == discriminant(term));
+    let mut alike =
+        scalars(operand).into_iter().filter(|operand| discriminant(operand) == discriminant(term));
     matches!(operator, "ne" | "exists")
         || alike.any(|operand| match (operator, term, &operand) {
             ("lt", ..) => *term < operand,
@@ -165,7 +186,8 @@ fn values(reading: &Reading, path: &str) -> impl Iterator<Item = (Value, Edits)>
 }
 
 fn terms(reading: &Reading, path: &str) -> impl Iterator<Item = (Scalar, Edits)> {
-    values(reading, path).flat_map(|(value, writes)| scalars(&value).into_iter().map(move |term| (term, writes)))
+    values(reading, path)
+        .flat_map(|(value, writes)| scalars(&value).into_iter().map(move |term| (term, writes)))
 }
 
 /// Returns each list of terms that a document may show at `path`: those of one sibling, or of all elements of a set.
@@ -180,7 +202,9 @@ pub(super) fn scalars(value: &Value) -> Vec<Scalar> {
     match value {
         Value::Null => vec![Scalar::Null],
         Value::Bool(value) => vec![Scalar::Bool(*value)],
-        Value::Number(number) => vec![Scalar::Number(number.as_i64().expect("only integers are drawn"))],
+        Value::Number(number) => {
+            vec![Scalar::Number(number.as_i64().expect("only integers are drawn"))]
+        }
         Value::String(text) => vec![Scalar::Text(text.clone())],
         Value::Array(elements) => elements.iter().flat_map(scalars).collect(),
         Value::Object(_) => Vec::new(),
@@ -200,6 +224,7 @@ pub(super) fn draw_scalar(dice: &mut Dice) -> Value {
 /// The paths of conditions, orders and indexes. `a` is drawn most often, because it has all types.
 pub(super) const PATHS: [&str; 4] = ["a", "a", "b", "m.c"];
 /// The paths of compound indexes.
-pub(super) const COMPOUNDS: [&[&str]; 4] = [&["b", "a"], &["b", "a"], &["a", "m.c"], &["b", "m.c", "a"]];
+pub(super) const COMPOUNDS: [&[&str]; 4] =
+    [&["b", "a"], &["b", "a"], &["a", "m.c"], &["b", "m.c", "a"]];
 /// Texts are sorted by so many of their first bytes.
 const ORDERED_BYTES: usize = 1_024;

@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 
 use shoal_client::session::{BoundOperation, Intent, Observed, Verdict};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientResponse, DataRequest, Get, Got, KeyspaceSpec, QuorumMode, Write};
+use shoal_protocol::client::{
+    ClientResponse, DataRequest, Get, Got, KeyspaceSpec, QuorumMode, Write,
+};
 use shoal_protocol::document::Document;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId};
@@ -96,15 +98,20 @@ impl HotDocument {
         let expected = self.model.read(0).map(|document| {
             let mut conflicts: BTreeMap<String, Vec<String>> = BTreeMap::new();
             for (path, values) in &document.conflicts {
-                conflicts.insert(path.join("."), values.iter().rev().map(ToString::to_string).collect());
+                conflicts
+                    .insert(path.join("."), values.iter().rev().map(ToString::to_string).collect());
             }
             Document { json: document.value.to_string(), conflicts }
         });
         if shown == expected {
             return Ok(());
         }
-        let lines = Vec::from_iter(self.log.iter().map(|(_, _, line)| line.as_str())).join("\n    ");
-        Err(format!("{:?} shows {shown:?}, but the model shows {expected:?}\n    {lines}\n  {object:?}", self.place))
+        let lines =
+            Vec::from_iter(self.log.iter().map(|(_, _, line)| line.as_str())).join("\n    ");
+        Err(format!(
+            "{:?} shows {shown:?}, but the model shows {expected:?}\n    {lines}\n  {object:?}",
+            self.place
+        ))
     }
 
     /// Adds a write to the model.
@@ -112,16 +119,26 @@ impl HotDocument {
         let Plan { request, date, is_offline, .. } = plan;
         let copy = plan.copy.map(|copy| &self.copies[copy]);
         let found = self.copies.last().filter(|_| *is_offline).map(|found| &found.model);
-        let blind = Writer { actor: actor.0, date: date.0, made_at: 0, expires_at: None, seen: None, found: None };
-        let delta = Writer { seen: copy.map(|copy| &copy.model), found, ..blind }.bind(request, &self.model);
+        let blind = Writer {
+            actor: actor.0,
+            date: date.0,
+            made_at: 0,
+            expires_at: None,
+            seen: None,
+            found: None,
+        };
+        let delta = Writer { seen: copy.map(|copy| &copy.model), found, ..blind }
+            .bind(request, &self.model);
         self.pruned.merge(&blind.bind(request, &self.model));
         self.pruned.prune();
         self.model.merge(&delta);
 
         let seen = copy.map(|read| read.writes_count);
         let found = self.copies.last().filter(|_| *is_offline).map(|read| read.writes_count);
-        let line =
-            format!("{}: {actor:?} at {date:?}, saw {seen:?} and found {found:?}: {request:?}", self.log.len() + 1);
+        let line = format!(
+            "{}: {actor:?} at {date:?}, saw {seen:?} and found {found:?}: {request:?}",
+            self.log.len() + 1
+        );
         self.log.push((actor, *date, line));
     }
 }
@@ -156,7 +173,9 @@ impl Application<'_> {
         let world = &mut self.sim.world;
         let hot = &mut self.hot[index];
         hot.in_flight_count = 0;
-        let Some(Ok(ClientResponse::Got(Got { object, context, horizon, .. }))) = response else { return };
+        let Some(Ok(ClientResponse::Got(Got { object, context, horizon, .. }))) = response else {
+            return;
+        };
         let object = Object::decode(&object).expect("nodes send canonical objects");
         let is_determined = hot.is_determined();
         if !is_determined {
@@ -178,14 +197,27 @@ impl Application<'_> {
             return;
         }
 
-        let latest = hot.log.iter().map(|(_, date, _)| *date).chain(hot.copies.last().map(|copy| copy.date)).max();
+        let latest = hot
+            .log
+            .iter()
+            .map(|(_, date, _)| *date)
+            .chain(hot.copies.last().map(|copy| copy.date))
+            .max();
         let date = latest.unwrap_or_default().next(client_clock(world.now, 0).wall);
         let observed = Observed { object, contexts: vec![context] };
-        hot.copies.push(Snapshot { observed, horizon, model: hot.model.clone(), date, writes_count: hot.log.len() });
+        hot.copies.push(Snapshot {
+            observed,
+            horizon,
+            model: hot.model.clone(),
+            date,
+            writes_count: hot.log.len(),
+        });
         hot.first_concurrent = hot.log.len();
 
         // A put replaces the values that may be pruned, and the hidden fields that may be purged. No device keeps such a read.
-        if !is_determined || hot.spec.conflict() == Conflict::DeleteWins && hot.model.read(0).is_none() {
+        if !is_determined
+            || hot.spec.conflict() == Conflict::DeleteWins && hot.model.read(0).is_none()
+        {
             let request = request::draw_put(&mut world.dice);
             let copy = Some(hot.copies.len() - 1);
             self.write_hot(index, &Plan { request, date, copy, is_offline: false });
@@ -199,16 +231,25 @@ impl Application<'_> {
         let purged = self.purgeable_day(index);
         let hot = &mut self.hot[index];
         hot.copies.drain(..hot.copies.len().saturating_sub(COPIES_MAX));
-        hot.copies.retain(|copy| hot.log[copy.writes_count..].iter().all(|(actor, ..)| !actor.has_ended_by(purged)));
+        hot.copies.retain(|copy| {
+            hot.log[copy.writes_count..].iter().all(|(actor, ..)| !actor.has_ended_by(purged))
+        });
 
         for _ in 0..self.sim.world.dice.between(1, 3) {
             let dice = &mut self.sim.world.dice;
             let hot = &mut self.hot[index];
             let is_offline = dice.percent(40);
-            let copy = if is_offline || dice.percent(20) { dice.index(hot.copies.len()) } else { hot.copies.len() - 1 };
+            let copy = if is_offline || dice.percent(20) {
+                dice.index(hot.copies.len())
+            } else {
+                hot.copies.len() - 1
+            };
             hot.first_concurrent = hot.first_concurrent.min(hot.copies[copy].writes_count);
-            let date =
-                Hlc(if is_offline { dice.between(hot.copies[copy].date.0, now.0) } else { now.0 + dice.below(3) });
+            let date = Hlc(if is_offline {
+                dice.between(hot.copies[copy].date.0, now.0)
+            } else {
+                now.0 + dice.below(3)
+            });
             let request = request::draw(dice, is_offline.then_some(hot.log.len()));
             let copy = (!is_offline || dice.percent(75)).then_some(copy);
             self.write_hot(index, &Plan { request, date, copy, is_offline });
@@ -223,8 +264,17 @@ impl Application<'_> {
         let operation = &request::operation(&plan.request);
         let wall = client_clock(world.now, 0).wall;
         let observed = &plan.copy.map(|copy| hot.copies[copy].observed.clone()).unwrap_or_default();
-        let quorum = Some(if world.dice.percent(30) { QuorumMode::Sloppy } else { QuorumMode::Strict });
-        let intent = Intent { place: &hot.place, spec: &hot.spec, operation, observed, w: None, quorum, level: None };
+        let quorum =
+            Some(if world.dice.percent(30) { QuorumMode::Sloppy } else { QuorumMode::Strict });
+        let intent = Intent {
+            place: &hot.place,
+            spec: &hot.spec,
+            operation,
+            observed,
+            w: None,
+            quorum,
+            level: None,
+        };
 
         // The dates of one session ascend.
         let is_free = |session: Actor| {
@@ -232,8 +282,11 @@ impl Application<'_> {
                 && hot.log.iter().all(|(actor, date, _)| *actor != session || *date < plan.date)
         };
         let recent = self.sessions.iter_mut().rev().take(SESSIONS_MAX);
-        let mut free = world.dice.shuffled(Vec::from_iter(recent.filter(|session| is_free(session.grant().actor))));
-        let bound = free.iter_mut().find_map(|session| session.bind_at(wall, plan.date, &intent).ok());
+        let mut free = world
+            .dice
+            .shuffled(Vec::from_iter(recent.filter(|session| is_free(session.grant().actor))));
+        let bound =
+            free.iter_mut().find_map(|session| session.bind_at(wall, plan.date, &intent).ok());
         let Some(mut bound) = bound else { return world.count("writes not bound") };
 
         if plan.is_offline && world.mutant != Some(Mutant::NothingOvertaken) {
@@ -243,9 +296,15 @@ impl Application<'_> {
                 Some(_) => Vec::new(),
             };
             let found = hot.copies.last().expect("a round begins with a read");
-            let write = OfflineWrite { operation, date: plan.date, changes: &changes, session: bound.dot.actor };
-            let overtaken =
-                write.overtaken(&found.observed.object, found.horizon, wall).expect("fields keep their types");
+            let write = OfflineWrite {
+                operation,
+                date: plan.date,
+                changes: &changes,
+                session: bound.dot.actor,
+            };
+            let overtaken = write
+                .overtaken(&found.observed.object, found.horizon, wall)
+                .expect("fields keep their types");
             let mut delta = Object::decode(&bound.delta).expect("a session binds canonical deltas");
             delta.merge_into(&overtaken);
             bound.delta = delta.encode();
@@ -255,17 +314,31 @@ impl Application<'_> {
         }
         hot.note(plan, bound.dot.actor);
         hot.in_flight_count += 1;
-        self.send_as(bound.grant, DataRequest::Write(bound.request()), Awaited::HotWrite(index, bound));
+        self.send_as(
+            bound.grant,
+            DataRequest::Write(bound.request()),
+            Awaited::HotWrite(index, bound),
+        );
     }
 
-    pub(super) fn on_hot_written(&mut self, index: usize, bound: BoundOperation, response: Response) {
+    pub(super) fn on_hot_written(
+        &mut self,
+        index: usize,
+        bound: BoundOperation,
+        response: Response,
+    ) {
         let purged = self.purgeable_day(index);
         let hot = &mut self.hot[index];
         hot.in_flight_count -= 1;
-        hot.is_abandoned |= hot.log[hot.first_concurrent..].iter().any(|(actor, ..)| actor.has_ended_by(purged));
+        hot.is_abandoned |=
+            hot.log[hot.first_concurrent..].iter().any(|(actor, ..)| actor.has_ended_by(purged));
         match response {
-            Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 && !written.weak => {
-                if let Some(session) = self.sessions.iter_mut().find(|session| session.grant() == bound.grant) {
+            Some(Ok(ClientResponse::Written(written)))
+                if written.fallbacks == 0 && !written.weak =>
+            {
+                if let Some(session) =
+                    self.sessions.iter_mut().find(|session| session.grant() == bound.grant)
+                {
                     session.verdict(bound.dot, Verdict::Applied);
                 }
             }
@@ -276,7 +349,12 @@ impl Application<'_> {
 
     /// Returns a day that no round of tombstone GC has passed, by the latest session and the latest horizon.
     fn purgeable_day(&self, index: usize) -> Day {
-        let last_day = self.sessions.iter().map(|session| session.grant().actor.last_day()).max().unwrap_or_default();
+        let last_day = self
+            .sessions
+            .iter()
+            .map(|session| session.grant().actor.last_day())
+            .max()
+            .unwrap_or_default();
         let horizon = self.hot[index].copies.last().map_or(Day::NONE, |copy| copy.horizon);
         Day(last_day.0.saturating_sub(Actor::REPEAT_DAYS)).max(horizon.plus(Actor::BIND_DAYS))
     }

@@ -86,17 +86,26 @@ pub(super) struct Window {
 
 impl Document {
     pub(super) fn push(&mut self, mut edit: Edit) {
-        if let Some((field, part)) = edit.parts.iter().find(|(_, part)| matches!(part, FieldEdit::Insert(_))) {
+        if let Some((field, part)) =
+            edit.parts.iter().find(|(_, part)| matches!(part, FieldEdit::Insert(_)))
+        {
             let same = self.each(edit.seen).filter(|(_, write)| write.part(field) == Some(part));
-            let mut shown: Vec<_> = same.filter(|(bit, _)| !self.is_removed(edit.seen, *bit, field, part)).collect();
-            shown.sort_by_key(|(_, write)| write.binding.as_ref().map(|bound| (bound.date, bound.session)));
+            let mut shown: Vec<_> =
+                same.filter(|(bit, _)| !self.is_removed(edit.seen, *bit, field, part)).collect();
+            shown.sort_by_key(|(_, write)| {
+                write.binding.as_ref().map(|bound| (bound.date, bound.session))
+            });
             edit.reinserts = shown.iter().skip(1).map(|(bit, _)| *bit).sum();
         }
         self.writes.push(edit);
     }
 
     pub(super) fn select(&self, is_wanted: impl Fn(&Edit) -> bool) -> Edits {
-        let wanted = self.writes.iter().enumerate().filter(|(_, write)| !write.is_refused && is_wanted(write));
+        let wanted = self
+            .writes
+            .iter()
+            .enumerate()
+            .filter(|(_, write)| !write.is_refused && is_wanted(write));
         wanted.map(|(index, _)| 1 << index).sum()
     }
 
@@ -116,7 +125,9 @@ impl Document {
 
         let mut readings = BTreeSet::new();
         for wall in self.walls(window) {
-            let subsets = std::iter::successors(Some(open), |subset| subset.checked_sub(1).map(|less| less & open));
+            let subsets = std::iter::successors(Some(open), |subset| {
+                subset.checked_sub(1).map(|less| less & open)
+            });
             readings.extend(subsets.flat_map(|subset| self.merged(settled | subset, wall)));
         }
         readings
@@ -132,13 +143,19 @@ impl Document {
 
     /// Returns what a reader of exactly these writes can see.
     fn merged(&self, writes: Edits, wall: WallTime) -> Vec<Option<Reading>> {
-        let fields: BTreeSet<&str> = self.each(writes).flat_map(|(_, write)| &write.parts).map(|part| part.0).collect();
+        let fields: BTreeSet<&str> =
+            self.each(writes).flat_map(|(_, write)| &write.parts).map(|part| part.0).collect();
         let mut readings = vec![Reading::new()];
         for field in fields {
             let choices = self.shown(writes, field, wall);
-            let pairs = readings.iter().flat_map(|reading| choices.iter().map(move |choice| (reading, choice)));
-            readings =
-                pairs.map(|(reading, choice)| reading.clone().into_iter().chain(choice.clone()).collect()).collect();
+            let pairs = readings
+                .iter()
+                .flat_map(|reading| choices.iter().map(move |choice| (reading, choice)));
+            readings = pairs
+                .map(|(reading, choice)| {
+                    reading.clone().into_iter().chain(choice.clone()).collect()
+                })
+                .collect();
         }
 
         let needs_marker = self.spec.conflict() == Conflict::DeleteWins && self.form != Form::Plain;
@@ -161,15 +178,21 @@ impl Document {
             let is_expired = write.expires_at.is_some_and(|at| at <= wall);
             match part {
                 FieldEdit::Put(json) if self.spec.conflict() != Conflict::Siblings => {
-                    let value = Reading::from_iter((!is_expired).then(|| ((field.into(), json.clone()), bit)));
+                    let value = Reading::from_iter(
+                        (!is_expired).then(|| ((field.into(), json.clone()), bit)),
+                    );
                     candidates.push((
                         write.binding.as_ref().map(|bound| (bound.date, bound.session)),
                         is_live.then_some(value),
                     ));
                 }
                 _ if !is_live => {}
-                FieldEdit::Put(json) if !is_expired => *live.entry((field.into(), json.clone())).or_default() |= bit,
-                FieldEdit::Insert(element) => *live.entry((field.into(), element.to_string())).or_default() |= bit,
+                FieldEdit::Put(json) if !is_expired => {
+                    *live.entry((field.into(), json.clone())).or_default() |= bit
+                }
+                FieldEdit::Insert(element) => {
+                    *live.entry((field.into(), element.to_string())).or_default() |= bit
+                }
                 FieldEdit::Add(amount) => (sum, additions) = (sum + amount, additions | bit),
                 FieldEdit::Put(_) | FieldEdit::Remove | FieldEdit::Discard(_) => {}
             }
@@ -188,11 +211,17 @@ impl Document {
     /// spans both patches can lack the other parts of the earlier one (docs/reference/guarantees.md).
     fn carried(&self, writes: Edits, field: &str) -> Edits {
         let adder = |write: &Edit| {
-            write.binding.as_ref()?.session.filter(|_| matches!(write.part(field), Some(FieldEdit::Add(_))))
+            write
+                .binding
+                .as_ref()?
+                .session
+                .filter(|_| matches!(write.part(field), Some(FieldEdit::Add(_))))
         };
         let additions = self.each(writes).filter(|(_, write)| adder(write).is_some());
         additions.fold(0, |carried, (_, later)| {
-            carried | self.settled_by(later.begun_at) & self.select(|write| adder(write) == adder(later))
+            carried
+                | self.settled_by(later.begun_at)
+                    & self.select(|write| adder(write) == adder(later))
         })
     }
 
@@ -208,7 +237,9 @@ impl Document {
                 Some(FieldEdit::Add(_)) | None => false,
             };
             // A reset repeats the resets that it has seen.
-            let repeats = || matches!(part, FieldEdit::Add(_)) && self.is_removed(other.seen, bit, field, part);
+            let repeats = || {
+                matches!(part, FieldEdit::Add(_)) && self.is_removed(other.seen, bit, field, part)
+            };
             (other.clears || replaces) && (other.seen & bit != 0 || repeats())
         })
     }
@@ -241,16 +272,24 @@ pub(super) fn content(field: &str, view: &View) -> Content {
         View::Absent => Vec::new(),
         View::Flag(is_on) => vec![is_on.to_string()],
         View::Counter(sum) => vec![sum.to_string()],
-        View::Register { values } => values.iter().map(|value| String::from_utf8_lossy(&value.bytes).into()).collect(),
+        View::Register { values } => {
+            values.iter().map(|value| String::from_utf8_lossy(&value.bytes).into()).collect()
+        }
         View::Set(elements) => {
-            let text =
-                |element: &Element| if let Element::Int(n) = element { n.to_string() } else { format!("{element:?}") };
+            let text = |element: &Element| {
+                if let Element::Int(n) = element { n.to_string() } else { format!("{element:?}") }
+            };
             elements.iter().map(text).collect()
         }
-        View::Conflict(views) => return views.iter().flat_map(|view| content(field, view)).collect(),
+        View::Conflict(views) => {
+            return views.iter().flat_map(|view| content(field, view)).collect();
+        }
         View::Map(fields) => {
-            let views = fields.iter().flat_map(|(name, views)| views.iter().map(move |view| (name, view)));
-            return views.flat_map(|(name, view)| content(&format!("{field}/{name}"), view)).collect();
+            let views =
+                fields.iter().flat_map(|(name, views)| views.iter().map(move |view| (name, view)));
+            return views
+                .flat_map(|(name, view)| content(&format!("{field}/{name}"), view))
+                .collect();
         }
     };
     texts.into_iter().map(|text| (field.into(), text)).collect()

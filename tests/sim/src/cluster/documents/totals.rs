@@ -35,10 +35,17 @@ impl TotalBounds {
     /// Checks the pages of a query that has each function once among its `aggregates`.
     pub(super) fn check(&self, pages: &[&Page], aggregates: &[Aggregate]) -> Result<(), String> {
         let [sums, minima, maxima] = AggregateFunction::ALL.map(|function| -> Vec<Scalar> {
-            let at = aggregates.iter().position(|each| each.function == function).expect("all are requested");
+            let at = aggregates
+                .iter()
+                .position(|each| each.function == function)
+                .expect("all are requested");
             pages
                 .iter()
-                .flat_map(|page| scalars(&page.aggregates[at].parse::<serde_json::Value>().expect("nodes send JSON")))
+                .flat_map(|page| {
+                    scalars(
+                        &page.aggregates[at].parse::<serde_json::Value>().expect("nodes send JSON"),
+                    )
+                })
                 .collect()
         });
         let sum = sum(&sums);
@@ -47,13 +54,19 @@ impl TotalBounds {
         if is_within(&self.sum, &sum) && is_within(&self.min, &min) && is_within(&self.max, &max) {
             Ok(())
         } else {
-            Err(format!("the sum is {sum}, the minimum {min:?} and the maximum {max:?}, not within {self:?}"))
+            Err(format!(
+                "the sum is {sum}, the minimum {min:?} and the maximum {max:?}, not within {self:?}"
+            ))
         }
     }
 }
 
 /// Adds a document to the bounds of a maximum.
-fn raise<T: Ord>(bounds: &mut [Option<T>; 2], choices: &[Vec<Scalar>], greatest: fn(&[Scalar]) -> Option<T>) {
+fn raise<T: Ord>(
+    bounds: &mut [Option<T>; 2],
+    choices: &[Vec<Scalar>],
+    greatest: fn(&[Scalar]) -> Option<T>,
+) {
     let maxima = || choices.iter().map(|terms| greatest(terms));
     for (bound, term) in bounds.iter_mut().zip([maxima().min(), maxima().max()]) {
         *bound = bound.take().max(term.flatten());

@@ -47,22 +47,37 @@ impl Application<'_> {
         let w = world.dice.percent(15).then_some(1);
         let quorum = world.dice.percent(30).then_some(QuorumMode::Sloppy);
         let operation = &edit.operation();
-        let intent =
-            Intent { place: &document.place, spec: &document.spec, operation, observed, w, quorum, level: None };
+        let intent = Intent {
+            place: &document.place,
+            spec: &document.spec,
+            operation,
+            observed,
+            w,
+            quorum,
+            level: None,
+        };
         let Some(session) = self.sessions.iter_mut().rev().nth(world.dice.index(2)) else { return };
         let Ok(bound) = session.bind(now, &intent) else { return world.count("writes not bound") };
 
         let delta = Object::decode(&bound.delta).expect("a session binds canonical deltas");
         let is_seen = |bound: &Binding| observed.object.context().covers_all(&bound.context);
         edit.seen = settled | document.select(|write| write.binding.as_ref().is_some_and(is_seen));
-        edit.binding =
-            Some(Binding { date: delta.hlc_max(), session: Some(bound.dot.actor), context: delta.context().clone() });
-        let unsettled = Unsettled { document: index, write: document.writes.len(), bound: Some(bound.clone()) };
+        edit.binding = Some(Binding {
+            date: delta.hlc_max(),
+            session: Some(bound.dot.actor),
+            context: delta.context().clone(),
+        });
+        let unsettled =
+            Unsettled { document: index, write: document.writes.len(), bound: Some(bound.clone()) };
         document.push(edit);
         if world.dice.percent(15) {
             self.on_written(unsettled, None);
         } else {
-            self.send_as(bound.grant, DataRequest::Write(bound.request()), Awaited::Write(unsettled));
+            self.send_as(
+                bound.grant,
+                DataRequest::Write(bound.request()),
+                Awaited::Write(unsettled),
+            );
         }
     }
 
@@ -74,11 +89,18 @@ impl Application<'_> {
         let Some(edit) = document.draw(&mut world.dice, world.now, seen == 0) else { return };
         let operation = edit.operation();
         if matches!(operation, Operation::Patch(_)) && seen == document.select(|_| true) {
-            let unsettled = Unsettled { document: index, write: document.writes.len(), bound: None };
+            let unsettled =
+                Unsettled { document: index, write: document.writes.len(), bound: None };
             document.push(Edit { seen, ..edit });
             let place = document.place.clone();
-            let operate =
-                Operate { place, operation, context: None, w: None, quorum: Some(QuorumMode::Strict), level: None };
+            let operate = Operate {
+                place,
+                operation,
+                context: None,
+                w: None,
+                quorum: Some(QuorumMode::Strict),
+                level: None,
+            };
             self.send(DataRequest::Operate(operate), Awaited::Write(unsettled));
         }
     }
@@ -93,12 +115,22 @@ impl Application<'_> {
         }
     }
 
-    pub(super) fn on_written(&mut self, unsettled: Unsettled, response: Option<Result<ClientResponse, RequestError>>) {
+    pub(super) fn on_written(
+        &mut self,
+        unsettled: Unsettled,
+        response: Option<Result<ClientResponse, RequestError>>,
+    ) {
         let world = &mut self.sim.world;
         let edit = &mut self.documents[unsettled.document].writes[unsettled.write];
         let mut verdict = match &response {
-            Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 && !written.weak => {
-                world.count(if unsettled.bound.is_some() { "acks" } else { "acks without a session" });
+            Some(Ok(ClientResponse::Written(written)))
+                if written.fallbacks == 0 && !written.weak =>
+            {
+                world.count(if unsettled.bound.is_some() {
+                    "acks"
+                } else {
+                    "acks without a session"
+                });
                 edit.settled_at = Some(world.now);
                 edit.binding.get_or_insert(Binding {
                     date: written.hlc,
@@ -111,12 +143,18 @@ impl Application<'_> {
             _ => Verdict::Unknown,
         };
 
-        let Some(bound) = &unsettled.bound else { return edit.is_refused = verdict == Verdict::Refused };
-        if let Some(session) = self.sessions.iter_mut().find(|session| session.grant() == bound.grant) {
+        let Some(bound) = &unsettled.bound else {
+            return edit.is_refused = verdict == Verdict::Refused;
+        };
+        if let Some(session) =
+            self.sessions.iter_mut().find(|session| session.grant() == bound.grant)
+        {
             verdict = session.verdict(bound.dot, verdict);
         }
         edit.is_refused = verdict == Verdict::Refused;
-        if verdict == Verdict::Unknown && !matches!(response, Some(Err(error)) if !error.is_retryable()) {
+        if verdict == Verdict::Unknown
+            && !matches!(response, Some(Err(error)) if !error.is_retryable())
+        {
             self.outbox.push_back(unsettled);
         }
     }
@@ -131,15 +169,15 @@ impl Document {
             return None;
         }
 
-        let expires_at = dice.percent(12).then(|| client_clock(now + Duration::from_secs(3), 0).wall);
+        let expires_at =
+            dice.percent(12).then(|| client_clock(now + Duration::from_secs(3), 0).wall);
         let mut edit = Edit { clears: true, begun_at: now, expires_at, ..Edit::default() };
         let number = self.writes.len();
         if left == 1 || dice.percent(12) {
             return Some(edit);
         }
         if self.form == Form::Plain {
-            let value =
-                json!({"a": draw_value(dice), "b": draw_value(dice), "m": {"c": draw_value(dice)}, "n": number});
+            let value = json!({"a": draw_value(dice), "b": draw_value(dice), "m": {"c": draw_value(dice)}, "n": number});
             edit.parts.push(("", FieldEdit::Put(value.to_string())));
             return Some(edit);
         }
@@ -153,7 +191,9 @@ impl Document {
                 _ if dice.percent(if edit.clears { 15 } else { 45 }) => continue,
                 _ if !edit.clears && dice.percent(12) => FieldEdit::Remove,
                 Form::Counter => FieldEdit::Add(dice.pick(&[1, 1, 2, -1])),
-                Form::Set if !edit.clears && dice.percent(30) => FieldEdit::Discard(dice.pick(&[0, 1, 2, 3])),
+                Form::Set if !edit.clears && dice.percent(30) => {
+                    FieldEdit::Discard(dice.pick(&[0, 1, 2, 3]))
+                }
                 Form::Set => FieldEdit::Insert(dice.pick(&[0, 1, 2, 3])),
                 Form::Register | Form::Plain => FieldEdit::Put(draw_value(dice).to_string()),
             };
@@ -171,14 +211,18 @@ impl Edit {
                 FieldEdit::Remove => Operation::Delete,
                 FieldEdit::Add(by) => Operation::CounterAdd { by: *by },
                 FieldEdit::Insert(element) => Operation::SetAdd { element: Element::Int(*element) },
-                FieldEdit::Discard(element) => Operation::SetRemove { element: Element::Int(*element) },
+                FieldEdit::Discard(element) => {
+                    Operation::SetRemove { element: Element::Int(*element) }
+                }
             };
             (field.split('/').skip(1).map(String::from).collect(), operation)
         });
         let mut operation = match &self.parts[..] {
             [] => Operation::Delete,
             [("", FieldEdit::Put(json))] => Operation::Replace { value: Value::json(json.clone()) },
-            _ if self.clears => Operation::Patch(Patch::whole(parts.collect()).expect("the fields differ")),
+            _ if self.clears => {
+                Operation::Patch(Patch::whole(parts.collect()).expect("the fields differ"))
+            }
             _ => Operation::Patch(Patch::new(parts.collect()).expect("the fields differ")),
         };
         operation.expire_values_by_default(self.expires_at);

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use shoal_core::node::Principal;
 use shoal_protocol::access::{Credential, Grant, LimitsChange, Proof, Right, Rights, token_hash};
 use shoal_protocol::causality::Dot;
-use shoal_protocol::client::{AccessRequest, ClientCall, ClientRequest, ClientResponse, SessionGrant};
+use shoal_protocol::client::{
+    AccessRequest, ClientCall, ClientRequest, ClientResponse, SessionGrant,
+};
 use shoal_protocol::time::Instant;
 
 use super::requests::{Dataset, Occasion, RequestKind};
@@ -56,7 +58,9 @@ struct Task {
 impl Driver {
     /// Starts a cluster with the data that these loads need.
     pub(super) fn new(hostile: Load, honest: Load) -> Self {
-        Self::prepared_for(hostile.tasks.iter().chain(honest.tasks).map(|(_, kind)| *kind).collect())
+        Self::prepared_for(
+            hostile.tasks.iter().chain(honest.tasks).map(|(_, kind)| *kind).collect(),
+        )
     }
 
     /// Starts a cluster with the data for these kinds of requests. Client 0 is a user of the hostile credential.
@@ -66,7 +70,9 @@ impl Driver {
             scenario.storage.budget_bytes = 8 << 20;
             scenario.scrub_period_s = scenario.repair.scrub_period_s;
         });
-        while !(0..NODES_COUNT).all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, NODES_COUNT))) {
+        while !(0..NODES_COUNT)
+            .all(|node| sim.world.status(node).is_some_and(|said| is_at_rest(&said, NODES_COUNT)))
+        {
             assert!(sim.world.now < Instant(0) + QUIET, "the cluster does not form");
             sim.run_for(Duration::from_millis(500));
         }
@@ -92,7 +98,10 @@ impl Driver {
         self.sim.leave_session();
         let change = LimitsChange { weight: Some(weight), ..LimitsChange::default() };
         let set = AccessRequest::SetLimits { name: self.sides[1].credential.name.clone(), change };
-        self.sim.insist(0, &ClientRequest::Access(set)).expect("a response").expect("the weight is stored");
+        self.sim
+            .insist(0, &ClientRequest::Access(set))
+            .expect("a response")
+            .expect("the weight is stored");
     }
 
     pub(super) fn skip_dice(&mut self, count: u64) {
@@ -121,11 +130,18 @@ impl Driver {
         self.run_for(period);
         self.sim.world.inspect();
 
-        let worked = |(device, time)| (time - before.get(&device).copied().unwrap_or_default(), device);
-        let (busy, device): (Duration, _) = self.sim.world.busy_times().into_iter().map(worked).max().expect("work");
+        let worked =
+            |(device, time)| (time - before.get(&device).copied().unwrap_or_default(), device);
+        let (busy, device): (Duration, _) =
+            self.sim.world.busy_times().into_iter().map(worked).max().expect("work");
         let hostile = self.served(0, period);
         let honest = self.served(1, period);
-        Phase { hostile, honest, bottleneck: format!("{device:?}"), idle: 1.0 - busy.div_duration_f64(period) }
+        Phase {
+            hostile,
+            honest,
+            bottleneck: format!("{device:?}"),
+            idle: 1.0 - busy.div_duration_f64(period),
+        }
     }
 
     /// Stops all tasks, and checks that the nodes come to rest. Returns the broken rules.
@@ -150,7 +166,8 @@ impl Driver {
 
         let kinds = load.tasks.iter().flat_map(|(count, kind)| std::iter::repeat_n(*kind, *count));
         for (kind, (client, session)) in kinds.zip(clients.into_iter().cycle()) {
-            let task = Task { side, load, kind, client, session, round: 0, began: None, cursor: None };
+            let task =
+                Task { side, load, kind, client, session, round: 0, began: None, cursor: None };
             self.tasks.insert(self.tasks_count, task);
             let after = world.dice.millis((0, 100));
             world.wake(after, Wake::Client(self.tasks_count));
@@ -163,14 +180,18 @@ impl Driver {
         while let Some(outside) = self.sim.world.next(end) {
             match outside {
                 Outside::Wake(Wake::Client(task)) => self.send(task),
-                Outside::Response { attempt, outcome, .. } => self.receive((attempt >> 32) as usize, *outcome),
+                Outside::Response { attempt, outcome, .. } => {
+                    self.receive((attempt >> 32) as usize, *outcome)
+                }
                 Outside::Wake(_) => {}
             }
         }
     }
 
     fn send(&mut self, number: usize) {
-        let (Some(task), world) = (self.tasks.get_mut(&number), &mut self.sim.world) else { return };
+        let (Some(task), world) = (self.tasks.get_mut(&number), &mut self.sim.world) else {
+            return;
+        };
         self.attempts_count += 1;
         let occasion = Occasion {
             task: number,
@@ -182,18 +203,27 @@ impl Driver {
         task.round += 1;
         task.began.get_or_insert(world.now);
 
-        let call =
-            ClientCall { deadline_ms: task.load.deadline_ms, request: self.dataset.request(task.kind, &occasion) };
+        let call = ClientCall {
+            deadline_ms: task.load.deadline_ms,
+            request: self.dataset.request(task.kind, &occasion),
+        };
         let node = number % task.load.nodes_count;
         let attempt = (number as u64) << 32 | self.attempts_count;
-        world.send_request(task.client, node, attempt, ClientMessage::Call(task.session, Box::new(call)));
+        world.send_request(
+            task.client,
+            node,
+            attempt,
+            ClientMessage::Call(task.session, Box::new(call)),
+        );
         if let Some(after) = task.load.hangs_up_after {
             world.plan_hang_up(after, node, task.client, task.session);
         }
     }
 
     fn receive(&mut self, number: usize, outcome: Outcome) {
-        let (Some(task), world) = (self.tasks.get_mut(&number), &mut self.sim.world) else { return };
+        let (Some(task), world) = (self.tasks.get_mut(&number), &mut self.sim.world) else {
+            return;
+        };
         let results = match outcome {
             Outcome::Response(Ok(ClientResponse::Batch(items))) => items,
             Outcome::Response(result) => vec![result],
@@ -214,13 +244,21 @@ impl Driver {
                 Err(error) => *side.errors.entry(error.code()).or_default() += 1,
             }
         }
-        world.wake(if task.began.is_none() { task.load.pause } else { RETRY_AFTER }, Wake::Client(number));
+        world.wake(
+            if task.began.is_none() { task.load.pause } else { RETRY_AFTER },
+            Wake::Client(number),
+        );
     }
 
     fn served(&mut self, side: usize, period: Duration) -> Served {
         let Party { latencies, errors, .. } = &mut self.sides[side];
         latencies.sort_unstable();
-        let oldest = self.tasks.values().filter(|task| task.side == side).filter_map(|task| task.began).min();
+        let oldest = self
+            .tasks
+            .values()
+            .filter(|task| task.side == side)
+            .filter_map(|task| task.began)
+            .min();
         let open = oldest.map(|began| self.sim.world.now.since(began));
         let latency_max = open.max(latencies.last().copied()).unwrap_or_default();
         Served {

@@ -6,12 +6,16 @@ use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{
-    BatchItem, ClientRequest, ClusterRequest, DataRequest, Find, Get, KeyspaceKind, KeyspaceLayout, KeyspaceSpec,
-    Operate, Scan, ScanScope, Write,
+    BatchItem, ClientRequest, ClusterRequest, DataRequest, Find, Get, KeyspaceKind, KeyspaceLayout,
+    KeyspaceSpec, Operate, Scan, ScanScope, Write,
 };
-use shoal_protocol::conditional::{Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
+use shoal_protocol::conditional::{
+    Change, Condition, ConditionalWrite, IdempotencyKey, Proposal, Stamp,
+};
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
-use shoal_protocol::object::{Conflict, ContentType, Element, Mint, Object, Operation, Patch, Value, bind};
+use shoal_protocol::object::{
+    Conflict, ContentType, Element, Mint, Object, Operation, Patch, Value, bind,
+};
 use shoal_protocol::query::{FieldPath, Predicate, Query, Test};
 use shoal_protocol::time::{Hlc, WallTime};
 use shoal_protocol::watch::Watch;
@@ -80,13 +84,24 @@ pub(super) struct Occasion {
 
 impl Dataset {
     pub(super) fn create(sim: &mut Sim) -> Self {
-        let mut make = |name, spec| sim.make(&KeyspaceName::new(name).expect("a name"), spec).expect("a keyspace").id;
-        let spec =
-            KeyspaceSpec { layout: KeyspaceLayout::Collection, kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
+        let mut make = |name, spec| {
+            sim.make(&KeyspaceName::new(name).expect("a name"), spec).expect("a keyspace").id
+        };
+        let spec = KeyspaceSpec {
+            layout: KeyspaceLayout::Collection,
+            kind: KeyspaceKind::merging(Conflict::Lww),
+            ..USUAL
+        };
         Self {
             usual: make("usual", spec),
-            unreplicated: make("unreplicated", KeyspaceSpec { class: ReplicationClass::new(1, 1, 1), ..spec }),
-            consistent: make("consistent", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..CONSISTENT }),
+            unreplicated: make(
+                "unreplicated",
+                KeyspaceSpec { class: ReplicationClass::new(1, 1, 1), ..spec },
+            ),
+            consistent: make(
+                "consistent",
+                KeyspaceSpec { layout: KeyspaceLayout::Collection, ..CONSISTENT },
+            ),
             noise: (0..LARGE_BYTES / 32).flat_map(|_| sim.world.dice.seed()).collect(),
         }
     }
@@ -95,27 +110,36 @@ impl Dataset {
     pub(super) fn preparations(&self, kind: RequestKind) -> Vec<ClientRequest> {
         let put = |bytes| Operation::Put { value: self.value(bytes) };
         let patch = |number: usize, part: fn(usize) -> (String, Operation)| {
-            let parts = (number * 256..).take(256).map(part).map(|(field, operation)| (vec![field], operation));
+            let parts = (number * 256..)
+                .take(256)
+                .map(part)
+                .map(|(field, operation)| (vec![field], operation));
             Operation::Patch(Patch::new(parts.collect()).expect("the parts differ"))
         };
         let each = |count, write: &dyn Fn(usize) -> ClientRequest| (0..count).map(write).collect();
         match kind {
-            RequestKind::SetRead => {
-                each(32, &|n| operate(self.key("set", 0), patch(n, |element| ("set".into(), set_add(element)))))
-            }
+            RequestKind::SetRead => each(32, &|n| {
+                operate(self.key("set", 0), patch(n, |element| ("set".into(), set_add(element))))
+            }),
             RequestKind::Scan => each(ROWS_COUNT, &|n| operate(self.row(n), put(SMALL_BYTES))),
             // The last request makes all nodes flush. Filtering the rows of a memtable leaves no effect, so it would be free.
-            RequestKind::Query | RequestKind::KeyspaceQuery => {
-                [self.preparations(RequestKind::Scan), vec![ClientRequest::Cluster(ClusterRequest::WeighLayouts)]]
-                    .concat()
-            }
+            RequestKind::Query | RequestKind::KeyspaceQuery => [
+                self.preparations(RequestKind::Scan),
+                vec![ClientRequest::Cluster(ClusterRequest::WeighLayouts)],
+            ]
+            .concat(),
             RequestKind::CountersDelete => each(2 * MAPS_COUNT, &|n| {
-                operate(self.key("counters", n / 2), patch(n % 2, |field| (field.to_string(), INCREMENT)))
+                operate(
+                    self.key("counters", n / 2),
+                    patch(n % 2, |field| (field.to_string(), INCREMENT)),
+                )
             }),
-            RequestKind::ColdPatch => {
-                each(COLD_COUNT, &|n| operate(self.key("cold", n), update("large", put(LARGE_BYTES))))
+            RequestKind::ColdPatch => each(COLD_COUNT, &|n| {
+                operate(self.key("cold", n), update("large", put(LARGE_BYTES)))
+            }),
+            RequestKind::RemoteRead => {
+                each(REMOTE_COUNT, &|n| operate(self.remote(n), put(LARGE_BYTES)))
             }
-            RequestKind::RemoteRead => each(REMOTE_COUNT, &|n| operate(self.remote(n), put(LARGE_BYTES))),
             _ => vec![operate(self.key("first", 0), put(SMALL_BYTES))],
         }
     }
@@ -125,33 +149,52 @@ impl Dataset {
         let data = ClientRequest::Data;
         let get = |place| Get { place, r: None, min_ctx: None, level: None };
         let read = |place| data(DataRequest::Get(get(place)));
-        let scan = || Scan::new(self.usual, ScanScope::Collection(self.row(0).collection), ROWS_COUNT as u32);
+        let scan = || {
+            Scan::new(self.usual, ScanScope::Collection(self.row(0).collection), ROWS_COUNT as u32)
+        };
         match kind {
-            RequestKind::Usual if (task + round).is_multiple_of(4) => self.request(RequestKind::SmallWrite, occasion),
+            RequestKind::Usual if (task + round).is_multiple_of(4) => {
+                self.request(RequestKind::SmallWrite, occasion)
+            }
             RequestKind::Usual | RequestKind::SmallRead => read(self.key("small", task)),
             RequestKind::SmallWrite => self.put(self.key("small", task), SMALL_BYTES, occasion),
-            RequestKind::Batch => {
-                ClientRequest::Batch((0..200).map(|n| BatchItem::Get(get(self.key("item", n)))).collect())
-            }
+            RequestKind::Batch => ClientRequest::Batch(
+                (0..200).map(|n| BatchItem::Get(get(self.key("item", n)))).collect(),
+            ),
             RequestKind::SetRead => read(self.key("set", 0)),
             RequestKind::SetAdd => operate(self.key("set", 0), update("set", set_add(round))),
             RequestKind::Scan => data(DataRequest::Scan(scan())),
             RequestKind::Query | RequestKind::KeyspaceQuery => {
-                let never = Predicate { path: FieldPath::parse("absent").expect("a path"), test: Test::Exists(true) };
+                let never = Predicate {
+                    path: FieldPath::parse("absent").expect("a path"),
+                    test: Test::Exists(true),
+                };
                 let query = Query { conditions: vec![never], ..Query::default() };
-                let scan =
-                    if kind == RequestKind::Query { scan() } else { Scan { scope: ScanScope::Keyspace, ..scan() } };
+                let scan = if kind == RequestKind::Query {
+                    scan()
+                } else {
+                    Scan { scope: ScanScope::Keyspace, ..scan() }
+                };
                 data(DataRequest::Find(Box::new(Find { scan, query, count: false })))
             }
             RequestKind::MediumWrite => self.put(self.key("medium", task), 16 << 10, occasion),
-            RequestKind::LargeWrite => self.put(self.key("large", task * 8 + round % 8), LARGE_BYTES / 2, occasion),
+            RequestKind::LargeWrite => {
+                self.put(self.key("large", task * 8 + round % 8), LARGE_BYTES / 2, occasion)
+            }
             RequestKind::CountersDelete => {
-                let operation = if round.is_multiple_of(2) { Operation::Delete } else { update("0", INCREMENT) };
+                let operation = if round.is_multiple_of(2) {
+                    Operation::Delete
+                } else {
+                    update("0", INCREMENT)
+                };
                 operate(self.key("counters", task % MAPS_COUNT), operation)
             }
             RequestKind::ColdPatch => {
                 // With equal strides, the tasks would form convoys that share their reads.
-                operate(self.key("cold", (task + round * (2 * task + 1)) % COLD_COUNT), update("n", INCREMENT))
+                operate(
+                    self.key("cold", (task + round * (2 * task + 1)) % COLD_COUNT),
+                    update("n", INCREMENT),
+                )
             }
             RequestKind::RemoteRead => read(self.remote((task + round) % REMOTE_COUNT)),
             RequestKind::Watch => {
@@ -167,16 +210,24 @@ impl Dataset {
                 4 => ClusterRequest::Repair,
                 _ => ClusterRequest::Explain { place: self.row(task) },
             }),
-            RequestKind::ConditionalAdd => self.propose(Change::Add { by: 1, least: None, most: None }, occasion),
-            RequestKind::ConditionalPut => {
-                self.propose(Change::Put { value: self.value(32 << 10), condition: Condition::Always }, occasion)
+            RequestKind::ConditionalAdd => {
+                self.propose(Change::Add { by: 1, least: None, most: None }, occasion)
             }
+            RequestKind::ConditionalPut => self.propose(
+                Change::Put { value: self.value(32 << 10), condition: Condition::Always },
+                occasion,
+            ),
         }
     }
 
     /// Returns a put in the task's session. It covers the earlier dots of the session, so a refusal leaves no gap.
     fn put(&self, place: Place, bytes: usize, occasion: &Occasion) -> ClientRequest {
-        let mint = Mint { dot: occasion.dot, prev: 0, hlc: Hlc::default().next_write(occasion.wall), total: None };
+        let mint = Mint {
+            dot: occasion.dot,
+            prev: 0,
+            hlc: Hlc::default().next_write(occasion.wall),
+            total: None,
+        };
         let delta = bind(&Operation::Put { value: self.value(bytes) }, &mint, &Object::default());
         ClientRequest::Data(DataRequest::Write(Write {
             place,
@@ -193,19 +244,28 @@ impl Dataset {
     }
 
     fn propose(&self, change: Change, occasion: &Occasion) -> ClientRequest {
-        let idempotency_key = IdempotencyKey { slot: occasion.task as u64, stamp: Stamp::of(occasion.wall) };
+        let idempotency_key =
+            IdempotencyKey { slot: occasion.task as u64, stamp: Stamp::of(occasion.wall) };
         let write = Some(Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
         let place = Place { keyspace: self.consistent, ..self.key("decided", occasion.task) };
         ClientRequest::Data(DataRequest::Propose(Proposal { place, write, is_failover: false }))
     }
 
     fn value(&self, bytes: usize) -> Value {
-        Value { content_type: ContentType::Bytes, bytes: self.noise.slice(..bytes), expires_at: None }
+        Value {
+            content_type: ContentType::Bytes,
+            bytes: self.noise.slice(..bytes),
+            expires_at: None,
+        }
     }
 
     /// Returns a key in a collection of its own.
     fn key(&self, name: &str, number: usize) -> Place {
-        Place { keyspace: self.usual, collection: format!("{name}-{number}").into(), key: "key".into() }
+        Place {
+            keyspace: self.usual,
+            collection: format!("{name}-{number}").into(),
+            key: "key".into(),
+        }
     }
 
     /// Returns a key of the collection that is scanned and watched.

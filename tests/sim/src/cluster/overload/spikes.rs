@@ -84,7 +84,14 @@ impl Spike {
         if recovery_s > RECOVERY_S_MAX {
             findings.push(format!("the overload goes on {RECOVERY_S_MAX} s after the spike"));
         }
-        SpikeFigures { name: self.name, capacity_per_s, timeouts_count, errors_count, recovery_s, findings }
+        SpikeFigures {
+            name: self.name,
+            capacity_per_s,
+            timeouts_count,
+            errors_count,
+            recovery_s,
+            findings,
+        }
     }
 }
 
@@ -98,8 +105,20 @@ impl RetryingClients {
         world.principals.extend(clients.iter().map(|client| (*client, principal.clone())));
         let session = world.grant_session(first, 0).expect("a session");
 
-        let (attempts_count, open, due, served_count, timeouts_count, errors_count) = Default::default();
-        Self { driver, spike, clients, session, attempts_count, open, due, served_count, timeouts_count, errors_count }
+        let (attempts_count, open, due, served_count, timeouts_count, errors_count) =
+            Default::default();
+        Self {
+            driver,
+            spike,
+            clients,
+            session,
+            attempts_count,
+            open,
+            due,
+            served_count,
+            timeouts_count,
+            errors_count,
+        }
     }
 
     /// Keeps a fixed number of requests open for a second. Returns how many were served.
@@ -132,9 +151,18 @@ impl RetryingClients {
             self.open.insert(self.attempts_count, earlier_count);
             let task = self.attempts_count as usize % self.spike.tasks_count;
             let dot = Dot { actor: self.session.actor, n: self.attempts_count };
-            let occasion = Occasion { task, round: 0, dot, wall: client_clock(world.now, 0).wall, cursor: None };
+            let occasion = Occasion {
+                task,
+                round: 0,
+                dot,
+                wall: client_clock(world.now, 0).wall,
+                cursor: None,
+            };
             let request = self.driver.dataset.request(self.spike.kind, &occasion);
-            let message = ClientMessage::Call(self.session, Box::new(ClientCall { deadline_ms: DEADLINE_MS, request }));
+            let message = ClientMessage::Call(
+                self.session,
+                Box::new(ClientCall { deadline_ms: DEADLINE_MS, request }),
+            );
             world.send_request(client, task % NODES_COUNT, self.attempts_count, message);
         }
         for node in 0..NODES_COUNT {
@@ -152,14 +180,18 @@ impl RetryingClients {
     fn receive(&mut self, attempt: u64, outcome: Outcome) {
         let Some(earlier_count) = self.open.remove(&attempt) else { return };
         match outcome {
-            Outcome::Response(Ok(ClientResponse::Batch(items))) if items.iter().any(Result::is_err) => {
+            Outcome::Response(Ok(ClientResponse::Batch(items)))
+                if items.iter().any(Result::is_err) =>
+            {
                 self.errors_count += 1;
             }
             Outcome::Response(Ok(_)) => {
                 self.served_count += 1;
                 return;
             }
-            Outcome::Response(Err(_)) | Outcome::Welcome(_) | Outcome::NotSent => self.errors_count += 1,
+            Outcome::Response(Err(_)) | Outcome::Welcome(_) | Outcome::NotSent => {
+                self.errors_count += 1
+            }
             Outcome::Lost => self.timeouts_count += 1,
         }
         if earlier_count + 1 < ATTEMPTS_COUNT_MAX {
@@ -175,8 +207,12 @@ impl SpikeFigures {
 
 impl fmt::Display for SpikeFigures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, capacity_per_s, timeouts_count, errors_count, recovery_s, findings } = self;
-        write!(f, "{name:<17} {capacity_per_s:>10} {timeouts_count:>9} {errors_count:>9} {recovery_s:>11}")?;
+        let Self { name, capacity_per_s, timeouts_count, errors_count, recovery_s, findings } =
+            self;
+        write!(
+            f,
+            "{name:<17} {capacity_per_s:>10} {timeouts_count:>9} {errors_count:>9} {recovery_s:>11}"
+        )?;
         findings.iter().try_for_each(|finding| write!(f, "\nBROKEN {finding}"))
     }
 }

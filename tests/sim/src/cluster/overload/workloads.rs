@@ -42,11 +42,18 @@ pub static WORKLOADS: [Workload; 20] = [
     workload("queries", Load { nodes_count: 3, ..load(&[(24, Query)]) }),
     workload("medium-writes", load(&[(256, MediumWrite)])),
     Workload { period: FLUSHES, ..workload("large-writes", LARGE_WRITES) },
-    Workload { period: FLUSHES, honest: load(&[(16, LargeWrite)]), ..workload("two-writers", LARGE_WRITES) },
+    Workload {
+        period: FLUSHES,
+        honest: load(&[(16, LargeWrite)]),
+        ..workload("two-writers", LARGE_WRITES)
+    },
     workload("amplified-deletes", load(&[(32, CountersDelete)])),
     workload("cold-patches", load(&[(64, ColdPatch)])),
     workload("remote-reads", load(&[(128, RemoteRead)])),
-    Workload { honest: load(&[(16, RemoteRead)]), ..workload("two-readers", load(&[(128, RemoteRead)])) },
+    Workload {
+        honest: load(&[(16, RemoteRead)]),
+        ..workload("two-readers", load(&[(128, RemoteRead)]))
+    },
     workload("hang-ups", Load { hangs_up_after: Some(Duration::from_millis(10)), ..ABANDONED }),
     workload("short-deadlines", Load { deadline_ms: 10, ..ABANDONED }),
     workload("watches", load(&[(500, Watch), (4, WatchedWrite)])),
@@ -66,5 +73,12 @@ const fn workload(name: &'static str, hostile: Load) -> Workload {
 }
 
 const fn load(tasks: &'static [(usize, RequestKind)]) -> Load {
-    Load { tasks, subjects_count: 1, nodes_count: 1, deadline_ms: 5_000, pause: Duration::ZERO, hangs_up_after: None }
+    Load {
+        tasks,
+        subjects_count: 1,
+        nodes_count: 1,
+        deadline_ms: 5_000,
+        pause: Duration::ZERO,
+        hangs_up_after: None,
+    }
 }

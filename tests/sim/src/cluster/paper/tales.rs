@@ -145,5 +145,7 @@ fn primaries(world: &World, members: usize, partition: Partition) -> Vec<usize> 
 
 /// Returns the number of nodes that a node can reach, itself included.
 fn reached(world: &World, node: usize) -> usize {
-    world.status(node).map_or(0, |status| status.members.iter().filter(|member| member.is_reachable()).count())
+    world
+        .status(node)
+        .map_or(0, |status| status.members.iter().filter(|member| member.is_reachable()).count())
 }

@@ -27,7 +27,10 @@ impl Tale {
             PeerRequest::Replica(ReplicaRequest::Apply { cause, .. }) => {
                 matches!(cause, ApplyCause::Write | ApplyCause::ReadRepair)
             }
-            request => !matches!(request, PeerRequest::Repair(_) | PeerRequest::Replica(ReplicaRequest::Scan(_))),
+            request => !matches!(
+                request,
+                PeerRequest::Repair(_) | PeerRequest::Replica(ReplicaRequest::Scan(_))
+            ),
         });
     }
 
@@ -48,23 +51,35 @@ impl Tale {
         let here = self.key.partition(CLASS);
         let differs = |overheard: &OverheardRequest| match &overheard.request {
             PeerRequest::Repair(RepairRequest::Page(page)) => page.partition == here,
-            PeerRequest::Replica(ReplicaRequest::Get { place, .. } | ReplicaRequest::Apply { place, .. }) => {
-                *place == self.key
-            }
+            PeerRequest::Replica(
+                ReplicaRequest::Get { place, .. } | ReplicaRequest::Apply { place, .. },
+            ) => *place == self.key,
             _ => false,
         };
-        let requests = self.sim.world.overheard.as_ref().map_or(&[][..], |talk| &talk.requests[begin..]);
+        let requests =
+            self.sim.world.overheard.as_ref().map_or(&[][..], |talk| &talk.requests[begin..]);
         let is_its = |overheard: &OverheardRequest| {
-            with.is_none_or(|name| [self.cast[overheard.pair.0], self.cast[overheard.pair.1]].contains(&name))
+            with.is_none_or(|name| {
+                [self.cast[overheard.pair.0], self.cast[overheard.pair.1]].contains(&name)
+            })
         };
         let is_walk = |overheard: &&OverheardRequest| {
-            is_its(overheard) && differs(overheard) && matches!(overheard.request, PeerRequest::Repair(_))
+            is_its(overheard)
+                && differs(overheard)
+                && matches!(overheard.request, PeerRequest::Repair(_))
         };
-        let is_refused = |overheard: &OverheardRequest| matches!(overheard.response, Some(PeerResponse::Refused(_)));
+        let is_refused = |overheard: &OverheardRequest| {
+            matches!(overheard.response, Some(PeerResponse::Refused(_)))
+        };
         let walks = || requests.iter().filter(is_walk);
-        let is_served = |pair: &_| !walks().any(|overheard| overheard.pair == *pair && is_refused(overheard));
-        let pair = walks().map(|overheard| overheard.pair).find(is_served).expect("the key's partition was compared");
-        let last = requests.iter().rposition(|overheard| overheard.pair == pair && differs(overheard));
+        let is_served =
+            |pair: &_| !walks().any(|overheard| overheard.pair == *pair && is_refused(overheard));
+        let pair = walks()
+            .map(|overheard| overheard.pair)
+            .find(is_served)
+            .expect("the key's partition was compared");
+        let last =
+            requests.iter().rposition(|overheard| overheard.pair == pair && differs(overheard));
         let end = begin + last.map_or(0, |last| last + 1);
         self.tell(begin..end, |overheard| overheard.pair == pair);
     }
@@ -76,8 +91,10 @@ impl Tale {
             let Some(what) = self.request(&overheard.request) else { continue };
             let from = self.cast[overheard.pair.0];
             let to = self.cast[overheard.pair.1];
-            let response =
-                overheard.response.as_ref().map_or_else(|| "no response".into(), |response| self.response(response));
+            let response = overheard
+                .response
+                .as_ref()
+                .map_or_else(|| "no response".into(), |response| self.response(response));
             text.push_str(&format!("    {:<54} {response}\n", format!("{from} to {to}: {what}")));
         }
         self.text.push_str(&text);
@@ -98,19 +115,29 @@ impl Tale {
 
     fn replica_request(&self, request: &ReplicaRequest) -> Option<String> {
         let text = match request {
-            ReplicaRequest::Apply { place, delta, cause, .. } if *place == self.key => match cause {
-                ApplyCause::Write | ApplyCause::Restore => format!("store {}", self.object(delta)),
-                ApplyCause::ReadRepair => format!("you are behind, store {}", self.object(delta)),
-                ApplyCause::Handoff => format!("you missed {}", self.object(delta)),
-                ApplyCause::Unused => "what you bound is not used".into(),
-                ApplyCause::AntiEntropy => format!("you lack {}", self.object(delta)),
-            },
+            ReplicaRequest::Apply { place, delta, cause, .. } if *place == self.key => {
+                match cause {
+                    ApplyCause::Write | ApplyCause::Restore => {
+                        format!("store {}", self.object(delta))
+                    }
+                    ApplyCause::ReadRepair => {
+                        format!("you are behind, store {}", self.object(delta))
+                    }
+                    ApplyCause::Handoff => format!("you missed {}", self.object(delta)),
+                    ApplyCause::Unused => "what you bound is not used".into(),
+                    ApplyCause::AntiEntropy => format!("you lack {}", self.object(delta)),
+                }
+            }
             ReplicaRequest::Get { place, have, .. } if *place == self.key => match have {
                 Some(_) => "do you have the same?".into(),
                 None => "what do you have?".into(),
             },
-            ReplicaRequest::Mint { place, .. } if *place == self.key => "write this for a client".into(),
-            ReplicaRequest::Bind { place, .. } if *place == self.key => "bind this for a client".into(),
+            ReplicaRequest::Mint { place, .. } if *place == self.key => {
+                "write this for a client".into()
+            }
+            ReplicaRequest::Bind { place, .. } if *place == self.key => {
+                "bind this for a client".into()
+            }
             ReplicaRequest::Validate { place, delta, .. } if *place == self.key => {
                 format!("validate {}", self.object(delta))
             }
@@ -149,15 +176,19 @@ impl Tale {
             PeerResponse::Same => "the same".into(),
             PeerResponse::State { object, .. } => self.object(object),
             PeerResponse::Refused(refusal) => refusal.to_string(),
-            PeerResponse::Repair(RepairResponse::Roots(cut)) => format!("{} hashes", cut.roots.len()),
+            PeerResponse::Repair(RepairResponse::Roots(cut)) => {
+                format!("{} hashes", cut.roots.len())
+            }
             PeerResponse::Repair(RepairResponse::Page(page)) => match &page.content {
                 PageContent::Hashes { hashes, .. } => format!("{} hashes", hashes.len() / 8),
                 PageContent::Ranges(ranges) => format!("{} ranges", ranges.len()),
                 PageContent::Rows { packed, .. } => {
                     let rows = unpack_rows(packed).expect("nodes send valid pages");
                     let key = RowKey::new(self.key.partition(CLASS), &self.key);
-                    let object =
-                        rows.iter().find(|(position, _)| position == key.position()).and_then(|row| row.1.as_ref());
+                    let object = rows
+                        .iter()
+                        .find(|(position, _)| position == key.position())
+                        .and_then(|row| row.1.as_ref());
                     format!(
                         "{} rows, with {}",
                         rows.len(),
@@ -195,8 +226,9 @@ impl Tale {
         let object = Object::decode(bytes).expect("nodes send canonical objects");
         let version = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace('"', "");
         let of = |actor, n| format!("({}·{n})", self.actor(actor));
-        let versions =
-            object.siblings().map(|(dot, value)| format!("{} {}", version(&value.bytes), of(dot.actor, dot.n)));
+        let versions = object
+            .siblings()
+            .map(|(dot, value)| format!("{} {}", version(&value.bytes), of(dot.actor, dot.n)));
         let mut versions: Vec<String> = versions.collect();
         versions.sort();
         let versions = if versions.is_empty() { "nothing".into() } else { versions.join(" and ") };

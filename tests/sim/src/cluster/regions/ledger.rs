@@ -81,13 +81,15 @@ impl<'a> Past<'a> {
     fn overlap(&self, one: Quorum, other: Quorum) -> bool {
         self.areas.iter().all(|area| {
             one.own_region(area) == other.own_region(area)
-                || one.level.regions_needed(area.len()) + other.level.regions_needed(area.len()) > area.len()
+                || one.level.regions_needed(area.len()) + other.level.regions_needed(area.len())
+                    > area.len()
         })
     }
 
     /// Returns the items that a read must show if it has begun after `acks`.
     pub(super) fn floor(&self, acks: &[Ack], read: Quorum) -> Vec<usize> {
-        let is_promised = |ack: &&Ack| !ack.is_sloppy && self.keeps(ack) && self.overlap(ack.quorum, read);
+        let is_promised =
+            |ack: &&Ack| !ack.is_sloppy && self.keeps(ack) && self.overlap(ack.quorum, read);
         acks.iter().filter(is_promised).map(|ack| ack.item).collect()
     }
 }
@@ -123,8 +125,15 @@ impl Ledger {
             let may_count = self.attempts.get(item).is_some_and(|count| *count > 0);
             let allowed = i64::from(floor.contains(&item))..=i64::from(may_count);
             (!allowed.contains(&times)).then(|| {
-                let acks: Vec<_> = self.acks.iter().filter(|ack| ack.item == item).map(|ack| &ack.quorum).collect();
-                format!("item {item} counts {times} times, not {allowed:?}; acknowledged with {acks:?}")
+                let acks: Vec<_> = self
+                    .acks
+                    .iter()
+                    .filter(|ack| ack.item == item)
+                    .map(|ack| &ack.quorum)
+                    .collect();
+                format!(
+                    "item {item} counts {times} times, not {allowed:?}; acknowledged with {acks:?}"
+                )
             })
         })
     }
@@ -154,7 +163,8 @@ mod tests {
     #[test]
     fn a_missing_a_doubled_and_a_refused_addition_are_faults() {
         let ledger = Ledger { is_counter: true, attempts: vec![1, 2, 0], acks: Vec::new() };
-        let right: Vec<i64> = (0..64).filter(|sum| ledger.fault(&View::Counter(*sum), &[0]).is_none()).collect();
+        let right: Vec<i64> =
+            (0..64).filter(|sum| ledger.fault(&View::Counter(*sum), &[0]).is_none()).collect();
         assert_eq!(right, [1, 5]);
     }
 }

@@ -37,7 +37,11 @@ impl Scenario {
     /// Puts the nodes into regions, and adds their faults.
     pub(in crate::cluster) fn spread(&mut self, dice: &mut Dice, options: Options) {
         let sizes = dice.pick(&SIZES);
-        self.regions = NAMES.into_iter().zip(sizes).flat_map(|(name, size)| std::iter::repeat_n(name, *size)).collect();
+        self.regions = NAMES
+            .into_iter()
+            .zip(sizes)
+            .flat_map(|(name, size)| std::iter::repeat_n(name, *size))
+            .collect();
         self.nodes = self.regions.len();
         self.stores = dice.pick(&[1, 1, 1, 2]);
         self.limits = Limits::default();
@@ -54,7 +58,8 @@ impl Scenario {
         if has_users {
             self.keyspaces.truncate(1);
             self.keyspaces[0].1.layout = KeyspaceLayout::Key;
-            self.kinds = [[KeyKind::Counter; KEYS_COUNT / 2], [KeyKind::Set; KEYS_COUNT / 2]].concat();
+            self.kinds =
+                [[KeyKind::Counter; KEYS_COUNT / 2], [KeyKind::Set; KEYS_COUNT / 2]].concat();
             self.rots = dice.percent(20);
         }
         if self.rots {
@@ -68,7 +73,8 @@ impl Scenario {
         // Votes survive the loss of a region only if two others keep theirs.
         let keeps_votes = options.consistent && self.doomed_region().is_some();
         let count_min = if self.region_steps.is_empty() { 1 } else { 2 };
-        let area = Area::new(AREA, self.draw_regions(dice, if keeps_votes { 3 } else { count_min }));
+        let area =
+            Area::new(AREA, self.draw_regions(dice, if keeps_votes { 3 } else { count_min }));
         self.area = Some(Area { is_confined: has_users && dice.percent(30), ..area });
         self.change_nodes(dice, at, !keeps_votes);
         for _ in 0..dice.pick(&[0, 0, 1, 2]) {
@@ -102,7 +108,10 @@ impl Scenario {
             0 | 1 if self.nodes - size >= STAYING_MIN => vec![(at, RegionStep::Remove(last))],
             2..=4 if may_lose && 2 * size < self.nodes => vec![(at, RegionStep::Wipe(last))],
             5 | 6 if may_lose && !options.documents => {
-                vec![(at, RegionStep::Lose(last)), (at + dice.millis((500, 4_000)), RegionStep::GiveUp(last))]
+                vec![
+                    (at, RegionStep::Lose(last)),
+                    (at + dice.millis((500, 4_000)), RegionStep::GiveUp(last)),
+                ]
             }
             _ => Vec::new(),
         };
@@ -110,9 +119,11 @@ impl Scenario {
 
     /// Returns some of the regions in any order, but not only one that ends.
     fn draw_regions(&self, dice: &mut Dice, count_min: usize) -> Vec<&'static str> {
-        let mut regions = dice.shuffled(NAMES.into_iter().filter(|name| self.regions.contains(name)).collect());
+        let mut regions =
+            dice.shuffled(NAMES.into_iter().filter(|name| self.regions.contains(name)).collect());
         let needs_second = self.ending_region() == Some(regions[0]);
-        regions.truncate(count_min.max(dice.pick(&[1, 2, 3, 3])).max(1 + usize::from(needs_second)));
+        regions
+            .truncate(count_min.max(dice.pick(&[1, 2, 3, 3])).max(1 + usize::from(needs_second)));
         regions
     }
 
@@ -124,7 +135,8 @@ impl Scenario {
 
     /// Lets nodes join, leave and lose their disks. A region that loses one disk always has three members.
     fn change_nodes(&mut self, dice: &mut Dice, at: Duration, may_lose: bool) {
-        let count_in = |region: Option<&str>| region.map_or(0, |region| self.nodes_in(region).len());
+        let count_in =
+            |region: Option<&str>| region.map_or(0, |region| self.nodes_in(region).len());
         let size = count_in(Some(NAMES[0]));
         let ending = count_in(self.ending_region());
         let doomed = count_in(self.doomed_region());
@@ -143,7 +155,8 @@ impl Scenario {
             self.script.push((around(dice, at), Act::Boot(self.nodes)));
         }
 
-        let may_leave = if self.loser.is_some() { size > 3 && doomed == 0 } else { size > 1 && has_spare };
+        let may_leave =
+            if self.loser.is_some() { size > 3 && doomed == 0 } else { size > 1 && has_spare };
         if may_leave && self.machines() - ending > STAYING_MIN && dice.percent(25) {
             self.leavers.push(dice.index(size));
         }

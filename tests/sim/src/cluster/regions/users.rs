@@ -10,7 +10,8 @@ use bytes::Bytes;
 use shoal_client::session::{Intent, Observed, Session};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, Operate, Scan, ScanScope, SessionGrant,
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, Operate, Scan, ScanScope,
+    SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Conflict, Object, Operation, View};
@@ -31,7 +32,8 @@ impl Sim {
         }
         if self.world.dice.percent(30) {
             for key in 0..KEYS_COUNT {
-                let home = (self.world.dice.index(self.scenario.nodes), self.world.dice.pick(&[0, 30]));
+                let home =
+                    (self.world.dice.index(self.scenario.nodes), self.world.dice.pick(&[0, 30]));
                 self.add_watcher(self.history.keys[key].place.clone(), home);
             }
         }
@@ -42,7 +44,10 @@ impl Sim {
 
     /// Lets the users work, and checks their responses.
     pub(in crate::cluster) fn use_levels(&mut self) {
-        let ledgers = std::array::from_fn(|key| Ledger { is_counter: key < KEYS_COUNT / 2, ..Ledger::default() });
+        let ledgers = std::array::from_fn(|key| Ledger {
+            is_counter: key < KEYS_COUNT / 2,
+            ..Ledger::default()
+        });
         let mut records = Records { ledgers, in_flight: BTreeMap::new(), repeatable: Vec::new() };
         let mut work = |sim: &mut Self, steps_count: usize, pause_ms_max: u64| {
             let mut users = Users { sim, records: &mut records };
@@ -130,7 +135,13 @@ impl Users<'_> {
         } else if kind <= 3
             && let Some((item, operation)) = self.records.ledgers[key].add()
         {
-            let call = Call { node, key, level, grant, request: self.draw_write(key, level, grant, operation) };
+            let call = Call {
+                node,
+                key,
+                level,
+                grant,
+                request: self.draw_write(key, level, grant, operation),
+            };
             if !matches!(call.request, DataRequest::Operate(_)) {
                 self.records.repeatable.push((call.clone(), item));
             }
@@ -142,14 +153,25 @@ impl Users<'_> {
             let request = if kind == 4 {
                 DataRequest::Scan(self.scan(key, level))
             } else {
-                DataRequest::Get(Get { place: self.place(key), r: None, min_ctx, level: Some(level) })
+                DataRequest::Get(Get {
+                    place: self.place(key),
+                    r: None,
+                    min_ctx,
+                    level: Some(level),
+                })
             };
             self.send(Call { node, key, level, grant, request }, awaited);
         }
     }
 
     /// Returns a write without a session, a numbered one, or a bound one.
-    fn draw_write(&mut self, key: usize, level: Level, grant: SessionGrant, operation: Operation) -> DataRequest {
+    fn draw_write(
+        &mut self,
+        key: usize,
+        level: Level,
+        grant: SessionGrant,
+        operation: Operation,
+    ) -> DataRequest {
         let place = self.place(key);
         let level = Some(level);
         let operate = Operate { place, operation, context: None, w: None, quorum: None, level };
@@ -160,7 +182,8 @@ impl Users<'_> {
                 let Operate { place, operation, .. } = &operate;
                 let spec = &self.sim.history.spaces[0].spec;
                 let observed = &Observed::default();
-                let intent = Intent { place, spec, operation, observed, w: None, quorum: None, level };
+                let intent =
+                    Intent { place, spec, operation, observed, w: None, quorum: None, level };
                 let bound = Session::new(grant).bind(client_clock(self.sim.world.now, 0), &intent);
                 DataRequest::Write(bound.expect("the operation is valid").request())
             }
@@ -201,9 +224,15 @@ impl Users<'_> {
         self.sim.run_for(time);
         for (attempt, outcome) in std::mem::take(&mut self.sim.admin.inbox) {
             match (self.records.in_flight.remove(&attempt), outcome) {
-                (Some((call, awaited)), Outcome::Response(Ok(response))) => self.complete(&call, awaited, response),
-                (Some((call, awaited)), Outcome::Response(Err(error))) => self.fail(&call, awaited, &error),
-                (None, Outcome::Response(Ok(ClientResponse::Layouts(_)))) => self.sim.world.count("layout changes"),
+                (Some((call, awaited)), Outcome::Response(Ok(response))) => {
+                    self.complete(&call, awaited, response)
+                }
+                (Some((call, awaited)), Outcome::Response(Err(error))) => {
+                    self.fail(&call, awaited, &error)
+                }
+                (None, Outcome::Response(Ok(ClientResponse::Layouts(_)))) => {
+                    self.sim.world.count("layout changes")
+                }
                 _ => {}
             }
         }
@@ -220,7 +249,13 @@ impl Users<'_> {
         let shown = match (awaited, response) {
             (Awaited::Write { item, doomed }, ClientResponse::Written(written)) => {
                 let lost_with = doomed.filter(|region| self.past().relies_on(quorum, region));
-                let ack = Ack { item, quorum, is_sloppy: written.fallbacks > 0, lost_with, context: written.context };
+                let ack = Ack {
+                    item,
+                    quorum,
+                    is_sloppy: written.fallbacks > 0,
+                    lost_with,
+                    context: written.context,
+                };
                 self.records.ledgers[key].acks.push(ack);
                 return self.sim.world.count(acks);
             }
@@ -232,7 +267,12 @@ impl Users<'_> {
                 let row = page.rows.iter().find(|row| row.key == self.place(key).key);
                 row.map_or(View::Absent, |row| view(&row.object))
             }
-            (_, response) => return self.sim.world.find("honest responses", format!("{response:?} to {call:?}")),
+            (_, response) => {
+                return self
+                    .sim
+                    .world
+                    .find("honest responses", format!("{response:?} to {call:?}"));
+            }
         };
 
         let Awaited::Read { acks_count, has_context } = awaited else { return };
@@ -241,7 +281,9 @@ impl Users<'_> {
         floor.extend(earlier.last().filter(|_| has_context).map(|ack| ack.item));
         self.sim.world.count(reads);
         if let Some(fault) = self.records.ledgers[key].fault(&shown, &floor) {
-            self.sim.world.find("levels", format!("{:?} through node {node}: {fault}", call.request));
+            self.sim
+                .world
+                .find("levels", format!("{:?} through node {node}: {fault}", call.request));
         }
     }
 
@@ -256,7 +298,9 @@ impl Users<'_> {
             (RequestError::WrongRegion { .. }, _) => {
                 !scenario.is_confined() || self.past().always_lists(scenario.region_of(call.node))
             }
-            _ => matches!(error, RequestError::BadRequest { .. } | RequestError::ContextLost { .. }),
+            _ => {
+                matches!(error, RequestError::BadRequest { .. } | RequestError::ContextLost { .. })
+            }
         };
         if is_wrong {
             self.sim.world.find("honest responses", format!("{call:?} was told: {error}"));
@@ -275,8 +319,10 @@ impl Users<'_> {
             let Some(object) = self.sim.await_equal(&place) else { return };
             let ledger = &self.records.ledgers[key];
             let past = self.past();
-            let acked: Vec<usize> = ledger.acks.iter().filter(|ack| past.keeps(ack)).map(|ack| ack.item).collect();
-            if let Some(fault) = ledger.fault(&object.view(Conflict::Siblings, WallTime(0)), &acked) {
+            let acked: Vec<usize> =
+                ledger.acks.iter().filter(|ack| past.keeps(ack)).map(|ack| ack.item).collect();
+            if let Some(fault) = ledger.fault(&object.view(Conflict::Siblings, WallTime(0)), &acked)
+            {
                 self.sim.world.find("durability", format!("key {key} at the end: {fault}"));
             }
             objects.push(object);
@@ -284,9 +330,13 @@ impl Users<'_> {
 
         self.sim.admin.forget_session();
         for (key, object) in objects.iter().enumerate() {
-            let get = Get { place: self.place(key), r: None, min_ctx: None, level: Some(Level::Each) };
+            let get =
+                Get { place: self.place(key), r: None, min_ctx: None, level: Some(Level::Each) };
             if self.sim.read_patiently(get).is_some_and(|(_, got)| got.object != object.encode()) {
-                self.sim.world.find("convergence", format!("key {key}: a read shows other content than its owners"));
+                self.sim.world.find(
+                    "convergence",
+                    format!("key {key}: a read shows other content than its owners"),
+                );
             }
         }
         if !self.sim.watchers.is_empty() {
@@ -299,7 +349,14 @@ impl Users<'_> {
     }
 
     fn past(&self) -> Past<'_> {
-        let first = self.sim.scenario.area.iter().flat_map(|area| &area.regions).map(String::as_str).collect();
+        let first = self
+            .sim
+            .scenario
+            .area
+            .iter()
+            .flat_map(|area| &area.regions)
+            .map(String::as_str)
+            .collect();
         Past::new(first, &self.sim.admin.region_steps)
     }
 
@@ -309,7 +366,9 @@ impl Users<'_> {
 }
 
 fn view(object: &Bytes) -> View {
-    Object::decode(object).expect("nodes send canonical objects").view(Conflict::Siblings, WallTime(0))
+    Object::decode(object)
+        .expect("nodes send canonical objects")
+        .view(Conflict::Siblings, WallTime(0))
 }
 
 /// The first half are counters, the others sets.

@@ -2,7 +2,8 @@
 
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceRequest, KeyspaceSpec, Operate,
+    ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceRequest, KeyspaceSpec,
+    Operate,
 };
 use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::error::RequestError;
@@ -26,9 +27,15 @@ impl Stage {
 
     /// Does the same as `in_regions`, with other settings. The last `newcomers` nodes wait for an `Act::Boot`.
     #[must_use]
-    pub fn in_regions_with(regions: &[(&'static str, usize)], adjust: impl FnOnce(&mut Scenario)) -> Self {
+    pub fn in_regions_with(
+        regions: &[(&'static str, usize)],
+        adjust: impl FnOnce(&mut Scenario),
+    ) -> Self {
         let mut stage = Self(quiet_with(0, 0, |scenario| {
-            scenario.regions = regions.iter().flat_map(|&(name, count)| std::iter::repeat_n(name, count)).collect();
+            scenario.regions = regions
+                .iter()
+                .flat_map(|&(name, count)| std::iter::repeat_n(name, count))
+                .collect();
             adjust(scenario);
             scenario.nodes = scenario.regions.len() - scenario.newcomers;
         }));
@@ -39,7 +46,11 @@ impl Stage {
     /// Creates a keyspace in an area, and waits until all nodes know it.
     pub fn create_in(&mut self, name: &str, spec: KeyspaceSpec, area: Area) -> KeyspaceId {
         let name = KeyspaceName::new(name).expect("a name");
-        let response = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec, area: Some(area) }));
+        let response = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create {
+            name,
+            spec,
+            area: Some(area),
+        }));
         let ClientResponse::Keyspace(info) = response else { panic!("{response:?} to a creation") };
         self.pause(10);
         info.id
@@ -55,7 +66,8 @@ impl Stage {
                 self.0.world.note_loss(lost);
             }
         }
-        self.response_to(node, &ClientRequest::Cluster(ClusterRequest::ChangeLayout(change))).map(drop)
+        self.response_to(node, &ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)))
+            .map(drop)
     }
 
     #[must_use]
@@ -104,10 +116,17 @@ impl Stage {
     ///
     /// # Errors
     /// The node's response to the last of several attempts.
-    pub fn write_at(&mut self, node: usize, keyspace: KeyspaceId, key: u32, level: Level) -> Result<(), RequestError> {
+    pub fn write_at(
+        &mut self,
+        node: usize,
+        keyspace: KeyspaceId,
+        key: u32,
+        level: Level,
+    ) -> Result<(), RequestError> {
         let place = place(keyspace, key);
         let operation = Operation::AddSibling { value: Value::json(VALUE) };
-        let operate = Operate { place, operation, context: None, w: None, quorum: None, level: Some(level) };
+        let operate =
+            Operate { place, operation, context: None, w: None, quorum: None, level: Some(level) };
         self.send(node, DataRequest::Operate(operate)).map(drop)
     }
 
@@ -115,7 +134,13 @@ impl Stage {
     ///
     /// # Errors
     /// The node's response to the last of several attempts.
-    pub fn finds(&mut self, node: usize, keyspace: KeyspaceId, key: u32, level: Level) -> Result<bool, RequestError> {
+    pub fn finds(
+        &mut self,
+        node: usize,
+        keyspace: KeyspaceId,
+        key: u32,
+        level: Level,
+    ) -> Result<bool, RequestError> {
         let get = Get { place: place(keyspace, key), r: None, min_ctx: None, level: Some(level) };
         let response = self.send(node, DataRequest::Get(get))?;
         let ClientResponse::Got(got) = response else { panic!("{response:?} to a read") };

@@ -17,8 +17,8 @@ use shoal_protocol::time::Instant;
 use shoal_protocol::watch::Watch;
 
 use super::{
-    ADA, BOB, EVE, LOST, OPERATOR, TeamResponse, Teams, about_groups, addition, invitation, local_get, read, user_id,
-    write,
+    ADA, BOB, EVE, LOST, OPERATOR, TeamResponse, Teams, about_groups, addition, invitation,
+    local_get, read, user_id, write,
 };
 use crate::cluster::dice::Dice;
 use crate::cluster::paper::quiet_with;
@@ -57,13 +57,19 @@ pub fn run(seed: u64) -> World {
             ..NetworkProfile::CALM
         };
         let kinds = vec![Split, Bridge, Isolate, OneWay, Crash, Freeze, SlowNode, ClockJump];
-        scenario.faults = FaultProfile { kinds, pause_ms: (500, 3_000), lasts_ms: (300, 3_000), from_start: false };
+        scenario.faults = FaultProfile {
+            kinds,
+            pause_ms: (500, 3_000),
+            lasts_ms: (300, 3_000),
+            from_start: false,
+        };
     });
     sim.world.dice = dice;
 
     let mut teams = Teams::new(sim, Some(REVOKE_WITHIN));
     let groups = [teams.project(&[]), teams.project(&[])];
-    let mut guests = [(BOB, 0), (EVE, 0), (BOB, 1)].map(|(user, group)| Guest::new(&mut teams, user, groups[group]));
+    let mut guests = [(BOB, 0), (EVE, 0), (BOB, 1)]
+        .map(|(user, group)| Guest::new(&mut teams, user, groups[group]));
     teams.sim.world.calm = false;
     teams.sim.storm();
 
@@ -115,7 +121,11 @@ impl Guest {
             if let Some((number, sent)) = self.open[slot] {
                 // Impatient repetitions leave earlier attempts in flight.
                 let patience = if slot == 0 { DEADLINE / 8 } else { DEADLINE };
-                match teams.responses.remove(&number).or((sent + patience < now).then_some(Err(LOST))) {
+                match teams
+                    .responses
+                    .remove(&number)
+                    .or((sent + patience < now).then_some(Err(LOST)))
+                {
                     None => continue,
                     Some(response) if slot == 0 => self.changed(teams, response),
                     Some(response) => self.check(teams.world(), sent, response),
@@ -132,7 +142,10 @@ impl Guest {
     fn next_request(&mut self, teams: &mut Teams, slot: usize) -> Option<(usize, ClientRequest)> {
         let place = teams.place(self.group, "0");
         let request = match (slot, teams.world().dice.below(12)) {
-            (0, _) => return (self.change_at <= teams.world().now).then(|| self.next_change(teams.world())),
+            (0, _) => {
+                return (self.change_at <= teams.world().now)
+                    .then(|| self.next_change(teams.world()));
+            }
             (1, 0..6) => {
                 let watch = Watch::new(teams.place(self.group, ""), self.cursor.clone());
                 ClientRequest::Data(DataRequest::Watch(watch))
@@ -150,11 +163,18 @@ impl Guest {
     }
 
     fn next_change(&mut self, world: &mut World) -> (usize, ClientRequest) {
-        let key = IdempotencyKey { slot: world.dice.number(), stamp: Stamp::of(client_clock(world.now, 0).wall) };
+        let key = IdempotencyKey {
+            slot: world.dice.number(),
+            stamp: Stamp::of(client_clock(world.now, 0).wall),
+        };
         let change = self.change.clone();
         let idempotency_key = Some(*self.idempotency_key.get_or_insert(key));
         self.known.take_if(|_| !matches!(change, GroupChange::Invite { .. }));
-        let by = if matches!(change, GroupChange::Accept(_) | GroupChange::Leave) { self.user } else { ADA };
+        let by = if matches!(change, GroupChange::Accept(_) | GroupChange::Leave) {
+            self.user
+        } else {
+            ADA
+        };
         (by, about_groups(GroupRequest::Change { group: self.group, change, idempotency_key }))
     }
 
@@ -176,7 +196,9 @@ impl Guest {
                 return;
             }
             Err(error) if error.is_retryable() => return world.count("changes of groups repeated"),
-            Err(error) => return world.find("groups", format!("{:?} is refused: {error}", self.change)),
+            Err(error) => {
+                return world.find("groups", format!("{:?} is refused: {error}", self.change));
+            }
         }
 
         let has_joined = matches!(self.change, GroupChange::Accept(_));
@@ -204,14 +226,19 @@ impl Guest {
                 return;
             }
             Ok(ClientResponse::Group(response)) => {
-                let GroupResponse::Mine(mine) = *response else { return world.find("groups", "`mine` is no list") };
+                let GroupResponse::Mine(mine) = *response else {
+                    return world.find("groups", "`mine` is no list");
+                };
                 if mine.unavailable.contains(&self.group) {
                     return;
                 }
                 mine.groups.iter().any(|membership| membership.id == self.group)
             }
             Ok(ClientResponse::Changes(changes)) => {
-                let times = changes.rows.iter().filter_map(|row| str::from_utf8(&row.key).ok()?.parse().ok());
+                let times = changes
+                    .rows
+                    .iter()
+                    .filter_map(|row| str::from_utf8(&row.key).ok()?.parse().ok());
                 newest = times.map(Instant).fold(sent, Instant::max);
                 self.cursor = changes.cursor;
                 true
@@ -224,7 +251,9 @@ impl Guest {
 
         let what = format!("user {}, {:?}, request of {sent:?}", self.user, self.known);
         match (self.known, is_allowed) {
-            (Some((true, since)), false) if since <= sent => world.find("a member is refused", what),
+            (Some((true, since)), false) if since <= sent => {
+                world.find("a member is refused", what)
+            }
             (Some((false, since)), true) if since + REVOKE_WITHIN < newest => {
                 world.find("a former member is served", what)
             }

@@ -51,7 +51,8 @@ impl Stream {
 impl World {
     /// Returns for how long each device has worked so far.
     pub(in crate::cluster) fn busy_times(&self) -> BTreeMap<Device, Duration> {
-        let so_far = |(until, total): (Instant, Duration)| total.saturating_sub(until.since(self.now));
+        let so_far =
+            |(until, total): (Instant, Duration)| total.saturating_sub(until.since(self.now));
         self.devices.busy.iter().map(|(device, busy)| (*device, so_far(*busy))).collect()
     }
 
@@ -71,7 +72,11 @@ impl World {
         let bytes = parcel.bytes.len();
         let tenants = &mut self.devices.tenants;
         let request = (parcel.epoch, parcel.request);
-        let tenant = if parcel.is_response { tenants.remove(&request) } else { tenants.get(&request).copied() };
+        let tenant = if parcel.is_response {
+            tenants.remove(&request)
+        } else {
+            tenants.get(&request).copied()
+        };
         let streams = self.devices.links.entry(pair).or_default();
         match streams.iter_mut().find(|stream| stream.id == id) {
             Some(stream) => {
@@ -81,7 +86,13 @@ impl World {
             None => {
                 let parcels = [(parcel, copies_count)].into();
                 let backlog = LinkQueue::default();
-                streams.push_back(Stream { id, parcels, sent_bytes: 0, buffered_bytes: bytes, backlog });
+                streams.push_back(Stream {
+                    id,
+                    parcels,
+                    sent_bytes: 0,
+                    buffered_bytes: bytes,
+                    backlog,
+                });
                 if streams.len() == 1 {
                     self.begin_burst(pair);
                 }
@@ -90,7 +101,9 @@ impl World {
     }
 
     fn begin_burst(&mut self, pair: Pair) {
-        let Some(stream) = self.devices.links.get_mut(&pair).and_then(VecDeque::front_mut) else { return };
+        let Some(stream) = self.devices.links.get_mut(&pair).and_then(VecDeque::front_mut) else {
+            return;
+        };
         let mut end = 0;
         let end_max = stream.sent_bytes + BURST_BYTES;
         for (parcel, _) in &stream.parcels {
@@ -106,7 +119,10 @@ impl World {
 
     /// Hands the complete messages of a burst to the network, and lets the next stream send.
     pub(super) fn end_burst(&mut self, pair: Pair) {
-        let Some(mut stream) = self.devices.links.get_mut(&pair).and_then(VecDeque::pop_front) else { return };
+        let Some(mut stream) = self.devices.links.get_mut(&pair).and_then(VecDeque::pop_front)
+        else {
+            return;
+        };
         while let Some((parcel, copies_count)) =
             stream.parcels.pop_front_if(|(parcel, _)| parcel.bytes.len() <= stream.sent_bytes)
         {

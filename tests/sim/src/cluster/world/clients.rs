@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_core::node::{Caller, ConnectionId, Input, Principal};
-use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionGrant};
+use shoal_protocol::client::{
+    ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionGrant,
+};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
@@ -26,7 +28,13 @@ struct ClientLink {
 impl World {
     /// Sends a client's message to a node. `next` returns the response, if one arrives. Returns whether the message
     /// was sent.
-    pub fn send_request(&mut self, client: usize, node: usize, attempt: u64, message: ClientMessage) -> bool {
+    pub fn send_request(
+        &mut self,
+        client: usize,
+        node: usize,
+        attempt: u64,
+        message: ClientMessage,
+    ) -> bool {
         let pair = (self.hosts.len() + client, node);
         if !self.is_running(node) || !self.network.passes(pair) && self.dice.percent(50) {
             let after = self.dice.millis((0, 20));
@@ -34,13 +42,20 @@ impl World {
             return false;
         }
         if let Some(after) = self.network.delay(&mut self.dice, pair) {
-            self.agenda.plan(self.now + after, Event::Client(Box::new(Letter { client, node, attempt, message })));
+            self.agenda.plan(
+                self.now + after,
+                Event::Client(Box::new(Letter { client, node, attempt, message })),
+            );
         }
         true
     }
 
     /// Lets a node grant a session to a client, without a message.
-    pub(in crate::cluster) fn grant_session(&mut self, client: usize, node: usize) -> Option<SessionGrant> {
+    pub(in crate::cluster) fn grant_session(
+        &mut self,
+        client: usize,
+        node: usize,
+    ) -> Option<SessionGrant> {
         let now = self.clock(node);
         let principal = self.principal(client);
         let node = &mut self.hosts[node].process.as_mut()?.node;
@@ -56,7 +71,10 @@ impl World {
         client: usize,
         session: SessionGrant,
     ) {
-        self.agenda.plan(self.now + after, Event::Gone { node, boot: self.hosts[node].boot, client, session });
+        self.agenda.plan(
+            self.now + after,
+            Event::Gone { node, boot: self.hosts[node].boot, client, session },
+        );
     }
 
     fn principal(&self, client: usize) -> Arc<Principal> {
@@ -69,7 +87,8 @@ impl World {
             return;
         }
         let outcome = Box::new(outcome);
-        self.agenda.plan(self.now + after, Event::Outside(Outside::Response { client, attempt, outcome }));
+        self.agenda
+            .plan(self.now + after, Event::Outside(Outside::Response { client, attempt, outcome }));
     }
 
     /// Tells a client that its connection has ended, after a random time.
@@ -93,7 +112,9 @@ impl World {
             ClientMessage::Resume(grant) | ClientMessage::Call(grant, _) => Some(*grant),
         };
         let is_hello = matches!(message, ClientMessage::Hello | ClientMessage::Resume(_));
-        let open = grant.filter(|_| !is_hello).and_then(|grant| process.clients.connection(client, grant.actor));
+        let open = grant
+            .filter(|_| !is_hello)
+            .and_then(|grant| process.clients.connection(client, grant.actor));
         let connection = if let Some(open) = open {
             open
         } else {
@@ -109,12 +130,18 @@ impl World {
                     return self.post(node, client, attempt, Outcome::Welcome(welcome));
                 }
                 Ok(welcome) => process.clients.open(client, welcome.session.actor),
-                Err(error) => return self.post(node, client, attempt, Outcome::Response(Err(error))),
+                Err(error) => {
+                    return self.post(node, client, attempt, Outcome::Response(Err(error)));
+                }
             }
         };
 
         if let ClientMessage::Call(grant, call) = message {
-            self.deliver_call(ClientLink { client, node, connection, session: grant }, attempt, &call);
+            self.deliver_call(
+                ClientLink { client, node, connection, session: grant },
+                attempt,
+                &call,
+            );
         }
     }
 
@@ -124,7 +151,9 @@ impl World {
             self.make_noise(node, session, &call.request);
         }
         let bytes = codec::encode(call);
-        self.trace_event(node, "request", &bytes, || format!("by client {client} as {attempt}: {call:?}"));
+        self.trace_event(node, "request", &bytes, || {
+            format!("by client {client} as {attempt}: {call:?}")
+        });
         let call: ClientCall = codec::decode(&bytes).expect("a call survives the codec");
         let request = RequestId(attempt);
         let slack = if self.is_timed { TIMED_RESPONSE_SLACK } else { RESPONSE_SLACK };
@@ -139,7 +168,8 @@ impl World {
         if self.mutant == Some(Mutant::NeverRespond) && self.dice.permille(20) {
             return;
         }
-        let principal = if self.draws_tenants { self.draw_principal() } else { self.principal(client) };
+        let principal =
+            if self.draws_tenants { self.draw_principal() } else { self.principal(client) };
         let caller = Caller { session: session.actor, principal, features: Features::OWN };
         self.receive(node, Input::ClientCall { connection, request, caller, call });
     }
@@ -164,8 +194,13 @@ impl World {
         let bytes = codec::encode(&result);
         self.trace_event(node, "response", &bytes, || format!("{}: {result:?}", request.0));
         // Only HTTP, which has its own encoding, tells a client that its write was made without its session.
-        let is_for_http = matches!(&result, Ok(ClientResponse::Written(written)) if written.at_least_once);
-        let result = if is_for_http { result } else { codec::decode(&bytes).expect("a response survives the codec") };
+        let is_for_http =
+            matches!(&result, Ok(ClientResponse::Written(written)) if written.at_least_once);
+        let result = if is_for_http {
+            result
+        } else {
+            codec::decode(&bytes).expect("a response survives the codec")
+        };
         let Some(process) = &mut self.hosts[node].process else { return };
         let mut responded = process.clients.note_response(connection, request);
         if self.mutant == Some(Mutant::RespondTwice) && request.0.is_multiple_of(50) {
@@ -175,7 +210,10 @@ impl World {
             Ok(Some(client)) => self.post(node, client, request.0, Outcome::Response(result)),
             Ok(None) => {}
             Err(()) => {
-                self.find("one response by the deadline", format!("node {node} responds to {} again", request.0));
+                self.find(
+                    "one response by the deadline",
+                    format!("node {node} responds to {} again", request.0),
+                );
             }
         }
     }

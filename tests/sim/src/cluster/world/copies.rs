@@ -85,7 +85,10 @@ impl KeyCopies {
     fn note_end(&mut self, key: &RowKey, delta: &Object) {
         if let Some(ttl_max_s) = self.keyspaces[&key.keyspace()].0.ttl_max_s() {
             let end = WallTime(delta.hlc_max().wall().0 + u64::from(ttl_max_s) * 1_000);
-            self.ends.entry(key.clone()).and_modify(|known| *known = end.min(*known)).or_insert(end);
+            self.ends
+                .entry(key.clone())
+                .and_modify(|known| *known = end.min(*known))
+                .or_insert(end);
         }
     }
 }
@@ -107,7 +110,10 @@ impl World {
         if let StoreEffect::Wal(WalEffect::Append(record)) = effect {
             if self.copies.note(id, &process.node, &record.key)
                 && !process.logged.synced.contains(&record.key)
-                && process.node.rings().is_some_and(|rings| rings.is_owner(id, record.key.partition()))
+                && process
+                    .node
+                    .rings()
+                    .is_some_and(|rings| rings.is_owner(id, record.key.partition()))
                 && let Ok(delta) = Object::decode(&record.delta)
                 && !delta.is_vacant()
             {
@@ -122,7 +128,8 @@ impl World {
             && work.extent.keyspace.is_none()
         {
             self.check_drop(node, work.extent.partition);
-        } else if matches!(effect, StoreEffect::Rows(RowsEffect::Sweep(work)) if work.pass.is_some()) {
+        } else if matches!(effect, StoreEffect::Rows(RowsEffect::Sweep(work)) if work.pass.is_some())
+        {
             // Tombstone GC may remove any key, so each is followed again from its next write.
             self.copies.replicated.clear();
             for process in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
@@ -136,7 +143,11 @@ impl World {
         let Some(process) = &mut self.hosts[node].process else { return };
         let LoggedKeys { unsynced, synced } = &mut process.logged;
         if let StoreDone::Synced { through, .. } = done {
-            synced.extend(unsynced.extract_if(.., |(of, lsn, _)| *of == cell && *lsn <= *through).map(|(.., key)| key));
+            synced.extend(
+                unsynced
+                    .extract_if(.., |(of, lsn, _)| *of == cell && *lsn <= *through)
+                    .map(|(.., key)| key),
+            );
         } else if matches!(done, StoreDone::Failed(_)) {
             unsynced.retain(|(of, ..)| *of != cell);
         }
@@ -146,40 +157,63 @@ impl World {
         let region = self.profile.region_of(node);
         let Some(process) = &mut self.hosts[node].process else { return };
         let rings = process.node.rings().into_iter().flat_map(Rings::iter);
-        let needed = rings.map(|ring| usize::from(ring.own_set(partition, region).numbers.n)).min().unwrap_or(0);
-        let keys: Vec<RowKey> = process.logged.synced.extract_if(.., |key| key.partition() == partition).collect();
+        let needed = rings
+            .map(|ring| usize::from(ring.own_set(partition, region).numbers.n))
+            .min()
+            .unwrap_or(0);
+        let keys: Vec<RowKey> =
+            process.logged.synced.extract_if(.., |key| key.partition() == partition).collect();
         for key in keys {
             let others = self.copies.stored[&key].len() - 1;
             if others < needed && self.must_stay(&key) {
-                self.find("redundancy", format!("node {node} deletes {key:?}, which {others} other nodes have"));
+                self.find(
+                    "redundancy",
+                    format!("node {node} deletes {key:?}, which {others} other nodes have"),
+                );
             }
         }
     }
 
     /// Checks the layouts of each running node against the keys that all replicas have had.
     pub(in crate::cluster) fn check_copies(&mut self) {
-        let fresh = self.copies.stored.keys().filter(|key| !self.copies.replicated.contains_key(*key));
-        let fresh: Vec<_> = fresh.filter_map(|key| Some((key.clone(), self.replicated_under(key)?.clone()))).collect();
+        let fresh =
+            self.copies.stored.keys().filter(|key| !self.copies.replicated.contains_key(*key));
+        let fresh: Vec<_> = fresh
+            .filter_map(|key| Some((key.clone(), self.replicated_under(key)?.clone())))
+            .collect();
         self.copies.replicated.extend(fresh);
 
-        let short = (0..self.nodes()).find_map(|node| Some((node, self.short_key(self.rings_of(node)?)?.clone())));
+        let short = (0..self.nodes())
+            .find_map(|node| Some((node, self.short_key(self.rings_of(node)?)?.clone())));
         if let Some((node, key)) = short.filter(|_| self.findings.is_empty()) {
-            self.find("redundancy", format!("each layout of node {node} has a holder that never stored {key:?}"));
+            self.find(
+                "redundancy",
+                format!("each layout of node {node} has a holder that never stored {key:?}"),
+            );
         }
 
-        let hidden = (0..self.nodes()).find_map(|node| Some((node, self.unreported_key(node)?.clone())));
+        let hidden =
+            (0..self.nodes()).find_map(|node| Some((node, self.unreported_key(node)?.clone())));
         if let Some((node, key)) = hidden.filter(|_| self.findings.is_empty()) {
-            self.find("redundancy", format!("node {node} lacks {key:?}, and reports no under-replicated partition"));
+            self.find(
+                "redundancy",
+                format!("node {node} lacks {key:?}, and reports no under-replicated partition"),
+            );
         }
     }
 
     /// Returns a key that a holder lacks and another one has, although the first reports that all replicas are complete.
     fn unreported_key(&self, node: usize) -> Option<&RowKey> {
-        let own = self.copies.by_incarnation.get(&self.hosts[node].process.as_ref()?.node.incarnation())?;
+        let own = self
+            .copies
+            .by_incarnation
+            .get(&self.hosts[node].process.as_ref()?.node.incarnation())?;
         let ring = self.rings_of(node).filter(|rings| rings.older().is_empty())?.target();
         let (key, _) = self.copies.replicated.iter().find(|(key, since)| {
             let holds = |node: usize| ring.preference(key.partition()).is_primary(self.id(node));
-            let has = |node: usize| self.hosts[node].process.as_ref().is_some_and(|it| it.logged.synced.contains(*key));
+            let has = |node: usize| {
+                self.hosts[node].process.as_ref().is_some_and(|it| it.logged.synced.contains(*key))
+            };
             !own.contains(*key)
                 && holds(node)
                 && since.is_within(ring.layout())
@@ -199,23 +233,29 @@ impl World {
                 && self.has_source(key, ring)
         };
         let mut replicated = self.copies.replicated.iter();
-        replicated.find(|(key, since)| rings.iter().all(|ring| is_short(key, since, ring))).map(|(key, _)| key)
+        replicated
+            .find(|(key, since)| rings.iter().all(|ring| is_short(key, since, ring)))
+            .map(|(key, _)| key)
     }
 
     /// Returns a layout whose holders all have the key durably, and know of no other layout.
     fn replicated_under(&self, key: &RowKey) -> Option<&Layout> {
         let ring_with_key = |node: usize| {
             let has_key = self.hosts[node].process.as_ref()?.logged.synced.contains(key);
-            self.rings_of(node).filter(|rings| has_key && rings.older().is_empty()).map(Rings::target)
+            self.rings_of(node)
+                .filter(|rings| has_key && rings.older().is_empty())
+                .map(Rings::target)
         };
         let ring = (0..self.nodes()).find_map(ring_with_key)?;
         let has_key = |holder: &NodeId| {
-            let own = (0..self.nodes()).find(|node| self.id(*node) == *holder).and_then(ring_with_key);
+            let own =
+                (0..self.nodes()).find(|node| self.id(*node) == *holder).and_then(ring_with_key);
             own.is_some_and(|own| own.layout().id() == ring.layout().id())
         };
         // A single source may be the node that has lost the key with its disk.
         let is_safe = self.profile.loser.is_none() || sources_count(ring, key) > 1;
-        (is_safe && ring.preference(key.partition()).primaries.iter().all(has_key)).then_some(ring.layout())
+        (is_safe && ring.preference(key.partition()).primaries.iter().all(has_key))
+            .then_some(ring.layout())
     }
 
     /// Returns false once nodes may remove a key, because its row has ended or its keyspace was dropped.
@@ -243,7 +283,9 @@ impl World {
 
     /// Returns whether any node has several active layouts.
     pub(in crate::cluster) fn is_rebalancing(&self) -> bool {
-        (0..self.nodes()).filter_map(|node| self.rings_of(node)).any(|rings| !rings.older().is_empty())
+        (0..self.nodes())
+            .filter_map(|node| self.rings_of(node))
+            .any(|rings| !rings.older().is_empty())
     }
 
     fn rings_of(&self, node: usize) -> Option<&Rings> {
@@ -273,19 +315,33 @@ mod tests {
     #[test]
     fn a_missing_copy_is_seen_in_each_kind_of_keyspace_until_the_key_may_go() {
         let mut stage = Stage::new(3);
-        let kind = KeyspaceKind::Merging { conflict: Conflict::Lww, quorum: USUAL.quorum(), ttl_max_s: Some(60) };
+        let kind = KeyspaceKind::Merging {
+            conflict: Conflict::Lww,
+            quorum: USUAL.quorum(),
+            ttl_max_s: Some(60),
+        };
         let usual = stage.create_as("usual", USUAL);
         let consistent = stage.create_as("consistent", CONSISTENT);
         let expiring = stage.create_as("expiring", KeyspaceSpec { kind, ..USUAL });
         stage.write(usual, 0..1, None);
         stage.write(expiring, 0..1, Some(Duration::from_secs(30)));
-        stage.decide(0, consistent, 0, Change::Add { by: 1, least: None, most: None }).unwrap().unwrap();
+        stage
+            .decide(0, consistent, 0, Change::Add { by: 1, least: None, most: None })
+            .unwrap()
+            .unwrap();
         stage.pause(2);
 
         let seen = |world: &mut World| {
             [usual, consistent, expiring].map(|keyspace| {
                 let stored = world.copies.stored.clone();
-                world.copies.stored.iter_mut().find(|(key, _)| key.keyspace() == keyspace).unwrap().1.pop_first();
+                world
+                    .copies
+                    .stored
+                    .iter_mut()
+                    .find(|(key, _)| key.keyspace() == keyspace)
+                    .unwrap()
+                    .1
+                    .pop_first();
                 world.check_copies();
                 world.copies.stored = stored;
                 world.findings.pop().is_some()

@@ -38,7 +38,9 @@ impl World {
 
     /// Ends an iteration, and begins the next one if there is work.
     pub(super) fn iterate(&mut self, node: usize, boot: u32) {
-        let Some(effects) = self.process(node, boot).and_then(|process| process.event_loop.effects.take()) else {
+        let Some(effects) =
+            self.process(node, boot).and_then(|process| process.event_loop.effects.take())
+        else {
             return;
         };
         self.perform(node, effects);
@@ -93,13 +95,17 @@ impl Process {
 
     /// Returns the time of the world at which the node needs a tick, or the next iteration.
     pub(super) fn next_tick(&self, now: Instant) -> Option<Instant> {
-        let due = self.node.next_deadline().map(|at| Instant(at.0.saturating_sub(self.zero)).max(now));
+        let due =
+            self.node.next_deadline().map(|at| Instant(at.0.saturating_sub(self.zero)).max(now));
         due.into_iter().chain(self.node.is_behind().then(|| now + Duration::from_micros(1))).min()
     }
 
     /// Returns the input with which a worker does waiting work in this iteration.
     fn next_resume(&self, now: Now) -> Option<Input> {
-        self.node.worker_ids().find(|id| self.node.may_resume(*id, now.instant)).map(|worker| Input::Resume { worker })
+        self.node
+            .worker_ids()
+            .find(|id| self.node.may_resume(*id, now.instant))
+            .map(|worker| Input::Resume { worker })
     }
 
     /// Passes an input to the node, and reports and returns its time.

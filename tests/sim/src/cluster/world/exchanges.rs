@@ -27,10 +27,20 @@ pub(super) struct ReceivedRequest {
 
 impl MutantExchanges {
     /// Handles a request on its arrival. For a mutant it is changed.
-    pub(super) fn on_request(&mut self, id: ReceivedRequest, mutant: Option<Mutant>, request: &mut PeerRequest) {
+    pub(super) fn on_request(
+        &mut self,
+        id: ReceivedRequest,
+        mutant: Option<Mutant>,
+        request: &mut PeerRequest,
+    ) {
         match (mutant, request) {
-            (Some(Mutant::SkipLevel), PeerRequest::Repair(RepairRequest::Page(page))) => page.level += 1,
-            (Some(Mutant::TruncatedRanges), PeerRequest::Repair(RepairRequest::Roots { partitions, .. })) => {
+            (Some(Mutant::SkipLevel), PeerRequest::Repair(RepairRequest::Page(page))) => {
+                page.level += 1
+            }
+            (
+                Some(Mutant::TruncatedRanges),
+                PeerRequest::Repair(RepairRequest::Roots { partitions, .. }),
+            ) => {
                 self.in_flight.insert(id, partitions.clone());
             }
             _ => {}
@@ -46,7 +56,8 @@ impl MutantExchanges {
         mutant: Option<Mutant>,
         response: PeerResponse,
     ) -> PeerResponse {
-        let (Some(Mutant::TruncatedRanges), PeerResponse::Repair(RepairResponse::Roots(cut))) = (mutant, &response)
+        let (Some(Mutant::TruncatedRanges), PeerResponse::Repair(RepairResponse::Roots(cut))) =
+            (mutant, &response)
         else {
             return response;
         };

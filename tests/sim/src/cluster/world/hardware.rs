@@ -30,7 +30,9 @@ pub(in crate::cluster) enum Device {
 pub(super) fn input_time(input: &Input) -> Duration {
     match input {
         Input::Tick | Input::Resume { .. } => TICK,
-        Input::Stored { done: StoreDone::Scanned(page), .. } => INPUT + ROW / 4 * page.rows.len() as u32,
+        Input::Stored { done: StoreDone::Scanned(page), .. } => {
+            INPUT + ROW / 4 * page.rows.len() as u32
+        }
         _ => INPUT,
     }
 }
@@ -41,7 +43,9 @@ pub(super) fn effect_time(effect: &Effect) -> Duration {
         Effect::Call { .. } => REQUEST,
         Effect::RespondToClient { result: Ok(response), .. } => response_time(response),
         Effect::RespondToPeer { response: PeerResponse::Refused(_), .. } => Duration::ZERO,
-        Effect::RespondToPeer { response: PeerResponse::Bound { delta, .. }, .. } => RESPONSE + object_time(delta),
+        Effect::RespondToPeer { response: PeerResponse::Bound { delta, .. }, .. } => {
+            RESPONSE + object_time(delta)
+        }
         Effect::RespondToPeer { .. } => REQUEST,
         Effect::Store { effect: StoreEffect::Wal(WalEffect::Append(record)), .. } => {
             RESPONSE + object_time(&record.delta)
@@ -53,27 +57,33 @@ pub(super) fn effect_time(effect: &Effect) -> Duration {
 /// Returns the time that the host needs to perform an effect. As in a real server, the node is not told of it.
 pub(super) fn host_time(effect: &Effect) -> Duration {
     match effect {
-        Effect::Call { .. } | Effect::RespondToClient { .. } | Effect::RespondToPeer { .. } => MESSAGE,
+        Effect::Call { .. } | Effect::RespondToClient { .. } | Effect::RespondToPeer { .. } => {
+            MESSAGE
+        }
         _ => Duration::ZERO,
     }
 }
 
 fn response_time(response: &ClientResponse) -> Duration {
-    let of_rows = |rows: &[Row]| rows.iter().map(|row| ROW + object_time(&row.object)).sum::<Duration>();
+    let of_rows =
+        |rows: &[Row]| rows.iter().map(|row| ROW + object_time(&row.object)).sum::<Duration>();
     match response {
         ClientResponse::Got(got) => RESPONSE + object_time(&got.object),
         // Replicas filter the rows as they read them, so the coordinator works only on the matches.
         ClientResponse::Page(page) => RESPONSE + of_rows(&page.rows),
         ClientResponse::Changes(changes) => RESPONSE + of_rows(&changes.rows),
         ClientResponse::Batch(items) => items.iter().flatten().map(response_time).sum(),
-        ClientResponse::Written(_) | ClientResponse::Decided(_) | ClientResponse::Keyspace(_) => RESPONSE,
+        ClientResponse::Written(_) | ClientResponse::Decided(_) | ClientResponse::Keyspace(_) => {
+            RESPONSE
+        }
         _ => REPORT,
     }
 }
 
 /// Returns the time to decode, merge and encode an object. Its entries cost more than its opaque bytes.
 fn object_time(encoded: &Bytes) -> Duration {
-    let object = (encoded.len() >= WEIGHED_BYTES_MIN).then(|| Object::decode_shared(encoded).ok()).flatten();
+    let object =
+        (encoded.len() >= WEIGHED_BYTES_MIN).then(|| Object::decode_shared(encoded).ok()).flatten();
     let entries_weight = object.map_or(0, |object| object.weight().saturating_sub(encoded.len()));
     BYTE * encoded.len() as u32 + ENTRY_BYTE * entries_weight as u32
 }

@@ -119,12 +119,16 @@ impl super::World {
         let layouts = process.node.layouts_report();
         let member = |member: &MemberStatus| {
             let MemberStatus { endpoint, liveness, linked, in_layout, catching_up, .. } = member;
-            format!("{} {liveness:?} linked {linked}, listed {in_layout}, catching up {catching_up}; ", endpoint.name)
+            format!(
+                "{} {liveness:?} linked {linked}, listed {in_layout}, catching up {catching_up}; ",
+                endpoint.name
+            )
         };
         let members: String = status.members.iter().map(member).collect();
         let Layouts { active, nodes, waits, pulls, .. } = layouts;
-        let role =
-            |node: &LayoutNode| format!("{}: {:?}", node.name, node.role.as_ref().map(|r| (r.state, r.revision)));
+        let role = |node: &LayoutNode| {
+            format!("{}: {:?}", node.name, node.role.as_ref().map(|r| (r.state, r.revision)))
+        };
         let roles: Vec<String> = nodes.iter().map(role).collect();
         format!(
             "serves {:?}; {members}roles {roles:?}, layouts {active:?} wait for {waits:?}, pulls {pulls:?}",
@@ -153,7 +157,12 @@ impl ClientConnections {
         connection
     }
 
-    pub(super) fn note_request(&mut self, connection: ConnectionId, request: RequestId, due: Instant) {
+    pub(super) fn note_request(
+        &mut self,
+        connection: ConnectionId,
+        request: RequestId,
+        due: Instant,
+    ) {
         self.in_flight.insert((connection, request), due);
     }
 
@@ -161,8 +170,12 @@ impl ClientConnections {
     pub(super) fn close(&mut self, connection: ConnectionId) -> Vec<RequestId> {
         self.connections.retain(|_, open| *open != connection);
         self.gone.insert(connection);
-        let requested: Vec<RequestId> =
-            self.in_flight.keys().filter(|(open, _)| *open == connection).map(|(_, request)| *request).collect();
+        let requested: Vec<RequestId> = self
+            .in_flight
+            .keys()
+            .filter(|(open, _)| *open == connection)
+            .map(|(_, request)| *request)
+            .collect();
         self.in_flight.retain(|(open, _), _| *open != connection);
         requested
     }
@@ -171,7 +184,11 @@ impl ClientConnections {
     /// has ended.
     ///
     /// The request does not exist, or already got its response.
-    pub(super) fn note_response(&mut self, connection: ConnectionId, request: RequestId) -> Result<Option<usize>, ()> {
+    pub(super) fn note_response(
+        &mut self,
+        connection: ConnectionId,
+        request: RequestId,
+    ) -> Result<Option<usize>, ()> {
         if self.gone.contains(&connection) {
             return Ok(None);
         }
@@ -186,7 +203,10 @@ impl ClientConnections {
 
     /// Returns every client that waits for a response, with its request.
     pub(super) fn waiting(&self) -> Vec<(usize, RequestId)> {
-        self.in_flight.keys().filter_map(|(open, request)| Some((*self.clients.get(open)?, *request))).collect()
+        self.in_flight
+            .keys()
+            .filter_map(|(open, request)| Some((*self.clients.get(open)?, *request)))
+            .collect()
     }
 }
 
@@ -203,7 +223,10 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
         version: "sim".into(),
         expect: scenario.nodes,
         join: JoinMode::Auto,
-        seeds: (0..scenario.seeds()).filter(|_| scenario.nodes > 1 || index > 0).map(seed_address).collect(),
+        seeds: (0..scenario.seeds())
+            .filter(|_| scenario.nodes > 1 || index > 0)
+            .map(seed_address)
+            .collect(),
         found_alone: scenario.nodes == 1 && index == 0,
         from_snapshot: false,
         boot_nonce: 0,

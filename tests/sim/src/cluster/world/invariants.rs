@@ -18,7 +18,10 @@ impl World {
             // No original may ever belong to it (decision 40).
             let formed = process.node.founding().filter(|_| node < self.profile.machines());
             if overdue > 0 {
-                self.find("one response by the deadline", format!("node {node} has {overdue} overdue responses"));
+                self.find(
+                    "one response by the deadline",
+                    format!("node {node} has {overdue} overdue responses"),
+                );
             }
             if let Some(formed) = formed {
                 let first = *self.layout.get_or_insert(formed);
@@ -35,8 +38,11 @@ impl World {
     /// Checks the nodes if that is due. `before` is the length of the trace before the last event.
     pub(super) fn sample_invariants(&mut self, before: u64) {
         // A check takes as long as the queues are, and visits every node.
-        let interval =
-            if self.profile.is_loaded || self.hosts.len() >= 30 { 256 * EVENTS_PER_CHECK } else { EVENTS_PER_CHECK };
+        let interval = if self.profile.is_loaded || self.hosts.len() >= 30 {
+            256 * EVENTS_PER_CHECK
+        } else {
+            EVENTS_PER_CHECK
+        };
         if before / interval != self.trace.events() / interval {
             self.check_invariants();
         }
@@ -49,7 +55,10 @@ impl World {
             let bytes = process.node.budget().held();
             let is_behind = process.node.is_behind();
             if bytes > 0 || is_behind {
-                self.find("zero balances at rest", format!("node {node} holds {bytes} bytes; work waits: {is_behind}"));
+                self.find(
+                    "zero balances at rest",
+                    format!("node {node} holds {bytes} bytes; work waits: {is_behind}"),
+                );
             }
         }
     }
@@ -84,10 +93,14 @@ mod tests {
     fn a_leak_in_a_node_is_one_finding_of_the_history() {
         let mut sim = quiet(3, 0);
         sim.run_for(Duration::from_secs(1));
-        let _leaked = sim.world.hosts[1].process.as_ref().unwrap().node.budget().account("leak").reserve(7);
+        let _leaked =
+            sim.world.hosts[1].process.as_ref().unwrap().node.budget().account("leak").reserve(7);
         sim.run_for(Duration::from_secs(60));
 
         let [finding] = &sim.world.findings[..] else { panic!("{:?}", sim.world.findings) };
-        assert!(finding.ends_with("invariants: node 1: bytes of an account: cached 7, recounted 0"), "{finding}");
+        assert!(
+            finding.ends_with("invariants: node 1: bytes of an account: cached 7, recounted 0"),
+            "{finding}"
+        );
     }
 }

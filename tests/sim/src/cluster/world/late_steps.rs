@@ -17,8 +17,13 @@ pub(super) struct HeldProposals {
 
 impl World {
     /// Sends the proposals that were held so far, and holds back those of a node that match from now on.
-    pub(in crate::cluster) fn hold_proposals(&mut self, from: usize, is_held: fn(&Proposal) -> bool) {
-        let earlier = self.network.held.replace(HeldProposals { from, is_held, parcels: Vec::new() });
+    pub(in crate::cluster) fn hold_proposals(
+        &mut self,
+        from: usize,
+        is_held: fn(&Proposal) -> bool,
+    ) {
+        let earlier =
+            self.network.held.replace(HeldProposals { from, is_held, parcels: Vec::new() });
         for parcel in earlier.into_iter().flat_map(|held| held.parcels) {
             self.propagate(&parcel, 1);
         }
@@ -26,7 +31,9 @@ impl World {
 
     /// Takes a request that is to be late. Otherwise returns it.
     pub(super) fn unless_late(&mut self, parcel: Parcel, request: &PeerRequest) -> Option<Parcel> {
-        let PeerRequest::Replica(ReplicaRequest::Propose(proposal)) = request else { return Some(parcel) };
+        let PeerRequest::Replica(ReplicaRequest::Propose(proposal)) = request else {
+            return Some(parcel);
+        };
         if let Some(held) = &mut self.network.held
             && held.from == parcel.from
             && (held.is_held)(proposal)

@@ -8,7 +8,9 @@ use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
 use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells, damage, set_aside};
-use shoal_storage::{CellId, CellPlace, Recovered, StoreDone, StoreEffect, StoreFailure, WalEffect};
+use shoal_storage::{
+    CellId, CellPlace, Recovered, StoreDone, StoreEffect, StoreFailure, WalEffect,
+};
 
 use super::hardware::{Device, disk_time};
 use super::host::{ClientConnections, Process};
@@ -55,7 +57,9 @@ impl World {
                 *until = (*until).max(self.now + time);
             }
             Act::Skew(node) => self.hosts[node].skew_ms = self.skew(),
-            Act::SetClock(node, ahead) => self.hosts[node].skew_ms = ahead.as_millis().try_into().unwrap_or(i64::MAX),
+            Act::SetClock(node, ahead) => {
+                self.hosts[node].skew_ms = ahead.as_millis().try_into().unwrap_or(i64::MAX)
+            }
             Act::SetClockBack(node, behind) => {
                 self.hosts[node].skew_ms = -behind.as_millis().try_into().unwrap_or(i64::MAX)
             }
@@ -105,7 +109,8 @@ impl World {
 
     /// Starts a node, unless it runs. If its disk fails, the node is started again later.
     pub(super) fn boot(&mut self, node: usize) {
-        if self.is_running(node) || self.hosts[node].is_lost || self.stale.destroyed.contains(&node) {
+        if self.is_running(node) || self.hosts[node].is_lost || self.stale.destroyed.contains(&node)
+        {
             return;
         }
         let older = self.keep_disk(node);
@@ -133,7 +138,8 @@ impl World {
         let host = &mut self.hosts[node];
         host.boot += 1;
         host.config.boot_nonce = nonce;
-        host.config.has_set_aside = set_aside::numbers(&host.disk).is_ok_and(|numbers| !numbers.is_empty());
+        host.config.has_set_aside =
+            set_aside::numbers(&host.disk).is_ok_and(|numbers| !numbers.is_empty());
         let mut now = host.clock(self.now);
         now.instant = Instant(self.now.0 + zero);
 
@@ -167,19 +173,34 @@ impl World {
         let options = self.options(node, CellPlace::ALONE);
         let dice = &mut self.dice;
         let incarnation = || Actor::incarnation(dice.number());
-        let stores = cells::prepare(&self.hosts[node].disk, &options, Some(self.profile.stores), incarnation)?;
-        let opened: Result<Vec<_>, _> = stores.iter().map(|(disk, options)| self.open(node, disk, *options)).collect();
+        let stores = cells::prepare(
+            &self.hosts[node].disk,
+            &options,
+            Some(self.profile.stores),
+            incarnation,
+        )?;
+        let opened: Result<Vec<_>, _> =
+            stores.iter().map(|(disk, options)| self.open(node, disk, *options)).collect();
         match opened {
             Err(error) if self.stale.without_rows.contains(&node) => {
                 let closed = damage::closed_stores(&stores, CellId::HOME, error)?;
-                Ok(closed.into_iter().map(|(found, failure)| (Storage::closed(failure), found)).unzip())
+                Ok(closed
+                    .into_iter()
+                    .map(|(found, failure)| (Storage::closed(failure), found))
+                    .unzip())
             }
-            opened => Ok(opened?.into_iter().map(|(engine, found)| (Storage::new(engine), found)).unzip()),
+            opened => {
+                Ok(opened?.into_iter().map(|(engine, found)| (Storage::new(engine), found)).unzip())
+            }
         }
     }
 
     /// Reopens the failed store of a running machine.
-    fn open_again(&mut self, node: usize, cell: CellId) -> Result<(Engine<SimDisk>, Recovered), OpenError> {
+    fn open_again(
+        &mut self,
+        node: usize,
+        cell: CellId,
+    ) -> Result<(Engine<SimDisk>, Recovered), OpenError> {
         let home = self.hosts[node].disk.clone();
         let disk = if cell.is_home() { home } else { cells::directory(&home, cell)? };
         let options = self.options(node, CellPlace { cell, count: self.profile.stores });
@@ -197,7 +218,10 @@ impl World {
         let (engine, recovered) = Engine::open(disk, &OpenOptions { doubt, ..options })?;
         self.hosts[node].doubt[cell] = Doubt::Nothing;
         if recovered.damaged_records > 0 && !self.stale.without_wal.contains(&options.node) {
-            self.find("no damage", format!("node {node} finds {} damaged records", recovered.damaged_records));
+            self.find(
+                "no damage",
+                format!("node {node} finds {} damaged records", recovered.damaged_records),
+            );
         }
         Ok((engine, recovered))
     }
@@ -211,12 +235,20 @@ impl World {
             incarnation: Actor::incarnation(self.dice.number()),
             cache_bytes: CACHE_BYTES,
             wal: WalOptions {
-                segment_bytes: if self.profile.is_loaded { 16 * SEGMENT_BYTES } else { SEGMENT_BYTES },
+                segment_bytes: if self.profile.is_loaded {
+                    16 * SEGMENT_BYTES
+                } else {
+                    SEGMENT_BYTES
+                },
                 secret: 0,
             },
             reserve_bytes: 0,
             fanout: shoal_storage::Fanout::PAIRS,
-            compaction_bytes_min: if self.profile.is_loaded { 4 << 20 } else { COMPACTION_BYTES_MIN },
+            compaction_bytes_min: if self.profile.is_loaded {
+                4 << 20
+            } else {
+                COMPACTION_BYTES_MIN
+            },
             // Histories with small memtables have short feeds, too.
             feed_bytes_min: (host.config.limits.storage.bytes / 4) as u64,
             doubt: host.doubt[usize::from(place.cell.0)],
@@ -292,7 +324,10 @@ impl World {
             && let StoreEffect::Wal(WalEffect::Append(record)) = &effect
         {
             let done = StoreDone::Synced { through: record.lsn, wal_end: 0 };
-            self.agenda.plan(self.now, Event::Storage { node, boot, cell, step: StorageStep::Done(Box::new(done)) });
+            self.agenda.plan(
+                self.now,
+                Event::Storage { node, boot, cell, step: StorageStep::Done(Box::new(done)) },
+            );
         }
         if matches!(self.mutant, Some(Mutant::SkipCovered | Mutant::LimitInMerge))
             && let StoreEffect::Wal(WalEffect::Append(record)) = &effect
@@ -312,8 +347,11 @@ impl World {
         }
 
         // If reads have no thread of their own, the WAL's thread does them.
-        let io_thread =
-            if io_thread == IoThread::Reads && !self.profile.storage.has_reader { IoThread::Wal } else { io_thread };
+        let io_thread = if io_thread == IoThread::Reads && !self.profile.storage.has_reader {
+            IoThread::Wal
+        } else {
+            io_thread
+        };
         let queue = storage.io_thread(io_thread);
         queue.effects.push(effect);
         if !std::mem::replace(&mut queue.is_working, true) {
@@ -331,7 +369,9 @@ impl World {
     fn plan_storage(&mut self, node: usize, cell: CellId, after_us: (u64, u64), step: StorageStep) {
         let time = self.dice.micros(after_us).saturating_mul(self.hosts[node].slow_disk);
         let at = match step {
-            StorageStep::Work(io_thread) if self.is_timed => self.occupy(Device::Disk(node, io_thread), Duration::ZERO),
+            StorageStep::Work(io_thread) if self.is_timed => {
+                self.occupy(Device::Disk(node, io_thread), Duration::ZERO)
+            }
             _ => self.now,
         };
         let at = at + time.min(STORAGE_MAX);
@@ -372,18 +412,25 @@ impl World {
         if io_thread == IoThread::Reads && !all {
             queue.effects = self.dice.shuffled(std::mem::take(&mut queue.effects));
         }
-        let count = if all { queue.effects.len() } else { self.dice.index(queue.effects.len()) + 1 };
-        let batch: Vec<StoreEffect> = queue.effects.drain(..count.min(queue.effects.len())).collect();
+        let count =
+            if all { queue.effects.len() } else { self.dice.index(queue.effects.len()) + 1 };
+        let batch: Vec<StoreEffect> =
+            queue.effects.drain(..count.min(queue.effects.len())).collect();
         let again = !queue.effects.is_empty();
         queue.is_working = again;
 
         // The WAL counts by its records: a node that has run for a while recycles segments, and fills none with zeros.
-        let moved_bytes = || if io_thread == IoThread::Reads { disk.read_bytes() } else { disk.usage().bytes };
+        let moved_bytes =
+            || if io_thread == IoThread::Reads { disk.read_bytes() } else { disk.usage().bytes };
         let before = moved_bytes();
         let appended = batch.iter().map(appended_bytes).sum();
         let done = storage.engine.as_mut().map(|engine| engine.perform(batch)).unwrap_or_default();
-        let time = disk_time(io_thread, if io_thread == IoThread::Wal { appended } else { moved_bytes() - before });
-        let end = if self.is_timed { self.occupy(Device::Disk(node, io_thread), time) } else { self.now };
+        let time = disk_time(
+            io_thread,
+            if io_thread == IoThread::Wal { appended } else { moved_bytes() - before },
+        );
+        let end =
+            if self.is_timed { self.occupy(Device::Disk(node, io_thread), time) } else { self.now };
         if again {
             self.plan_storage(node, cell, self.io_us(io_thread), StorageStep::Work(io_thread));
         }
@@ -407,7 +454,10 @@ impl World {
             if matches!(done, StoreDone::Failed(_)) {
                 storage.bury();
             }
-            self.agenda.plan(at, Event::Storage { node, boot, cell, step: StorageStep::Done(Box::new(done)) });
+            self.agenda.plan(
+                at,
+                Event::Storage { node, boot, cell, step: StorageStep::Done(Box::new(done)) },
+            );
         }
     }
 
@@ -420,7 +470,11 @@ impl World {
     }
 
     fn reopen(&mut self, node: usize, cell: CellId) {
-        if self.hosts[node].process.as_ref().is_some_and(|process| process.storage[0].closed_by.is_some()) {
+        if self.hosts[node]
+            .process
+            .as_ref()
+            .is_some_and(|process| process.storage[0].closed_by.is_some())
+        {
             return;
         }
         match self.open_again(node, cell) {
@@ -436,7 +490,11 @@ impl World {
                 if self.stale.without_rows.contains(&node)
                     && let Some(failure) = damage::give_up(&self.hosts[node].disk, &error)
                 {
-                    return self.storage_step(node, cell, StorageStep::Done(Box::new(StoreDone::Failed(failure))));
+                    return self.storage_step(
+                        node,
+                        cell,
+                        StorageStep::Done(Box::new(StoreDone::Failed(failure))),
+                    );
                 }
                 self.cannot_open(node, Some(cell), &error);
                 self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);

@@ -27,15 +27,21 @@ impl World {
     /// Sends an effect on its way if it is for another worker of its node. Otherwise returns it.
     pub(super) fn mail_if_own(&mut self, node: usize, effect: Effect) -> Option<Effect> {
         let boot = self.hosts[node].boot;
-        let Some(process) = self.hosts[node].process.as_mut().filter(|_| self.profile.workers > 1) else {
+        let Some(process) = self.hosts[node].process.as_mut().filter(|_| self.profile.workers > 1)
+        else {
             return Some(effect);
         };
         match process.node.address(effect) {
             Addressed::Effect(_, effect) => Some(effect),
             Addressed::Input(_, input) => {
-                let delay = if self.dice.percent(2) { self.dice.millis(BUSY_MS) } else { self.dice.micros(USUAL_US) };
+                let delay = if self.dice.percent(2) {
+                    self.dice.millis(BUSY_MS)
+                } else {
+                    self.dice.micros(USUAL_US)
+                };
                 process.mail_at = process.mail_at.max(self.now + delay);
-                self.agenda.plan(process.mail_at, Event::Mail { node, boot, input: Box::new(input) });
+                self.agenda
+                    .plan(process.mail_at, Event::Mail { node, boot, input: Box::new(input) });
                 self.work.mail += 1;
                 self.count("messages between workers");
                 None

@@ -101,14 +101,21 @@ impl Network {
         if !self.passes(pair) || dice.permille(self.profile.loss_permille) {
             return None;
         }
-        let slow = [pair.0, pair.1].iter().filter_map(|end| self.slow.get(end)).max().copied().unwrap_or(1);
+        let slow = [pair.0, pair.1]
+            .iter()
+            .filter_map(|end| self.slow.get(end))
+            .max()
+            .copied()
+            .unwrap_or(1);
         let slow = if dice.permille(self.profile.straggler_permille) { slow * 30 } else { slow };
         Some((dice.micros(self.profile.delay_us) * slow + self.distance(pair)).min(DELAY_MAX))
     }
 
     /// Returns half the round trip between the regions of two endpoints.
     fn distance(&self, pair: Pair) -> Duration {
-        let (Some(&a), Some(&b)) = (self.regions.get(pair.0), self.regions.get(pair.1)) else { return Duration::ZERO };
+        let (Some(&a), Some(&b)) = (self.regions.get(pair.0), self.regions.get(pair.1)) else {
+            return Duration::ZERO;
+        };
         let round_trip_ms = match (a.min(b), a.max(b)) {
             _ if a == b => 0,
             ("eu", "us") => 80,
@@ -132,7 +139,13 @@ impl Network {
 
     /// Returns whether the caller has noticed by now that its connection is broken. `callee_boot` is the
     /// callee's running process, and `is_still` tells whether that is suspended.
-    pub(super) fn is_broken(&mut self, now: Instant, pair: Pair, callee_boot: Option<u32>, is_still: bool) -> bool {
+    pub(super) fn is_broken(
+        &mut self,
+        now: Instant,
+        pair: Pair,
+        callee_boot: Option<u32>,
+        is_still: bool,
+    ) -> bool {
         let passes = self.passes(pair) && self.passes((pair.1, pair.0));
         let notice = Duration::from_millis(self.profile.notice_ms);
         let Some(connection) = self.connections.get_mut(&pair) else { return false };

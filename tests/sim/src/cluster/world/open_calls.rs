@@ -25,7 +25,9 @@ impl OpenCalls {
 
     pub(super) fn note_effects(&mut self, effects: &[Effect]) {
         for effect in effects {
-            if let Effect::RespondToPeer { link, request, .. } | Effect::DropPeerCall { link, request } = effect {
+            if let Effect::RespondToPeer { link, request, .. }
+            | Effect::DropPeerCall { link, request } = effect
+            {
                 self.0.remove(&(*link, *request));
             }
         }
@@ -37,10 +39,16 @@ impl World {
     pub fn check_open_calls(&mut self) {
         for node in 0..self.hosts.len() {
             let Some(process) = &self.hosts[node].process else { continue };
-            let is_open = |link: LinkId| self.network.connections.values().any(|open| open.epoch == link.0);
+            let is_open =
+                |link: LinkId| self.network.connections.values().any(|open| open.epoch == link.0);
             let mut calls = process.open_calls.0.iter();
-            if let Some(((_, request), _)) = calls.find(|((link, _), end)| **end + GRACE < self.now && is_open(*link)) {
-                self.find("places of links", format!("node {node} has forgotten request {}", request.0));
+            if let Some(((_, request), _)) =
+                calls.find(|((link, _), end)| **end + GRACE < self.now && is_open(*link))
+            {
+                self.find(
+                    "places of links",
+                    format!("node {node} has forgotten request {}", request.0),
+                );
             }
         }
     }

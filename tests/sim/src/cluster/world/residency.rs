@@ -31,7 +31,12 @@ impl World {
         self.hosts[node].config.region = region.into();
     }
 
-    pub(in crate::cluster) fn follow_residency(&mut self, keyspace: KeyspaceId, area: Area, marker: &'static str) {
+    pub(in crate::cluster) fn follow_residency(
+        &mut self,
+        keyspace: KeyspaceId,
+        area: Area,
+        marker: &'static str,
+    ) {
         self.residency = Some(Residency { keyspace, area, marker });
     }
 
@@ -58,16 +63,24 @@ impl World {
 
     pub(super) fn check_sent_inside(&mut self, parcel: &Parcel) {
         let barred = self.barred_from(parcel.from).or(self.barred_from(parcel.to));
-        if barred.is_some_and(|residency| residency.area.is_confined && residency.is_marked(&parcel.bytes)) {
-            self.find("residency", format!("node {} sends confined data to node {}", parcel.from, parcel.to));
+        if barred.is_some_and(|residency| {
+            residency.area.is_confined && residency.is_marked(&parcel.bytes)
+        }) {
+            self.find(
+                "residency",
+                format!("node {} sends confined data to node {}", parcel.from, parcel.to),
+            );
         }
     }
 
     /// Searches all files of the nodes outside for the marker.
     pub(in crate::cluster) fn search_disks(&mut self) {
         for node in 0..self.hosts.len() {
-            let (disk, Some(residency)) = (self.disk(node), self.barred_from(node)) else { continue };
-            let marked = disk.files().into_iter().find(|(name, _)| residency.is_marked(&disk.bytes(name)));
+            let (disk, Some(residency)) = (self.disk(node), self.barred_from(node)) else {
+                continue;
+            };
+            let marked =
+                disk.files().into_iter().find(|(name, _)| residency.is_marked(&disk.bytes(name)));
             self.count("disks searched");
             if let Some((name, _)) = marked {
                 self.find("residency", format!("node {node} has data of other regions in {name}"));
@@ -77,6 +90,8 @@ impl World {
 
     /// Returns the followed keyspace, if the node is outside of its regions.
     fn barred_from(&self, node: usize) -> Option<&Residency> {
-        self.residency.as_ref().filter(|residency| !residency.area.lists(self.profile.region_of(node)))
+        self.residency
+            .as_ref()
+            .filter(|residency| !residency.area.lists(self.profile.region_of(node)))
     }
 }

@@ -134,7 +134,9 @@ impl World {
     /// A node with the only copy stays down.
     pub(super) fn perform_ending(&mut self, node: usize, ending: Ending) {
         self.halt(node);
-        if !matches!(ending, Ending::SetAside { damaged: None, .. }) && !self.stale.without_rows.contains(&node) {
+        if !matches!(ending, Ending::SetAside { damaged: None, .. })
+            && !self.stale.without_rows.contains(&node)
+        {
             self.find("no damage", format!("node {node} ends with {ending:?}"));
         }
         let Ending::SetAside { is_refilled, damaged } = ending else { return };
@@ -176,12 +178,17 @@ impl World {
 
     pub(super) fn lose_rows(&mut self, node: usize) {
         self.stale.without_rows.insert(node);
-        self.hosts[node].disk.remove("rows.redb").expect("the script has planned no other fault of this disk");
+        self.hosts[node]
+            .disk
+            .remove("rows.redb")
+            .expect("the script has planned no other fault of this disk");
     }
 
     /// Tells a node that has just started of its stores that stay closed.
     pub(super) fn fail_closed(&mut self, node: usize) {
-        let (boot, Some(process)) = (self.hosts[node].boot, &self.hosts[node].process) else { return };
+        let (boot, Some(process)) = (self.hosts[node].boot, &self.hosts[node].process) else {
+            return;
+        };
         for (cell, storage) in (0..).map(CellId).zip(&process.storage) {
             if let Some(failure) = storage.closed_by.clone() {
                 let step = StorageStep::Done(Box::new(StoreDone::Failed(failure)));
@@ -213,7 +220,8 @@ impl World {
     pub(super) fn mount(&mut self, node: usize) {
         self.count("mounted disks and snapshots");
         self.crash(node);
-        self.hosts[node].disk = self.stale.unmounted.remove(&node).expect("a disk was unmounted or copied");
+        self.hosts[node].disk =
+            self.stale.unmounted.remove(&node).expect("a disk was unmounted or copied");
     }
 
     /// Starts a second process under the machine's name, on this disk.
@@ -258,7 +266,9 @@ impl World {
             if self.profile.loser.is_none() && !(is_same && serving.is_ok()) {
                 self.find(
                     "duplicates",
-                    format!("node {node} has yielded: the same store {is_same}, serves {serving:?}"),
+                    format!(
+                        "node {node} has yielded: the same store {is_same}, serves {serving:?}"
+                    ),
                 );
             }
         }
@@ -292,7 +302,9 @@ impl World {
         } else if let Some(Restored { began, witnesses }) = self.stale.restored.take()
             && began == Some(incarnation)
             && !witnesses.is_empty()
-            && !witnesses.difference(&self.stale.wiped).any(|witness| self.can_reach(node, *witness))
+            && !witnesses
+                .difference(&self.stale.wiped)
+                .any(|witness| self.can_reach(node, *witness))
         {
             self.count("older disks that no reachable node could detect");
             self.wipe(node);

@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use shoal_core::cluster::set_aside::Ending;
 use shoal_protocol::time::Instant;
 use shoal_storage::engine::Engine;
-use shoal_storage::{ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreEffect, StoreFailure, WalEffect};
+use shoal_storage::{
+    ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreEffect, StoreFailure, WalEffect,
+};
 
 use crate::cluster::disk::SimDisk;
 
@@ -87,8 +89,11 @@ impl Storage {
     /// Returns when the node receives this completion: at `earliest`, or later to keep the order.
     pub(super) fn done_at(&mut self, done: &StoreDone, earliest: Instant) -> Instant {
         let kind = kind(done);
-        let before =
-            if kind == FAILED { self.last_done.values().max().copied() } else { self.last_done.get(&kind).copied() };
+        let before = if kind == FAILED {
+            self.last_done.values().max().copied()
+        } else {
+            self.last_done.get(&kind).copied()
+        };
         let at = earliest.max(before.unwrap_or_default());
         self.last_done.insert(kind, at);
         if kind == READ { earliest } else { at }
@@ -140,14 +145,18 @@ pub(super) fn describe(done: &StoreDone) -> String {
         StoreDone::FeedRead { id, read } => format!("feed {} {}", id.0, read.rows.len()),
         StoreDone::Held { reads } => format!("held {}", reads.len()),
         StoreDone::Ingested { id, .. } => format!("ingested {}", id.0),
-        StoreDone::Repair(RepairEvent::Verified { partition, report }) => format!("verified {partition:?} {report:?}"),
+        StoreDone::Repair(RepairEvent::Verified { partition, report }) => {
+            format!("verified {partition:?} {report:?}")
+        }
         StoreDone::Dropped { work, .. } => format!("dropped {}", work.id.0),
         StoreDone::Swept(swept) => format!("swept {:?} {}", swept.purged, swept.expired.len()),
         StoreDone::RangesRepaired(repaired) => format!("{repaired:?}"),
         StoreDone::Weighed { weight } => format!("weighed {weight}"),
         StoreDone::SetAside { numbers } => format!("set aside {numbers:?}"),
         StoreDone::Space(free_space) => format!("space {free_space:?}"),
-        StoreDone::Repair(RepairEvent::Partitions { partitions }) => format!("partitions {}", partitions.len()),
+        StoreDone::Repair(RepairEvent::Partitions { partitions }) => {
+            format!("partitions {}", partitions.len())
+        }
         StoreDone::Repair(RepairEvent::Tree { id, .. }) => format!("tree {id}"),
         StoreDone::Repair(RepairEvent::Usage(_)) => "measured".into(),
         StoreDone::Repair(event) => format!("{event:?}"),
@@ -164,8 +173,12 @@ pub(super) fn describe_effect(effect: &StoreEffect) -> String {
             format!("persist {} {}", persist_id.0, bytes.len())
         }
         StoreEffect::Rows(RowsEffect::Flush(flush)) => format!("flush {:?}", flush.replay_from),
-        StoreEffect::Rows(RowsEffect::Ingest(ingest)) => format!("ingest {} {}", ingest.id.0, ingest.rows.len()),
-        StoreEffect::Rows(RowsEffect::Drop(work)) => format!("drop {} {:?} {}", work.id.0, work.extent, work.through.0),
+        StoreEffect::Rows(RowsEffect::Ingest(ingest)) => {
+            format!("ingest {} {}", ingest.id.0, ingest.rows.len())
+        }
+        StoreEffect::Rows(RowsEffect::Drop(work)) => {
+            format!("drop {} {:?} {}", work.id.0, work.extent, work.through.0)
+        }
         StoreEffect::Rows(RowsEffect::Sweep(sweep)) => format!("sweep {:?}", sweep.expired_by),
         StoreEffect::Rows(RowsEffect::RangeRepair(work)) => format!("{work:?}"),
         StoreEffect::Reads(ReadEffect::Scrub(step)) => format!("scrub {:?}", step.partition),

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use shoal_core::node::Principal;
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{BatchItem, ClientCall, ClientRequest, DataRequest, Get, Operate, SessionGrant, Write};
+use shoal_protocol::client::{
+    BatchItem, ClientCall, ClientRequest, DataRequest, Get, Operate, SessionGrant, Write,
+};
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::Tenant;
 
@@ -17,12 +19,18 @@ impl World {
     /// Returns the operator, in the guise of one of four tenants of two credentials.
     pub(super) fn draw_principal(&mut self) -> Arc<Principal> {
         let (credential, weight) = self.dice.pick(&[("small", 20), ("large", 300)]);
-        let tenant = Tenant { weight, ..Tenant::named(credential, Some(self.dice.pick(&["ada", "bob"]))) };
+        let tenant =
+            Tenant { weight, ..Tenant::named(credential, Some(self.dice.pick(&["ada", "bob"]))) };
         Arc::new(Principal { tenant, ..Principal::operator() })
     }
 
     /// Now and then lets the neighbour's batch arrive just before this request.
-    pub(super) fn make_noise(&mut self, node: usize, session: SessionGrant, request: &ClientRequest) {
+    pub(super) fn make_noise(
+        &mut self,
+        node: usize,
+        session: SessionGrant,
+        request: &ClientRequest,
+    ) {
         let ClientRequest::Data(
             DataRequest::Get(Get { place, .. })
             | DataRequest::Write(Write { place, .. })
@@ -37,12 +45,19 @@ impl World {
         }
 
         let place = |number| Place { key: format!("noise-{number}").into(), ..place.clone() };
-        let reads = (0..READS_COUNT)
-            .map(|number| BatchItem::Get(Get { place: place(number), r: None, min_ctx: None, level: None }));
+        let reads = (0..READS_COUNT).map(|number| {
+            BatchItem::Get(Get { place: place(number), r: None, min_ctx: None, level: None })
+        });
         let deadline_ms = self.dice.pick(&[2, 20, 2_000]);
-        let call = Box::new(ClientCall { deadline_ms, request: ClientRequest::Batch(reads.collect()) });
+        let call =
+            Box::new(ClientCall { deadline_ms, request: ClientRequest::Batch(reads.collect()) });
         let attempt = self.trace.events();
-        self.deliver_letter(Letter { client: NEIGHBOUR, node, attempt, message: ClientMessage::Call(session, call) });
+        self.deliver_letter(Letter {
+            client: NEIGHBOUR,
+            node,
+            attempt,
+            message: ClientMessage::Call(session, call),
+        });
     }
 }
 

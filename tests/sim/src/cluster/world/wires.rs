@@ -10,8 +10,8 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, Lsn, NodeId, RefillCount, RequestId};
 use shoal_protocol::object::{Object, validate};
 use shoal_protocol::peer::{
-    Applied, ApplyCause, LinkStream, NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal,
-    ReplicaRequest, StoreGeneration,
+    Applied, ApplyCause, LinkStream, NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse,
+    Refusal, ReplicaRequest, StoreGeneration,
 };
 
 use super::exchanges::ReceivedRequest;
@@ -23,7 +23,12 @@ use crate::cluster::mutant::Mutant;
 impl World {
     /// Asks a node's replica for an object, without a coordinator.
     pub fn probe(&mut self, node: usize, place: &Place) -> RequestId {
-        let get = ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None, footprint: None };
+        let get = ReplicaRequest::Get {
+            place: place.clone(),
+            have: None,
+            bytes_max: None,
+            footprint: None,
+        };
         self.probe_as(NodeId(0), node, PeerRequest::Replica(get))
     }
 
@@ -89,18 +94,23 @@ impl World {
         let (from, to) = pair;
         let Some(callee) = &self.hosts[to].process else { return };
         let id = callee.node.hello().member.node;
-        let is_known =
-            self.machine_of(from, id).is_some_and(|known| self.network.connections.contains_key(&(from, known)));
+        let is_known = self
+            .machine_of(from, id)
+            .is_some_and(|known| self.network.connections.contains_key(&(from, known)));
         if is_known || id == self.hosts[from].config.node || self.hosts[to].still_until > self.now {
             return;
         }
 
         let hello = callee.node.hello();
         let boot = self.hosts[to].boot;
-        let Some(own) = self.hosts[from].process.as_ref().map(|caller| caller.node.hello()) else { return };
+        let Some(own) = self.hosts[from].process.as_ref().map(|caller| caller.node.hello()) else {
+            return;
+        };
         match self.greet(to, from, &own) {
             Ok(()) => {}
-            Err(RequestError::DuplicateNode { .. }) => return self.feed(from, Input::DuplicateNode),
+            Err(RequestError::DuplicateNode { .. }) => {
+                return self.feed(from, Input::DuplicateNode);
+            }
             Err(_) => return,
         }
         if self.greet(from, to, &hello).is_err() {
@@ -152,17 +162,25 @@ impl World {
         }
     }
 
-    pub(super) fn send_call(&mut self, from: usize, to: NodeId, request: RequestId, call: PeerCall) {
+    pub(super) fn send_call(
+        &mut self,
+        from: usize,
+        to: NodeId,
+        request: RequestId,
+        call: PeerCall,
+    ) {
         let Some(to) = self.machine_of(from, to) else { return };
         let Some(connection) = self.network.connections.get(&(from, to)).copied() else { return };
         let epoch = connection.epoch;
         let boot = connection.boot;
 
         let talk = match call.request {
-            PeerRequest::Node(NodeRequest::CompareMetadata { .. } | NodeRequest::JoinMetadata { .. }) => {
-                Some(Talk::Metadata)
+            PeerRequest::Node(
+                NodeRequest::CompareMetadata { .. } | NodeRequest::JoinMetadata { .. },
+            ) => Some(Talk::Metadata),
+            PeerRequest::Replica(ReplicaRequest::Apply { cause: ApplyCause::Handoff, .. }) => {
+                Some(Talk::Handoff)
             }
-            PeerRequest::Replica(ReplicaRequest::Apply { cause: ApplyCause::Handoff, .. }) => Some(Talk::Handoff),
             _ if is_repair(&call.request) => Some(Talk::Repair),
             _ => None,
         };
@@ -172,17 +190,24 @@ impl World {
         }
         let is_far_copy = self.profile.region_of(from) != self.profile.region_of(to)
             && (talk == Some(Talk::Handoff)
-                || matches!(call.request, PeerRequest::Repair(_) | PeerRequest::Replica(ReplicaRequest::Relay { .. })));
+                || matches!(
+                    call.request,
+                    PeerRequest::Repair(_) | PeerRequest::Replica(ReplicaRequest::Relay { .. })
+                ));
         let mut hushed = [from, to].into_iter().filter_map(|node| self.hosts[node].hushed);
         if hushed.any(|topic| Some(topic) == talk || (topic == Talk::FarCopies && is_far_copy)) {
             return;
         }
         if self.mutant == Some(Mutant::QuorumOfOne)
-            && matches!(call.request, PeerRequest::Replica(ReplicaRequest::Get { have: Some(_), .. }))
+            && matches!(
+                call.request,
+                PeerRequest::Replica(ReplicaRequest::Get { have: Some(_), .. })
+            )
         {
             let bytes = codec::encode(&PeerResponse::Same).freeze();
             let boot = self.hosts[from].boot;
-            let forged = Parcel { from: to, to: from, boot, epoch, request, is_response: true, bytes };
+            let forged =
+                Parcel { from: to, to: from, boot, epoch, request, is_response: true, bytes };
             self.agenda.plan(self.now, Event::Peer(Box::new(forged)));
             return;
         }
@@ -199,7 +224,9 @@ impl World {
         );
 
         let bytes = codec::encode(&call).freeze();
-        self.trace_event(from, "calls", &bytes, || format!("{to} {}: {:?}", request.0, call.request));
+        self.trace_event(from, "calls", &bytes, || {
+            format!("{to} {}: {:?}", request.0, call.request)
+        });
         if let Some(overheard) = &mut self.overheard {
             overheard.note_request((epoch, request), (from, to), &call.request);
         }
@@ -220,7 +247,13 @@ impl World {
         }
     }
 
-    pub(super) fn send_response(&mut self, node: usize, link: LinkId, request: RequestId, response: PeerResponse) {
+    pub(super) fn send_response(
+        &mut self,
+        node: usize,
+        link: LinkId,
+        request: RequestId,
+        response: PeerResponse,
+    ) {
         if link == PROBE {
             self.probes.insert(request, response);
             return;
@@ -237,17 +270,32 @@ impl World {
         {
             return;
         }
-        let response =
-            self.exchanges.on_response(ReceivedRequest { node, link: link.0, request }, caller, self.mutant, response);
-        let accepted = self.mutant == Some(Mutant::ValidatedIsAck) && matches!(response, PeerResponse::Validated);
+        let response = self.exchanges.on_response(
+            ReceivedRequest { node, link: link.0, request },
+            caller,
+            self.mutant,
+            response,
+        );
+        let accepted = self.mutant == Some(Mutant::ValidatedIsAck)
+            && matches!(response, PeerResponse::Validated);
 
         let bytes = codec::encode(&if accepted { applied() } else { response.clone() }).freeze();
-        self.trace_event(node, "replies", &bytes, || format!("{caller} {}: {response:?}", request.0));
+        self.trace_event(node, "replies", &bytes, || {
+            format!("{caller} {}: {response:?}", request.0)
+        });
         if let Some(overheard) = &mut self.overheard {
             overheard.note_response((link.0, request), &response);
         }
         let boot = self.hosts[caller].boot;
-        let parcel = Parcel { from: node, to: caller, boot, epoch: link.0, request, is_response: true, bytes };
+        let parcel = Parcel {
+            from: node,
+            to: caller,
+            boot,
+            epoch: link.0,
+            request,
+            is_response: true,
+            bytes,
+        };
         self.send(parcel, response.stream(), false);
     }
 
@@ -255,7 +303,11 @@ impl World {
         self.check_sent_inside(&parcel);
         self.work.message(&parcel.bytes);
         let copies = if !once && self.network.duplicates(&mut self.dice) { 2 } else { 1 };
-        if self.is_timed { self.transmit(parcel, stream, copies) } else { self.propagate(&parcel, copies) }
+        if self.is_timed {
+            self.transmit(parcel, stream, copies)
+        } else {
+            self.propagate(&parcel, copies)
+        }
     }
 
     /// Plans the arrival of a message that has left its sender.
@@ -297,7 +349,10 @@ impl World {
             self.forge_view(to, &mut call);
             match self.mutated(to, &call.request) {
                 Some(response) => self.send_response(to, LinkId(epoch), request, response),
-                None => self.receive(to, Input::PeerCall { link: LinkId(epoch), from: node, request, call }),
+                None => self.receive(
+                    to,
+                    Input::PeerCall { link: LinkId(epoch), from: node, request, call },
+                ),
             }
         }
     }
@@ -306,14 +361,18 @@ impl World {
     fn forge_view(&self, node: usize, call: &mut PeerCall) {
         let is_read = matches!(
             call.request,
-            PeerRequest::Replica(ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Batch { .. })
+            PeerRequest::Replica(
+                ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Batch { .. }
+            )
         );
         let is_blind = match self.mutant {
             Some(Mutant::ReadUnderAnyView) => is_read,
             Some(Mutant::WriteUnderAnyView) => !is_read,
             _ => false,
         };
-        if let (true, Some(view), Some(process)) = (is_blind, &mut call.view, &self.hosts[node].process) {
+        if let (true, Some(view), Some(process)) =
+            (is_blind, &mut call.view, &self.hosts[node].process)
+        {
             *view = process.node.hello().view;
         }
     }
@@ -321,8 +380,12 @@ impl World {
     /// Returns the response of a mutant that does not perform the request.
     fn mutated(&self, node: usize, request: &PeerRequest) -> Option<PeerResponse> {
         let (place, delta, cause) = match request {
-            PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause, .. }) => (place, delta, Some(*cause)),
-            PeerRequest::Replica(ReplicaRequest::Validate { place, delta, .. }) => (place, delta, None),
+            PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause, .. }) => {
+                (place, delta, Some(*cause))
+            }
+            PeerRequest::Replica(ReplicaRequest::Validate { place, delta, .. }) => {
+                (place, delta, None)
+            }
             request => {
                 let refused = PeerResponse::Refused(Refusal::NotSynced);
                 // The node itself merges the objects that anti-entropy finds. So these mutants refuse its requests.
@@ -344,7 +407,8 @@ impl World {
             }
             Mutant::LimitInMerge => {
                 cause?;
-                let over = validate(held()?, &delta(), &self.profile.limits, wall(self.now, 0)).err()?;
+                let over =
+                    validate(held()?, &delta(), &self.profile.limits, wall(self.now, 0)).err()?;
                 let reason = over.to_string();
                 Some(PeerResponse::Refused(Refusal::Request(RequestError::BadRequest { reason })))
             }
@@ -374,7 +438,9 @@ const fn is_repair(request: &PeerRequest) -> bool {
         request,
         PeerRequest::Repair(_)
             | PeerRequest::Replica(ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. })
-            | PeerRequest::Node(NodeRequest::NoteHandoff { .. } | NodeRequest::Report | NodeRequest::Indexes(_))
+            | PeerRequest::Node(
+                NodeRequest::NoteHandoff { .. } | NodeRequest::Report | NodeRequest::Indexes(_)
+            )
     )
 }
 

@@ -55,7 +55,10 @@ pub(crate) fn first_anomaly(mut operations: Vec<AtomicOperation>) -> Option<u64>
         for (index, key) in keys.iter().enumerate() {
             if key.expires || key.state.lease.is_some_and(|(_, until)| until <= first_end) {
                 let mut next = keys;
-                next[index] = ExpiringState { state: State { number: None, lease: None, ..key.state }, expires: false };
+                next[index] = ExpiringState {
+                    state: State { number: None, lease: None, ..key.state },
+                    expires: false,
+                };
                 steps.push((done.clone(), next));
             }
         }
@@ -76,7 +79,10 @@ pub(crate) fn first_anomaly(mut operations: Vec<AtomicOperation>) -> Option<u64>
 }
 
 impl AtomicOperation {
-    fn applied_to(&self, mut keys: [ExpiringState; KEYS_COUNT]) -> Option<[ExpiringState; KEYS_COUNT]> {
+    fn applied_to(
+        &self,
+        mut keys: [ExpiringState; KEYS_COUNT],
+    ) -> Option<[ExpiringState; KEYS_COUNT]> {
         for access in &self.accesses {
             keys[access.key] = keys[access.key].after(self, access)?;
         }
@@ -113,20 +119,29 @@ impl ExpiringState {
 
         let Some(change) = access.kind.change() else {
             let next = result.map_or(Some(self), |result| self.showing(result))?;
-            return call.change.is_none_or(|check| next.state.refusal(&check, None).is_none()).then_some(next);
+            return call
+                .change
+                .is_none_or(|check| next.state.refusal(&check, None).is_none())
+                .then_some(next);
         };
         if let Some(result) = result {
-            call.response = Some((0, Response::Decided(Ok(Done { version: result.version?, number: result.number }))));
+            call.response = Some((
+                0,
+                Response::Decided(Ok(Done { version: result.version?, number: result.number })),
+            ));
         }
-        let keeps_expiry = self.expires && matches!(change, Change::Add { .. } | Change::Patch { .. });
-        let expires = keeps_expiry || change.value().is_some_and(|value| value.expires_at.is_some());
+        let keeps_expiry =
+            self.expires && matches!(change, Change::Add { .. } | Change::Patch { .. });
+        let expires =
+            keeps_expiry || change.value().is_some_and(|value| value.expires_at.is_some());
         Some(Self { state: self.state.after(&call)?, expires })
     }
 
     /// Takes the result of a check or a get. Returns `None` if it contradicts the state.
     fn showing(mut self, result: &ActionResult) -> Option<Self> {
         self.state.learn(result.version, None)?;
-        let has_value = result.value.as_ref().is_none_or(|value| self.state.number == Some(number_in(value)));
+        let has_value =
+            result.value.as_ref().is_none_or(|value| self.state.number == Some(number_in(value)));
         (has_value && self.state.number.is_some() == result.version.is_some()).then_some(self)
     }
 }
@@ -152,7 +167,12 @@ mod tests {
     }
 
     fn during(began: u64, ended: u64, accesses: &[KeyAccess]) -> AtomicOperation {
-        AtomicOperation { began, ended: Some(ended), yields_to_leases: true, accesses: accesses.to_vec() }
+        AtomicOperation {
+            began,
+            ended: Some(ended),
+            yields_to_leases: true,
+            accesses: accesses.to_vec(),
+        }
     }
 
     fn read(at: u64, key: usize, version: Option<u64>) -> AtomicOperation {
@@ -164,17 +184,25 @@ mod tests {
         let known = during(0, 9, &[put(0, None), put(1, None)]);
         let accesses = [0, 1].map(|key| KeyAccess { result: None, ..put(key, None) });
         for both in [known, AtomicOperation { ended: None, ..during(0, 0, &accesses) }] {
-            assert_eq!(first_anomaly(vec![both.clone(), read(2, 0, None), read(4, 1, Some(1))]), None);
+            assert_eq!(
+                first_anomaly(vec![both.clone(), read(2, 0, None), read(4, 1, Some(1))]),
+                None
+            );
             assert_eq!(first_anomaly(vec![both, read(2, 0, Some(1)), read(4, 1, None)]), Some(4));
         }
     }
 
     #[test]
     fn write_skew_is_an_anomaly() {
-        let absent = |key| access(key, ActionKind::Check { condition: Condition::Absent, filter: None }, None);
+        let absent = |key| {
+            access(key, ActionKind::Check { condition: Condition::Absent, filter: None }, None)
+        };
         let first = during(0, 9, &[absent(0), put(1, None)]);
 
-        assert_eq!(first_anomaly(vec![first.clone(), during(0, 9, &[absent(2), put(0, None)])]), None);
+        assert_eq!(
+            first_anomaly(vec![first.clone(), during(0, 9, &[absent(2), put(0, None)])]),
+            None
+        );
         assert_eq!(first_anomaly(vec![first, during(0, 9, &[absent(1), put(0, None)])]), Some(9));
     }
 

@@ -52,7 +52,9 @@ fn a_purge_comes_between_prepare_and_accept() -> bool {
     let mut play = PurgePlay::new();
     play.call(0, DELETE, |_| false);
     play.advance_clocks(2).settle().move_horizon();
-    play.call(1, INCREMENT, |event| matches!(event, Event::Request { request: VoteRequest::Accept { .. }, .. }));
+    play.call(1, INCREMENT, |event| {
+        matches!(event, Event::Request { request: VoteRequest::Accept { .. }, .. })
+    });
     play.purge();
     // With a slow clock, node 2 also asks for the first epoch of today.
     play.model.nodes[2].skew_ms -= DAY_MS;
@@ -132,10 +134,16 @@ impl PurgePlay {
     fn call(&mut self, node: usize, change: Option<Change>, is_held: IsHeld) -> (u64, Proposal) {
         self.model.now = self.model.now + Duration::from_millis(1);
         let number = self.calls.len() as u64;
-        self.calls.push(Call { began: self.model.now.0, change: change.clone(), fence: None, response: None });
+        self.calls.push(Call {
+            began: self.model.now.0,
+            change: change.clone(),
+            fence: None,
+            response: None,
+        });
 
         let idempotency_key = IdempotencyKey { slot: number, stamp: Stamp::of(self.wall(node)) };
-        let write = change.map(|change| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
+        let write = change
+            .map(|change| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
         let proposal = Proposal { place: place(), write, is_failover: false };
         self.attempt(node, number, proposal.clone(), is_held);
         (number, proposal)
@@ -144,8 +152,14 @@ impl PurgePlay {
     fn attempt(&mut self, node: usize, from: u64, proposal: Proposal, is_held: IsHeld) {
         let deadline = self.model.now + Duration::from_secs(10);
         let partition = place().partition(USUAL.class);
-        let request =
-            ProposalRequest { from, deadline, partition, tenant: Tenant::of(1), may_only_remove: false, proposal };
+        let request = ProposalRequest {
+            from,
+            deadline,
+            partition,
+            tenant: Tenant::of(1),
+            may_only_remove: false,
+            proposal,
+        };
         self.model.feed(node, ProposerInput::Proposed(request));
         self.run(is_held);
     }
@@ -172,8 +186,11 @@ impl PurgePlay {
                     self.model.happen(event);
                 }
             }
-            let timer = |node: usize| Some((self.model.nodes[node].proposer.next_deadline()?, node));
-            let Some((due, node)) = (0..NODES_COUNT).filter_map(timer).min().filter(|(due, _)| *due <= end) else {
+            let timer =
+                |node: usize| Some((self.model.nodes[node].proposer.next_deadline()?, node));
+            let Some((due, node)) =
+                (0..NODES_COUNT).filter_map(timer).min().filter(|(due, _)| *due <= end)
+            else {
                 return;
             };
             self.model.now = self.model.now.max(due);
@@ -205,7 +222,8 @@ impl PurgePlay {
     /// Begins the day that the clocks show, and settles the one before it.
     fn settle(&mut self) -> &mut Self {
         self.model.calendar.today = Day::of(self.wall(0));
-        let rows: Vec<Object> = self.model.nodes.iter().flat_map(|node| node.rows.values().cloned()).collect();
+        let rows: Vec<Object> =
+            self.model.nodes.iter().flat_map(|node| node.rows.values().cloned()).collect();
         for row in &rows {
             for node in 0..NODES_COUNT {
                 self.model.merge(node, place(), row);
@@ -222,7 +240,9 @@ impl PurgePlay {
     fn purge(&mut self) {
         let horizon = self.model.calendar.horizon;
         for node in &mut self.model.nodes {
-            node.rows.retain(|_, row| hasty_purge_day(row).or_else(|| row.purge_day()).is_none_or(|day| day > horizon));
+            node.rows.retain(|_, row| {
+                hasty_purge_day(row).or_else(|| row.purge_day()).is_none_or(|day| day > horizon)
+            });
         }
     }
 

@@ -63,7 +63,10 @@ impl ActionSource {
             } else if writes && (accesses.is_empty() || dice.percent(60)) {
                 ActionKind::Write(self.change(dice, key, wall))
             } else if !is_plain && dice.percent(if writes { 50 } else { 15 }) {
-                ActionKind::Check { condition: self.condition(dice, key, 60), filter: self.filter(dice, key) }
+                ActionKind::Check {
+                    condition: self.condition(dice, key, 60),
+                    filter: self.filter(dice, key),
+                }
             } else {
                 ActionKind::Get
             };
@@ -87,9 +90,12 @@ impl ActionSource {
         match dice.index(if key == LOCK { 6 } else { 10 }) {
             0 | 1 => Change::Delete { condition },
             2..=4 => Change::Put { value, condition },
-            _ if key <= FENCED => {
-                Change::Patch { patch: value, filter: self.filter(dice, key), condition, parents: None }
-            }
+            _ if key <= FENCED => Change::Patch {
+                patch: value,
+                filter: self.filter(dice, key),
+                condition,
+                parents: None,
+            },
             _ => Change::Add { by: dice.pick(&[-30, -1, 2, 40]), least: Some(0), most: None },
         }
     }

@@ -44,7 +44,10 @@ impl World {
     fn check_canonical(&mut self, last: &State) {
         let bytes = last.object.encode();
         if Object::decode(&bytes).as_ref() != Ok(&last.object) {
-            self.find(Fault::NotCanonical, "the final object changes when it is encoded and decoded".into());
+            self.find(
+                Fault::NotCanonical,
+                "the final object changes when it is encoded and decoded".into(),
+            );
         }
 
         let mut bindings: Vec<usize> = last.history.iter().collect();
@@ -65,7 +68,10 @@ impl World {
         let right = joined(right);
         left.merge_into(&right);
         if left != last.object || left.encode() != bytes {
-            self.find(Fault::NotCanonical, "the same deltas, merged in another order, give another object".into());
+            self.find(
+                Fault::NotCanonical,
+                "the same deltas, merged in another order, give another object".into(),
+            );
         }
     }
 
@@ -81,7 +87,9 @@ impl World {
                 Verdict::Acked { .. } if !(replaces & (present - replaced)).is_empty() => {
                     self.find(Fault::ReplacedIsBack, format!("by op{op}"));
                 }
-                Verdict::Refused if present.has(op) => self.find(Fault::RefusedCounted, format!("op{op}")),
+                Verdict::Refused if present.has(op) => {
+                    self.find(Fault::RefusedCounted, format!("op{op}"))
+                }
                 Verdict::Open | Verdict::Acked { .. } | Verdict::Refused => {}
             }
         }
@@ -89,7 +97,9 @@ impl World {
 
     fn check_winner(&mut self, last: &State) {
         let live = self.ledger.present(last.history) - self.ledger.replaced(last.history);
-        let Some(winner) = live.iter().max_by_key(|op| (self.ledger.facts[*op].hlc, self.ledger.facts[*op].dot)) else {
+        let Some(winner) =
+            live.iter().max_by_key(|op| (self.ledger.facts[*op].hlc, self.ledger.facts[*op].dot))
+        else {
             return;
         };
         let Verdict::Acked { at: settled } = self.courses[winner].verdict else { return };

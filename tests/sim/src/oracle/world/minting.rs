@@ -23,9 +23,13 @@ impl World {
     /// Lets a session bind an operation to what it sees. In most cases the session sends it at once.
     pub(super) fn issue(&mut self, session: usize) {
         let operation = self.profile.draw(&mut self.dice, self.ledger.facts.len(), false);
-        let waits = self.sessions[session].outbox.iter().any(|op| self.ledger.facts[*op].operation.binds_counters());
+        let waits = self.sessions[session]
+            .outbox
+            .iter()
+            .any(|op| self.ledger.facts[*op].operation.binds_counters());
         let local = self.sessions[session].local(&self.ledger, &self.courses);
-        let binds_counters = operation.binds_counters() || local.object.resets_more_than(&operation, 0);
+        let binds_counters =
+            operation.binds_counters() || local.object.resets_more_than(&operation, 0);
         if waits && binds_counters && self.mutant != Some(Mutant::EagerTotal) {
             return;
         }
@@ -71,8 +75,13 @@ impl World {
         let replica = &mut self.replicas[at];
         let dot = Dot { actor: replica.actor, n: replica.next_number(skip) };
         let known = live.object.context().max(dot.actor);
-        let dense = forgot || (self.mutant == Some(Mutant::OldIncarnationAfterLostRow) && known == 0);
-        let prev = if dense && self.mutant != Some(Mutant::PrevZeroAfterLostRow) { dot.n - 1 } else { known };
+        let dense =
+            forgot || (self.mutant == Some(Mutant::OldIncarnationAfterLostRow) && known == 0);
+        let prev = if dense && self.mutant != Some(Mutant::PrevZeroAfterLostRow) {
+            dot.n - 1
+        } else {
+            known
+        };
 
         let op = self.note(operation, dot, &live);
         let fact = &self.ledger.facts[op];
@@ -106,7 +115,8 @@ impl World {
 
     /// Returns the number of the session's last dot on the key, without refused operations.
     fn previous(&self, session: usize) -> u64 {
-        let own = self.courses.iter().enumerate().filter(|(_, course)| course.session == Some(session));
+        let own =
+            self.courses.iter().enumerate().filter(|(_, course)| course.session == Some(session));
         let kept = own.filter(|(_, course)| course.verdict != Verdict::Refused);
         kept.map(|(op, _)| self.ledger.facts[op].dot.n).max().unwrap_or(0)
     }
@@ -141,7 +151,8 @@ impl World {
             Some(_) | None => &seen.object,
         };
 
-        let mut delta = bind(&fact.operation, &mint, observed).expect("every operation of a profile can be bound");
+        let mut delta = bind(&fact.operation, &mint, observed)
+            .expect("every operation of a profile can be bound");
         if self.mutant == Some(Mutant::WholeContextRemove) && partial {
             delta.merge_into(&Object::of_context(seen.object.context().clone()));
         }
@@ -151,7 +162,14 @@ impl World {
     }
 
     fn course(&self, binding: usize) -> Course {
-        Course { session: None, binding, invoked_at: self.step, verdict: Verdict::Open, attempts: 0, validated: false }
+        Course {
+            session: None,
+            binding,
+            invoked_at: self.step,
+            verdict: Verdict::Open,
+            attempts: 0,
+            validated: false,
+        }
     }
 
     fn told(&self, op: usize, prev: u64) -> String {

@@ -8,7 +8,8 @@ use shoal_protocol::client::{ClientRequest, ClusterRequest};
 use shoal_protocol::conditional::{IdempotencyKey, Proposal, Stamp};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::transaction::{
-    ActionKind, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult, Transaction, TransactionStep,
+    ActionKind, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult, Transaction,
+    TransactionStep,
 };
 
 use super::*;
@@ -48,8 +49,11 @@ impl Bank {
     fn begin_transfer(&mut self, from: usize) -> u64 {
         let idempotency_key = self.idempotency_key();
         let amount = self.transfers_count.cast_signed();
-        let action =
-            |at: usize, by| KeyAction { place: self.accounts[at % 3].place.clone(), kind: add(by), fence: None };
+        let action = |at: usize, by| KeyAction {
+            place: self.accounts[at % 3].place.clone(),
+            kind: add(by),
+            fence: None,
+        };
         let actions = vec![action(from, -amount), action(from + 1, amount)];
         let transaction = Transaction { actions, idempotency_key, is_sent_once: true };
         self.stage.send_in_background(1, ClientRequest::Transaction(transaction.into()))
@@ -64,14 +68,21 @@ impl Bank {
     }
 
     fn step(&mut self, account: usize, key: IdempotencyKey, step: TransactionStep) -> StepResult {
-        let request = ReplicaRequest::Propose(Proposal::of_step(self.accounts[account].place.clone(), key, step));
+        let request = ReplicaRequest::Propose(Proposal::of_step(
+            self.accounts[account].place.clone(),
+            key,
+            step,
+        ));
         let response = self.stage.round_trip_as(1, 0, PeerRequest::Replica(request));
         if let PeerResponse::Stepped(result) = response { *result } else { panic!("{response:?}") }
     }
 
     fn command(&mut self, command: PauseCommand) {
         let keyspaces = KEYSPACES.map(|name| KeyspaceName::new(name).unwrap()).to_vec();
-        self.stage.demand(&ClientRequest::Cluster(ClusterRequest::PauseTransactions { keyspaces, command }));
+        self.stage.demand(&ClientRequest::Cluster(ClusterRequest::PauseTransactions {
+            keyspaces,
+            command,
+        }));
     }
 
     fn send(&mut self, request: BackupRequest) -> ClientResponse {
@@ -82,7 +93,12 @@ impl Bank {
         self.stage.demand(&ClientRequest::Data(DataRequest::Backup(Box::new(request))))
     }
 
-    fn list(&mut self, account: usize, request: fn(ListChanges) -> BackupRequest, has_position: bool) -> ChangedKeys {
+    fn list(
+        &mut self,
+        account: usize,
+        request: fn(ListChanges) -> BackupRequest,
+        has_position: bool,
+    ) -> ChangedKeys {
         let SavedAccount { place, positions, .. } = &self.accounts[account];
         let partition = place.partition(CONSISTENT.class).index;
         let after = has_position.then(|| positions.clone());
@@ -95,13 +111,18 @@ impl Bank {
     fn save(&mut self, account: usize) {
         let mut present = self.list(account, BackupRequest::Changes, false).next;
         let changes = self.list(account, BackupRequest::Changes, true);
-        present.retain(|at| changes.next.is_empty() || changes.next.iter().any(|next| next.node == at.node));
+        present.retain(|at| {
+            changes.next.is_empty() || changes.next.iter().any(|next| next.node == at.node)
+        });
         let place = self.accounts[account].place.clone();
         let pinned = present.iter().map(|at| at.node).collect();
         self.accounts[account].positions = present;
 
         let read = if changes.next.is_empty() {
-            BackupRequest::Scan { scan: scan_of(place.keyspace, place.partition(CONSISTENT.class).index), pinned }
+            BackupRequest::Scan {
+                scan: scan_of(place.keyspace, place.partition(CONSISTENT.class).index),
+                pinned,
+            }
         } else if changes.keys.is_empty() && changes.finished {
             return;
         } else {
@@ -109,7 +130,10 @@ impl Bank {
         };
         let ClientResponse::Page(page) = self.send(read) else { panic!("no page") };
         assert!(page.complete && page.cursor.is_none());
-        let value = page.rows.first().and_then(|row| Versioned::of(&Object::decode(&row.object).unwrap())?.value);
+        let value = page
+            .rows
+            .first()
+            .and_then(|row| Versioned::of(&Object::decode(&row.object).unwrap())?.value);
         self.accounts[account].balance =
             value.map_or(0, |value| str::from_utf8(&value.bytes).unwrap().parse().unwrap());
     }
@@ -117,8 +141,9 @@ impl Bank {
     /// Makes passes until no partition is stale, and returns the sum of the balances.
     fn complete(&mut self, passes_max: usize) -> Option<i64> {
         for _ in 0..passes_max {
-            let stale: Vec<_> =
-                (0..3).filter(|at| self.list(*at, BackupRequest::CheckIntents, true).next.is_empty()).collect();
+            let stale: Vec<_> = (0..3)
+                .filter(|at| self.list(*at, BackupRequest::CheckIntents, true).next.is_empty())
+                .collect();
             if stale.is_empty() {
                 return Some(self.accounts.iter().map(|account| account.balance).sum());
             }
@@ -166,16 +191,28 @@ fn a_backup_waits_for_the_outcome_of_an_intent_before_its_position() {
             let begun = bank.step(
                 0,
                 key,
-                TransactionStep::Begin { digest: 0, coordinator: 0, overdue: None, timeouts: AttemptTimeouts::NONE },
+                TransactionStep::Begin {
+                    digest: 0,
+                    coordinator: 0,
+                    overdue: None,
+                    timeouts: AttemptTimeouts::NONE,
+                },
             );
-            let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = begun else { panic!("{begun:?}") };
+            let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = begun else {
+                panic!("{begun:?}")
+            };
             let keys = [(0, -1), (1, 1)].map(|(account, by)| {
                 let anchor = anchor.clone();
                 let arrived = key.stamp;
                 let kind = add(by);
-                let prepared =
-                    bank.step(account, key, TransactionStep::Prepare { anchor, attempt, arrived, kind, fence: None });
-                let StepResult::Prepared { intent, result } = prepared else { panic!("{prepared:?}") };
+                let prepared = bank.step(
+                    account,
+                    key,
+                    TransactionStep::Prepare { anchor, attempt, arrived, kind, fence: None },
+                );
+                let StepResult::Prepared { intent, result } = prepared else {
+                    panic!("{prepared:?}")
+                };
                 PreparedKey { place: bank.accounts[account].place.clone(), intent, result }
             });
 

@@ -39,7 +39,10 @@ fn a_damaged_node_waits_for_the_other_holder_of_its_votes_and_recovers_them() {
     assert_eq!(sequence.after(&[Crash(2), Boot(0)]).after(DAMAGE).next(0, 0), None);
     assert_eq!(set_aside_count(&sequence.stage, 1), 0);
     let warnings = sequence.stage.warnings(1);
-    assert!(warnings.contains("data/rows.redb") && warnings.contains("shoal store set-aside"), "{warnings}");
+    assert!(
+        warnings.contains("data/rows.redb") && warnings.contains("shoal store set-aside"),
+        "{warnings}"
+    );
 
     sequence.after(&[Boot(2)]).stage.rest();
     assert_eq!(sequence.after(&[Crash(2)]).next(1, 0), Some(2));

@@ -35,7 +35,10 @@ fn the_rows_of_deleted_keys_and_refused_writes_go_and_versions_still_grow() {
     assert_eq!(stage.decide(0, core, 2, DELETE), Ok(Err(Unmet::Absent)));
 
     stage.purge(1);
-    assert_eq!(["tombstones", "gc_purged_rows", "live_rows"].map(|metric| stage.sum(metric)), [0, 6, 3]);
+    assert_eq!(
+        ["tombstones", "gc_purged_rows", "live_rows"].map(|metric| stage.sum(metric)),
+        [0, 6, 3]
+    );
     let again = stage.decide(1, core, 0, INCREMENT).unwrap().unwrap();
     let kept = stage.decide(1, core, 1, INCREMENT).unwrap().unwrap();
     assert!(again.version > deleted.version);
@@ -94,7 +97,11 @@ fn copies_arrive_after_the_purge() -> bool {
     decide_all(&mut stage, core, 0..1, &INCREMENT);
     let delta = stage.read_through(2, core, 0).unwrap().encode();
     let horizon = stage.gc(2).horizon;
-    let copy = ReplicaRequest::Apply { place: Stage::place(core, 0), delta, cause: ApplyCause::AntiEntropy };
+    let copy = ReplicaRequest::Apply {
+        place: Stage::place(core, 0),
+        delta,
+        cause: ApplyCause::AntiEntropy,
+    };
     decide_all(&mut stage, core, 0..1, &DELETE);
 
     stage.purge(1);

@@ -15,7 +15,8 @@ scripts! {
 /// Cuts `side` off from the other nodes, and waits until all have noticed. Returns the act that ends the split.
 fn split(stage: &mut Stage, nodes_count: usize, side: &[usize]) -> Act {
     let pairs = (0..nodes_count).flat_map(|one| (0..nodes_count).map(move |other| (one, other)));
-    let links: Vec<_> = pairs.filter(|(one, other)| side.contains(one) != side.contains(other)).collect();
+    let links: Vec<_> =
+        pairs.filter(|(one, other)| side.contains(one) != side.contains(other)).collect();
     stage.act(Act::Stop(links.clone()));
     stage.pause(6 * DAY_S);
     Act::Free(links)
@@ -23,7 +24,14 @@ fn split(stage: &mut Stage, nodes_count: usize, side: &[usize]) -> Act {
 
 fn weak(keyspace: KeyspaceId, key: u32) -> Operate {
     let operation = Operation::AddSibling { value: Value::json("1") };
-    Operate { place: Stage::place(keyspace, key), operation, context: None, w: Some(1), quorum: None, level: None }
+    Operate {
+        place: Stage::place(keyspace, key),
+        operation,
+        context: None,
+        w: Some(1),
+        quorum: None,
+        level: None,
+    }
 }
 
 fn write_weakly(stage: &mut Stage, node: usize, keyspace: KeyspaceId, keys: Range<u32>) {
@@ -76,16 +84,26 @@ fn a_later_floor_is_refused() -> bool {
         stage.pause(2 * DAY_S);
     }
     stage.pause(3 * DAY_S);
-    let get = DataRequest::Get(Get { place: Stage::place(keyspace, 0), r: None, min_ctx: None, level: None });
+    let get = DataRequest::Get(Get {
+        place: Stage::place(keyspace, 0),
+        r: None,
+        min_ctx: None,
+        level: None,
+    });
     let Ok(ClientResponse::Got(got)) = stage.send(0, get) else { panic!("no response") };
-    let delete = Operate { operation: Operation::Delete, context: Some(got.context), ..weak(keyspace, 0) };
+    let delete =
+        Operate { operation: Operation::Delete, context: Some(got.context), ..weak(keyspace, 0) };
     stage.send(2, DataRequest::Operate(delete)).is_err()
 }
 
 /// Cuts the last of four nodes off, and lets it take writes alone. Returns their number, and the end of the split.
 fn write_alone(stage: &mut Stage, keyspace: KeyspaceId) -> (usize, Act) {
     let heal = split(stage, 4, &[3]);
-    (KEYS.filter(|key| stage.send(3, DataRequest::Operate(weak(keyspace, *key))).is_ok()).count(), heal)
+    (
+        KEYS.filter(|key| stage.send(3, DataRequest::Operate(weak(keyspace, *key))).is_ok())
+            .count(),
+        heal,
+    )
 }
 
 fn rows_of_a_leaver_stay() -> bool {
@@ -113,7 +131,10 @@ fn a_node_that_has_left_may_not_stop_while_only_its_memtables_have_a_write() {
     let mut stage = Stage::new(4);
     let keyspace = stage.create_as("app", USUAL);
     let heal = split(&mut stage, 4, &[3]);
-    assert!(KEYS.into_iter().any(|key| stage.send(3, DataRequest::Operate(weak(keyspace, key))).is_ok()));
+    assert!(
+        KEYS.into_iter()
+            .any(|key| stage.send(3, DataRequest::Operate(weak(keyspace, key))).is_ok())
+    );
     stage.begin_leave(3);
     stage.pause(20);
     stage.act(Act::Hush(3, Talk::Repair));
@@ -121,7 +142,12 @@ fn a_node_that_has_left_may_not_stop_while_only_its_memtables_have_a_write() {
     stage.pause(40);
     let leaver = stage.id(3);
     let presence = |stage: &mut Stage| {
-        stage.status(0).members.iter().find(|member| member.endpoint.node == leaver).map(|member| member.presence)
+        stage
+            .status(0)
+            .members
+            .iter()
+            .find(|member| member.endpoint.node == leaver)
+            .map(|member| member.presence)
     };
     assert_eq!(presence(&mut stage), Some(Presence::Parting));
 
@@ -144,7 +170,10 @@ fn the_status_names_the_absent_node_that_a_wiped_one_waits_for_and_the_remedy_wo
     for node in [0, 1] {
         let report = stage.gc(node);
         let warnings = stage.warnings(node);
-        assert!(warnings.contains("node-1 has lost data and cannot catch up without node-2"), "{warnings}");
+        assert!(
+            warnings.contains("node-1 has lost data and cannot catch up without node-2"),
+            "{warnings}"
+        );
         assert!(report.awaited.iter().any(|late| late.name == "node-2"), "{report:?}");
     }
     stage.remove(2, true).unwrap();

@@ -61,7 +61,10 @@ fn the_bytes_of_a_session_store_a_shop_and_a_chat_stay_flat_for_a_year() {
         }
     }
     let Business { mut stage, sold, .. } = business;
-    assert!(monthly_bytes.iter().all(|bytes| *bytes < monthly_bytes[1] * 5 / 4), "{monthly_bytes:?}");
+    assert!(
+        monthly_bytes.iter().all(|bytes| *bytes < monthly_bytes[1] * 5 / 4),
+        "{monthly_bytes:?}"
+    );
 
     let last_week = days - WEEK..days;
     assert_eq!(view(&mut stage, shop, SOLD), View::Counter(sold));

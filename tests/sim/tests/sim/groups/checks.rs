@@ -53,17 +53,23 @@ fn every_kind_of_request_follows_the_role_and_ends_with_it() {
             to,
             level: None,
         };
-        let find = DataRequest::Find(Box::new(Find { scan: scan.clone(), query: Default::default(), count: false }));
+        let find = DataRequest::Find(Box::new(Find {
+            scan: scan.clone(),
+            query: Default::default(),
+            count: false,
+        }));
         let watch = DataRequest::Watch(Watch::new(place.clone(), None));
         let reads =
-            [DataRequest::Get(local_get(place.clone())), DataRequest::Scan(scan), find, watch].map(ClientRequest::Data);
+            [DataRequest::Get(local_get(place.clone())), DataRequest::Scan(scan), find, watch]
+                .map(ClientRequest::Data);
 
         let vote = |user| Place {
             collection: format!("votes:{group}").into(),
             key: format!("{}:1", user_id(user)).into(),
             ..place
         };
-        let writes = [place.clone(), vote(ADA), vote(BOB)].map(|place| BatchItem::Operate(addition(place)));
+        let writes =
+            [place.clone(), vote(ADA), vote(BOB)].map(|place| BatchItem::Operate(addition(place)));
         expect(teams, ADA, ClientRequest::Batch(writes.into()), "ok ok forbidden")?;
 
         for (next, pause_ms, wanted) in [
@@ -169,7 +175,8 @@ fn only_a_later_read_of_the_group_makes_a_client_give_a_write_up() {
         cut_off_node_0(teams);
         teams.pause_ms(10_000);
         expect(teams, EVE, request.clone(), "unavailable")?;
-        Arc::make_mut(teams.world().principals.get_mut(&EVE).unwrap()).expires_at = Some(Default::default());
+        Arc::make_mut(teams.world().principals.get_mut(&EVE).unwrap()).expires_at =
+            Some(Default::default());
         expect(teams, EVE, request, "unauthenticated")
     });
 }
@@ -180,9 +187,15 @@ fn a_read_does_not_overtake_a_write_that_waits_for_its_group() {
         let group = teams.project(&[(BOB, "viewer")]);
         let place = Place { keyspace: teams.stock, ..teams.place(group, "k") };
         state_at(teams, BOB, place.clone());
-        expect(teams, ADA, change(group, SetRole { user: user_id(BOB), role: "editor".into() }), "ok")?;
+        expect(
+            teams,
+            ADA,
+            change(group, SetRole { user: user_id(BOB), role: "editor".into() }),
+            "ok",
+        )?;
 
-        let add = propose(teams, place.clone(), Some(Change::Add { by: 1, least: None, most: None }));
+        let add =
+            propose(teams, place.clone(), Some(Change::Add { by: 1, least: None, most: None }));
         teams.send(BOB, 0, add);
         same(state_at(teams, BOB, place).value, Some(Value::json("1")))
     });
@@ -196,8 +209,12 @@ fn an_unavailable_group_delays_no_other_and_a_batch_keeps_no_rows_beyond_their_t
             let (cached, request) = cached_project(teams);
             teams.pause_ms(age_ms);
             cut_off_node_0(teams);
-            let items = [cold, cached].map(|group| BatchItem::Get(local_get(teams.place(group, "k"))));
-            let waiting = [teams.send(BOB, 0, ClientRequest::Batch(items.into())), teams.send(EVE, 0, request.clone())];
+            let items =
+                [cold, cached].map(|group| BatchItem::Get(local_get(teams.place(group, "k"))));
+            let waiting = [
+                teams.send(BOB, 0, ClientRequest::Batch(items.into())),
+                teams.send(EVE, 0, request.clone()),
+            ];
 
             expect(teams, BOB, request, "ok")?;
             teams.world().inspect();

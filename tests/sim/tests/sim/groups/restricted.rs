@@ -18,11 +18,18 @@ fn operate(place: Place, operation: Operation) -> ClientRequest {
 }
 
 fn transact(teams: &mut Teams, places: &[Place], change: &Change) -> ClientRequest {
-    let action =
-        |place: &Place| KeyAction { place: place.clone(), kind: ActionKind::Write(change.clone()), fence: None };
+    let action = |place: &Place| KeyAction {
+        place: place.clone(),
+        kind: ActionKind::Write(change.clone()),
+        fence: None,
+    };
     let actions = places.iter().map(action).collect();
     let idempotency_key = fresh_key(teams);
-    ClientRequest::Transaction(Box::new(Transaction { actions, idempotency_key, is_sent_once: true }))
+    ClientRequest::Transaction(Box::new(Transaction {
+        actions,
+        idempotency_key,
+        is_sent_once: true,
+    }))
 }
 
 fn overwrite(json: &'static str) -> Change {
@@ -51,7 +58,10 @@ fn an_author_only_creates_and_a_drafter_never_changes_the_state() {
         }
 
         let item = |key| {
-            BatchItem::Operate(Operate { operation: whole_write(TITLE).unwrap(), ..addition(teams.place(group, key)) })
+            BatchItem::Operate(Operate {
+                operation: whole_write(TITLE).unwrap(),
+                ..addition(teams.place(group, key))
+            })
         };
         let batch = ClientRequest::Batch(vec![item("k"), item("new")]);
         expect(teams, BOB, batch, "forbidden ok")
@@ -64,7 +74,11 @@ fn an_outdated_row_does_not_restrict_a_promoted_member() {
         let group = teams.project(&[(BOB, "author")]);
         let put = operate(teams.place(group, "k"), whole_write(TITLE).unwrap());
         expect(teams, BOB, put.clone(), "ok")?;
-        teams.demand(ADA, 1, &change(group, SetRole { user: user_id(BOB), role: "drafter".into() }));
+        teams.demand(
+            ADA,
+            1,
+            &change(group, SetRole { user: user_id(BOB), role: "drafter".into() }),
+        );
         expect(teams, BOB, put, "ok")
     });
 }
@@ -74,8 +88,9 @@ fn an_action_of_a_transaction_is_restricted_like_its_single_write() {
     play(&[], |teams| {
         let group = teams.project(&[(BOB, "author"), (EVE, "drafter")]);
         let place = Place { keyspace: teams.stock, ..teams.place(group, "k") };
-        let put =
-            |json: &'static str, condition| ActionKind::Write(Change::Put { value: Value::json(json), condition });
+        let put = |json: &'static str, condition| {
+            ActionKind::Write(Change::Put { value: Value::json(json), condition })
+        };
         let patch = |json: &'static str| {
             ActionKind::Write(Change::Patch {
                 patch: Value::json(json),
@@ -92,13 +107,25 @@ fn an_action_of_a_transaction_is_restricted_like_its_single_write() {
             (EVE, patch(TITLE), None, "ok"),
             (EVE, patch(STATE), None, "forbidden"),
             (EVE, put(TITLE, Condition::Always), None, "forbidden"),
-            (EVE, ActionKind::Write(Change::Delete { condition: Condition::Always }), None, "forbidden"),
+            (
+                EVE,
+                ActionKind::Write(Change::Delete { condition: Condition::Always }),
+                None,
+                "forbidden",
+            ),
             (EVE, ActionKind::Get, None, "forbidden"),
         ] {
             if let ActionKind::Write(change) = kind.clone() {
-                let write = Some(Box::new(ConditionalWrite { change, fence, idempotency_key: fresh_key(teams) }));
-                let proposal =
-                    Proposal { place: Place { key: "single".into(), ..place.clone() }, write, is_failover: false };
+                let write = Some(Box::new(ConditionalWrite {
+                    change,
+                    fence,
+                    idempotency_key: fresh_key(teams),
+                }));
+                let proposal = Proposal {
+                    place: Place { key: "single".into(), ..place.clone() },
+                    write,
+                    is_failover: false,
+                };
                 expect(teams, user, ClientRequest::Data(DataRequest::Propose(proposal)), wanted)?;
             }
 
@@ -106,14 +133,22 @@ fn an_action_of_a_transaction_is_restricted_like_its_single_write() {
             let other = Place { key: idempotency_key.slot.to_string().into(), ..place.clone() };
             let actions = vec![
                 KeyAction { place: place.clone(), kind, fence },
-                KeyAction { place: other.clone(), kind: put(TITLE, Condition::Absent), fence: None },
+                KeyAction {
+                    place: other.clone(),
+                    kind: put(TITLE, Condition::Absent),
+                    fence: None,
+                },
             ];
             let transaction = Transaction { actions, idempotency_key, is_sent_once: true };
             expect(teams, user, ClientRequest::Transaction(Box::new(transaction)), wanted)?;
             same(state_at(teams, ADA, other).value.is_some(), wanted == "ok")?;
         }
 
-        let lock = propose(teams, place, Some(Change::Acquire { value: Value::json(TITLE), lease_ms: 5_000 }));
+        let lock = propose(
+            teams,
+            place,
+            Some(Change::Acquire { value: Value::json(TITLE), lease_ms: 5_000 }),
+        );
         expect(teams, EVE, lock, "forbidden")
     });
 }
@@ -132,8 +167,12 @@ fn a_restricted_patch_replaces_no_parent_and_ends_no_lease() {
             (EVE, overwrite(STATE), CITY, "ok"),
             (EVE, Change::Acquire { value: Value::json(STATE), lease_ms: 60_000 }, TITLE, "held"),
         ] {
-            let patch =
-                Change::Patch { patch: Value::json(json), filter: None, condition: Condition::Always, parents: None };
+            let patch = Change::Patch {
+                patch: Value::json(json),
+                filter: None,
+                condition: Condition::Always,
+                parents: None,
+            };
             for is_single in [true, false] {
                 let key = fresh_key(teams).slot.to_string().into();
                 let other = Place { keyspace: teams.stock, ..teams.place(group, "other") };
@@ -148,7 +187,9 @@ fn a_restricted_patch_replaces_no_parent_and_ends_no_lease() {
                 };
                 let found = match teams.call(user, 0, request) {
                     Ok(ClientResponse::Decided(Err(unmet))) => unmet.code().to_owned(),
-                    Ok(ClientResponse::Transacted(Err(actions))) => actions[0].unmet.code().to_owned(),
+                    Ok(ClientResponse::Transacted(Err(actions))) => {
+                        actions[0].unmet.code().to_owned()
+                    }
                     response => code(&response),
                 };
                 same(found, wanted)?;
@@ -163,7 +204,8 @@ fn a_restricted_patch_replaces_no_parent_and_ends_no_lease() {
 fn a_transaction_that_only_deletes_needs_the_right_to_delete() {
     play(&[], |teams| {
         let group = teams.project(&[(BOB, "moderator"), (EVE, "drafter")]);
-        let places = ["a", "b"].map(|key| Place { keyspace: teams.stock, ..teams.place(group, key) });
+        let places =
+            ["a", "b"].map(|key| Place { keyspace: teams.stock, ..teams.place(group, key) });
         let put = overwrite(TITLE);
         let delete = Change::Delete { condition: Condition::Always };
         for (user, change, wanted, exists) in [
@@ -174,7 +216,10 @@ fn a_transaction_that_only_deletes_needs_the_right_to_delete() {
         ] {
             let request = transact(teams, &places, change);
             expect(teams, user, request, wanted)?;
-            same(places.clone().map(|place| state_at(teams, ADA, place).value.is_some()), [exists; 2])?;
+            same(
+                places.clone().map(|place| state_at(teams, ADA, place).value.is_some()),
+                [exists; 2],
+            )?;
         }
         Ok(())
     });
@@ -187,10 +232,13 @@ fn the_removal_of_an_offline_write_takes_only_listed_fields() {
         for (key, stored, wanted) in [("a", TITLE, "ok"), ("b", STATE, "forbidden")] {
             let place = teams.place(group, key);
             expect(teams, ADA, operate(place.clone(), merge_patch(stored).unwrap()), "ok")?;
-            let Ok(ClientResponse::Got(got)) = teams.call(EVE, 0, read(place.clone())) else { panic!() };
+            let Ok(ClientResponse::Got(got)) = teams.call(EVE, 0, read(place.clone())) else {
+                panic!()
+            };
             let seen = Object::decode(&got.object).unwrap();
 
-            let terms = OfflineTerms { date: seen.hlc_max(), removal: seen.removal(Actor(0)).encode() };
+            let terms =
+                OfflineTerms { date: seen.hlc_max(), removal: seen.removal(Actor(0)).encode() };
             let request = OperateOnCopy {
                 place,
                 operation: merge_patch(TITLE).unwrap(),
@@ -209,7 +257,8 @@ fn the_removal_of_an_offline_write_takes_only_listed_fields() {
 fn a_service_adds_and_removes_members_of_a_group_that_needs_no_admin() {
     play(&[], |teams| {
         let group = Nonce([1; 16]).service_group_id("project");
-        let add = |user, role: &str| change(group, SetRole { user: user_id(user), role: role.into() });
+        let add =
+            |user, role: &str| change(group, SetRole { user: user_id(user), role: role.into() });
         for (user, request, wanted) in [
             (OPERATOR, add(BOB, "editor"), "not_found"),
             (OPERATOR, create("guild", 1), "bad_request"),

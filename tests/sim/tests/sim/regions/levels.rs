@@ -30,9 +30,16 @@ fn each_side_of_a_split_uses_the_room_of_a_quota_once_and_no_write_is_lost() {
     let mut written = Vec::new();
     for (node, keys) in [(0, 0..5), (2, 5..10)] {
         for key in keys {
-            match stage.operate(node, shop, key, Operation::Put { value: Value::json("1".repeat(1_000)) }) {
+            match stage.operate(
+                node,
+                shop,
+                key,
+                Operation::Put { value: Value::json("1".repeat(1_000)) },
+            ) {
                 Ok(()) => written.push(key),
-                Err(error) => assert!(matches!(error, RequestError::QuotaExceeded { .. }), "{error}"),
+                Err(error) => {
+                    assert!(matches!(error, RequestError::QuotaExceeded { .. }), "{error}")
+                }
             }
             stage.pause(15);
         }
@@ -42,7 +49,10 @@ fn each_side_of_a_split_uses_the_room_of_a_quota_once_and_no_write_is_lost() {
     stage.reconnect("us");
     stage.rest();
     for key in written {
-        assert_eq!([0, 2].map(|node| stage.finds(node, shop, key, Level::Local)), [Ok(true), Ok(true)]);
+        assert_eq!(
+            [0, 2].map(|node| stage.finds(node, shop, key, Level::Local)),
+            [Ok(true), Ok(true)]
+        );
     }
 }
 
@@ -64,7 +74,14 @@ fn a_numbered_addition_that_is_repeated_across_a_split_counts_once() {
     for node in [0, 2] {
         let place = Stage::place(shop, 1);
         let operation = Operation::CounterAdd { by: 5 };
-        let operate = Box::new(Operate { place, operation, context: None, w: None, quorum: None, level: None });
+        let operate = Box::new(Operate {
+            place,
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        });
         let attempt = stage.begin(node, DataRequest::Numbered { operate, number: 1 });
         stage.finish(attempt);
     }
@@ -72,7 +89,10 @@ fn a_numbered_addition_that_is_repeated_across_a_split_counts_once() {
     stage.reconnect("us");
     stage.rest();
     for node in [0, 2] {
-        assert_eq!(stage.read_through(node, shop, 1).unwrap().view(Conflict::Siblings, WallTime(0)), View::Counter(5));
+        assert_eq!(
+            stage.read_through(node, shop, 1).unwrap().view(Conflict::Siblings, WallTime(0)),
+            View::Counter(5)
+        );
     }
 }
 
@@ -81,7 +101,9 @@ fn a_value_expires_on_both_sides_of_a_split_and_does_not_return() {
     let (mut stage, shop) = shop();
     let absences = |stage: &mut Stage| {
         let wall = client_clock(stage.now(), 0).wall;
-        [0, 2].map(|node| stage.read_through(node, shop, 0).unwrap().is_absent(Conflict::Siblings, wall))
+        [0, 2].map(|node| {
+            stage.read_through(node, shop, 0).unwrap().is_absent(Conflict::Siblings, wall)
+        })
     };
     stage.write(shop, 0..1, Some(Duration::from_secs(20)));
     stage.pause(1);
@@ -101,8 +123,17 @@ fn a_context_from_beyond_a_split_is_stale_and_not_lost() {
     stage.pause(30);
     let place = Stage::place(shop, 0);
     let operation = Operation::Enable;
-    let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None, level: None };
-    let Ok(ClientResponse::Written(written)) = stage.send(2, DataRequest::Operate(operate)) else { panic!("no ack") };
+    let operate = Operate {
+        place: place.clone(),
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+        level: None,
+    };
+    let Ok(ClientResponse::Written(written)) = stage.send(2, DataRequest::Operate(operate)) else {
+        panic!("no ack")
+    };
     let get = DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None });
     assert_eq!(stage.send(0, get.clone()).unwrap_err().code(), "stale");
 

@@ -81,7 +81,9 @@ fn a_refill_includes_what_the_region_has_left() {
 fn a_region_that_missed_a_delete_brings_nothing_back() {
     needs(Rule::SettlesAcrossRegions, || {
         let days = GcConfig { day_ms: 5_000 };
-        let mut stage = Stage::in_regions_with(&[("eu", 1), ("us", 1)], |scenario| scenario.tombstone_gc = days);
+        let mut stage = Stage::in_regions_with(&[("eu", 1), ("us", 1)], |scenario| {
+            scenario.tombstone_gc = days
+        });
         let shop = stage.create_as("shop", USUAL);
         stage.purge(0);
         stage.write_at(0, shop, 0, Level::Each).unwrap();
@@ -100,7 +102,8 @@ fn a_region_that_missed_a_delete_brings_nothing_back() {
 fn a_changed_setting_does_not_bring_a_node_into_a_confined_area() {
     needs(Rule::RegionIsFixed, || {
         let mut stage = Stage::in_regions(&[("eu", 1), ("us", 1)]);
-        let shop = stage.create_in("shop", USUAL, Area { is_confined: true, ..Area::new("shop", ["eu"]) });
+        let shop =
+            stage.create_in("shop", USUAL, Area { is_confined: true, ..Area::new("shop", ["eu"]) });
         stage.act(Act::Crash(1));
         stage.boot_in(1, "eu");
         stage.pause(20);
@@ -115,14 +118,22 @@ fn a_region_that_returns_after_it_was_given_up_keeps_the_only_copy() {
     stage.write_at(2, shop, 0, Level::Local).unwrap();
     stage.cut_off("ap");
     stage.pause(60);
-    let is_warned = |stage: &Stage| stage.warnings(0).contains("has no replicas, because region `ap` was removed");
+    let is_warned = |stage: &Stage| {
+        stage.warnings(0).contains("has no replicas, because region `ap` was removed")
+    };
     assert!(!is_warned(&stage));
-    stage.change_layout(0, LayoutChange::RemoveRegion { region: "ap".into(), accept_data_loss: true }).unwrap();
+    stage
+        .change_layout(
+            0,
+            LayoutChange::RemoveRegion { region: "ap".into(), accept_data_loss: true },
+        )
+        .unwrap();
     stage.pause(10);
     assert!(is_warned(&stage));
     stage.reconnect("ap");
     stage.pause(60);
-    let unavailable = RequestError::Unavailable { replied: 0, needed: 1, region: Some("ap".into()) };
+    let unavailable =
+        RequestError::Unavailable { replied: 0, needed: 1, region: Some("ap".into()) };
     assert_eq!(stage.finds(0, shop, 0, Level::Local), Err(unavailable));
 
     stage.change_layout(0, LayoutChange::SetArea(Area::new("shop", ["eu"]))).unwrap();
@@ -155,7 +166,8 @@ fn a_cluster_without_regions_gets_a_second_one_and_keeps_its_consistent_keys() {
 #[test]
 fn tombstone_gc_waits_for_a_lost_region_until_it_is_removed() {
     let days = GcConfig { day_ms: 5_000 };
-    let mut stage = Stage::in_regions_with(&[("eu", 2), ("us", 1)], |scenario| scenario.tombstone_gc = days);
+    let mut stage =
+        Stage::in_regions_with(&[("eu", 2), ("us", 1)], |scenario| scenario.tombstone_gc = days);
     let shop = stage.create_as("shop", USUAL);
     stage.purge(0);
     stage.write_at(2, shop, 0, Level::Global).unwrap();
@@ -165,7 +177,12 @@ fn tombstone_gc_waits_for_a_lost_region_until_it_is_removed() {
     stage.pause(30);
     assert_eq!(stage.gc(0).horizon, horizon);
 
-    stage.change_layout(0, LayoutChange::RemoveRegion { region: "us".into(), accept_data_loss: true }).unwrap();
+    stage
+        .change_layout(
+            0,
+            LayoutChange::RemoveRegion { region: "us".into(), accept_data_loss: true },
+        )
+        .unwrap();
     stage.purge(0);
     assert_eq!(stage.finds(0, shop, 0, Level::Each), Ok(true));
 }

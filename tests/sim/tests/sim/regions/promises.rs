@@ -13,7 +13,9 @@ use shoal_protocol::peer::{PeerRequest, ReplicaRequest};
 use shoal_protocol::region::Area;
 use shoal_protocol::region::Level::{Each, Global, Local};
 use shoal_protocol::time::WallTime;
-use shoal_sim::cluster::faults::Act::{Boot, Crash, Disk, Drain, Hear, Hush, Mount, Snapshot, Stop, Wipe};
+use shoal_sim::cluster::faults::Act::{
+    Boot, Crash, Disk, Drain, Hear, Hush, Mount, Snapshot, Stop, Wipe,
+};
 use shoal_sim::cluster::faults::DiskAct::Slow;
 use shoal_sim::cluster::faults::Talk::{FarCopies, Handoff, Repair};
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
@@ -55,7 +57,10 @@ fn a_request_takes_only_the_round_trip_that_its_level_needs() {
         let written = stage.now();
         assert_eq!(stage.finds(1, shop, key, level), Ok(true));
         for time in [written.since(began), stage.now().since(written)] {
-            assert!((round_trip_ms..round_trip_ms + 15).contains(&time.as_millis()), "{level}: {time:?}");
+            assert!(
+                (round_trip_ms..round_trip_ms + 15).contains(&time.as_millis()),
+                "{level}: {time:?}"
+            );
         }
     }
 }
@@ -108,9 +113,28 @@ fn a_client_that_fails_over_reads_its_own_write() {
         let (mut stage, shop) = shop_in(&[1, 1], &["eu", "us"], USUAL);
         stage.act(Hush(1, FarCopies));
         let place = Stage::place(shop, 0);
-        let add = Operate { place: place.clone(), operation: ADD, context: None, w: None, quorum: None, level: None };
-        let Ok(ClientResponse::Written(written)) = stage.send(0, DataRequest::Operate(add)) else { panic!("no ack") };
-        stage.send(1, DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None })).is_ok()
+        let add = Operate {
+            place: place.clone(),
+            operation: ADD,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
+        let Ok(ClientResponse::Written(written)) = stage.send(0, DataRequest::Operate(add)) else {
+            panic!("no ack")
+        };
+        stage
+            .send(
+                1,
+                DataRequest::Get(Get {
+                    place,
+                    r: None,
+                    min_ctx: Some(written.context),
+                    level: None,
+                }),
+            )
+            .is_ok()
     });
 }
 
@@ -120,9 +144,19 @@ fn a_write_that_a_read_has_fetched_stays_in_the_new_region() {
         let (mut stage, shop) = shop_in(&[1, 1], &["eu", "us"], USUAL);
         stage.act(Hush(0, FarCopies));
         let place = Stage::place(shop, 0);
-        let add = Operate { place: place.clone(), operation: ADD, context: None, w: None, quorum: None, level: None };
-        let Ok(ClientResponse::Written(written)) = stage.send(0, DataRequest::Operate(add)) else { panic!("no ack") };
-        let get = DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None });
+        let add = Operate {
+            place: place.clone(),
+            operation: ADD,
+            context: None,
+            w: None,
+            quorum: None,
+            level: None,
+        };
+        let Ok(ClientResponse::Written(written)) = stage.send(0, DataRequest::Operate(add)) else {
+            panic!("no ack")
+        };
+        let get =
+            DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None });
         stage.act(Disk(1, Slow(20)));
         stage.send(1, get).unwrap();
         stage.act(Crash(1));
@@ -145,12 +179,30 @@ fn a_write_that_a_read_has_found_at_one_replica_reaches_a_quorum() {
         };
         play(&mut stage, vec![Hush(0, FarCopies), Hush(1, Handoff), Crash(2), Crash(3)]);
         let place = Stage::place(shop, 0);
-        let add =
-            Operate { place: place.clone(), operation: ADD, context: None, w: Some(1), quorum: None, level: None };
-        let Ok(ClientResponse::Written(written)) = stage.send(1, DataRequest::Operate(add)) else { panic!("no ack") };
+        let add = Operate {
+            place: place.clone(),
+            operation: ADD,
+            context: None,
+            w: Some(1),
+            quorum: None,
+            level: None,
+        };
+        let Ok(ClientResponse::Written(written)) = stage.send(1, DataRequest::Operate(add)) else {
+            panic!("no ack")
+        };
         play(&mut stage, vec![Hush(2, Repair), Hush(3, Repair), Boot(2), Boot(3)]);
         play(&mut stage, vec![Disk(2, Slow(20)), Disk(3, Slow(20))]);
-        stage.send(1, DataRequest::Get(Get { place, r: None, min_ctx: Some(written.context), level: None })).unwrap();
+        stage
+            .send(
+                1,
+                DataRequest::Get(Get {
+                    place,
+                    r: None,
+                    min_ctx: Some(written.context),
+                    level: None,
+                }),
+            )
+            .unwrap();
         play(&mut stage, vec![Crash(2), Crash(3), Disk(2, Slow(1)), Disk(3, Slow(1))]);
         play(&mut stage, vec![Boot(2), Boot(3)]);
         play(&mut stage, vec![Crash(1)]);
@@ -161,12 +213,15 @@ fn a_write_that_a_read_has_found_at_one_replica_reaches_a_quorum() {
 #[test]
 fn a_sloppy_write_leaves_no_hint_in_another_region() {
     needs(Rule::FallbacksStayInRegion, || {
-        let spec = KeyspaceSpec { class: ReplicationClass::new(2, 0, 0), ..USUAL }.with_quorum(QuorumMode::Sloppy);
+        let spec = KeyspaceSpec { class: ReplicationClass::new(2, 0, 0), ..USUAL }
+            .with_quorum(QuorumMode::Sloppy);
         let (mut stage, shop) = shop_in(&[2, 3], &["eu", "us"], spec);
         stage.act(Crash(1));
         stage.pause(10);
         let requests = stage.overhear(|stage| _ = stage.write_at(0, shop, 0, Local));
-        !requests.iter().any(|one| matches!(one.request, PeerRequest::Replica(ReplicaRequest::StoreHint { .. })))
+        !requests.iter().any(|one| {
+            matches!(one.request, PeerRequest::Replica(ReplicaRequest::StoreHint { .. }))
+        })
     });
 }
 
@@ -175,8 +230,13 @@ fn confined_data_crosses_no_link_to_another_region() {
     needs(Rule::OutsidersRefuseConfined, || {
         let (mut stage, shop) = confined_shop(1, USUAL);
         stage.write_at(0, shop, 0, Each).unwrap();
-        for response in [stage.finds(1, shop, 0, Local).map(drop), stage.write_at(1, shop, 1, Local)] {
-            assert!(matches!(response, Ok(()) | Err(RequestError::WrongRegion { .. })), "{response:?}");
+        for response in
+            [stage.finds(1, shop, 0, Local).map(drop), stage.write_at(1, shop, 1, Local)]
+        {
+            assert!(
+                matches!(response, Ok(()) | Err(RequestError::WrongRegion { .. })),
+                "{response:?}"
+            );
         }
         stage.take_findings().is_empty()
     });
@@ -185,7 +245,8 @@ fn confined_data_crosses_no_link_to_another_region() {
 #[test]
 fn a_node_that_drains_passes_no_hint_out_of_the_area() {
     needs(Rule::HintsStayInArea, || {
-        let spec = KeyspaceSpec { class: ReplicationClass::new(2, 0, 0), ..USUAL }.with_quorum(QuorumMode::Sloppy);
+        let spec = KeyspaceSpec { class: ReplicationClass::new(2, 0, 0), ..USUAL }
+            .with_quorum(QuorumMode::Sloppy);
         let (mut stage, shop) = confined_shop(3, spec);
         let owners = stage.owners_in("eu", shop, 0);
         stage.act(Crash(owners[1]));
@@ -203,13 +264,18 @@ fn the_checker_of_residency_sees_writes_and_files_outside() {
     stage.follow_residency(shop, Area::new("shop", ["eu"]));
     stage.write_at(0, shop, 0, Each).unwrap();
     let findings = stage.take_findings().join("\n");
-    assert!(findings.contains("node 1 stores data") && findings.contains("node 1 has data"), "{findings}");
+    assert!(
+        findings.contains("node 1 stores data") && findings.contains("node 1 has data"),
+        "{findings}"
+    );
 }
 
 #[test]
 fn a_node_joins_while_another_region_is_cut_off() {
     needs(Rule::OnlyMovingSetsFence, || {
-        let mut stage = Stage::in_regions_with(&[("eu", 3), ("us", 1), ("eu", 1)], |scenario| scenario.newcomers = 1);
+        let mut stage = Stage::in_regions_with(&[("eu", 3), ("us", 1), ("eu", 1)], |scenario| {
+            scenario.newcomers = 1
+        });
         let shop = stage.create_as("shop", USUAL);
         stage.write(shop, 0..10, None);
         stage.cut_off("us");
@@ -237,7 +303,8 @@ fn both_sides_of_a_split_restart_every_node_and_count_exactly() {
         stage.reconnect("us");
         stage.rest();
         [0, 3].into_iter().all(|node| {
-            stage.read_through(node, shop, 0).unwrap().view(Conflict::Siblings, WallTime(0)) == View::Counter(30)
+            stage.read_through(node, shop, 0).unwrap().view(Conflict::Siblings, WallTime(0))
+                == View::Counter(30)
         })
     });
 }

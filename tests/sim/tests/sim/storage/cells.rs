@@ -37,7 +37,11 @@ fn an_interrupted_creation_starts_again_and_a_complete_one_is_kept() {
             let was_made = disk.files().iter().any(|(name, _)| name == "meta.redb");
             // As long as the home store does not exist, the number of stores can still change.
             let again = open_all(&disk, if was_made { None } else { Some(2) }, 10).unwrap();
-            assert_eq!(again.len(), if was_made { 3 } else { 2 }, "power loss at {point}, {survival:?}");
+            assert_eq!(
+                again.len(),
+                if was_made { 3 } else { 2 },
+                "power loss at {point}, {survival:?}"
+            );
             assert_eq!(open_all(&disk, None, 20).unwrap(), again);
         }
     }
@@ -49,7 +53,10 @@ fn a_different_number_of_stores_is_refused_and_an_omitted_one_keeps_the_old() {
     let made = open_all(&disk, Some(3), 0).unwrap();
     for count in [1, 2, 4] {
         let refused = open_all(&disk, Some(count), 10).unwrap_err();
-        assert!(matches!(refused, OpenError::OtherCells { found: CellPlace { count: 3, .. }, .. }), "{refused}");
+        assert!(
+            matches!(refused, OpenError::OtherCells { found: CellPlace { count: 3, .. }, .. }),
+            "{refused}"
+        );
     }
     assert_eq!(open_all(&disk, None, 10).unwrap(), made);
     assert_eq!(open_all(&disk, Some(3), 10).unwrap(), made);
@@ -68,7 +75,10 @@ fn missing_and_swapped_stores_are_refused() {
         swapped.put(&file(1, name), disk.bytes(&file(2, name)));
     }
     let refused = open_all(&missing, None, 10).unwrap_err();
-    assert!(matches!(refused, OpenError::Damaged { ref file, .. } if file == "meta.redb"), "{refused}");
+    assert!(
+        matches!(refused, OpenError::Damaged { ref file, .. } if file == "meta.redb"),
+        "{refused}"
+    );
     let refused = open_all(&swapped, None, 10).unwrap_err();
     let found = CellPlace { cell: CellId(2), count: 3 };
     assert!(matches!(refused, OpenError::OtherCells { found: is, .. } if is == found), "{refused}");
@@ -92,7 +102,10 @@ fn a_lost_home_store_does_not_let_the_other_stores_be_overwritten() {
     }
     for count in [None, Some(1), Some(2), Some(3)] {
         let refused = open_all(&disk, count, 10).unwrap_err();
-        assert!(matches!(refused, OpenError::Damaged { ref file, .. } if file == "meta.redb"), "{refused}");
+        assert!(
+            matches!(refused, OpenError::Damaged { ref file, .. } if file == "meta.redb"),
+            "{refused}"
+        );
     }
 }
 

@@ -40,8 +40,10 @@ impl Ledger {
     fn delta(&mut self, bytes: usize) -> Object {
         self.writes_count += 1;
         let mut random = random(self.writes_count);
-        let digits: Vec<String> = (0..bytes / 8).map(|_| format!("{:016x}", below(&mut random, u64::MAX))).collect();
-        let value = Value::json(format!(r#"{{"a":"{}","b":"{}"}}"#, self.writes_count, digits.concat()));
+        let digits: Vec<String> =
+            (0..bytes / 8).map(|_| format!("{:016x}", below(&mut random, u64::MAX))).collect();
+        let value =
+            Value::json(format!(r#"{{"a":"{}","b":"{}"}}"#, self.writes_count, digits.concat()));
         let dot = Dot { actor: Actor::session(30_000, self.writes_count), n: 1 };
         let mint = Mint { dot, prev: 0, hlc: Hlc(self.writes_count), total: None };
         bind(&Operation::AddSibling { value }, &mint, &Object::default()).unwrap()
@@ -65,12 +67,18 @@ impl Files {
 
     fn filled(options: &OpenOptions) -> Self {
         let mut files = Self::open(&SimDisk::default(), &Ledger::default(), options).unwrap();
-        let keys = (0..PARTITIONS_COUNT).flat_map(|index| (0..ROWS_COUNT).map(move |number| (index, number)));
+        let keys = (0..PARTITIONS_COUNT)
+            .flat_map(|index| (0..ROWS_COUNT).map(move |number| (index, number)));
         for (index, number) in keys {
             let delta = files.ledger.delta(if number == 0 { 5_000 } else { 500 });
             files.ledger.objects.insert(key(index, number), delta);
         }
-        let rows = files.ledger.objects.iter().map(|(key, object)| (key.clone(), object.encode())).collect();
+        let rows = files
+            .ledger
+            .objects
+            .iter()
+            .map(|(key, object)| (key.clone(), object.encode()))
+            .collect();
         files.rig.store.ingest(rows, &mut files.rig.out);
         files.rig.settle();
         files
@@ -86,7 +94,8 @@ impl Files {
     /// Returns the store as it is after a power failure at this moment.
     fn crashed(&self, point: u64) -> Self {
         let image = self.disk.crash_copy(Survival::ALL[usize::try_from(point).unwrap() % 4], point);
-        Self::open(&image, &self.ledger, &splitting()).unwrap_or_else(|error| panic!("crash at {point}: {error}"))
+        Self::open(&image, &self.ledger, &splitting())
+            .unwrap_or_else(|error| panic!("crash at {point}: {error}"))
     }
 
     /// Opens the store again after an error, without a power failure.
@@ -169,20 +178,27 @@ impl Files {
         assert_eq!((self.rig.failure(), self.rig.recovered.damaged_records), (None, 0), "{what}");
         verify(&self.disk.copy(), what);
         for (key, acknowledged) in &self.ledger.objects {
-            let found = self.rig.read(key).unwrap_or_else(|| panic!("{what}: {key:?} cannot be read"));
+            let found =
+                self.rig.read(key).unwrap_or_else(|| panic!("{what}: {key:?} cannot be read"));
             let mut merged = found.clone();
             merged.merge_into(acknowledged);
             assert!(merged == found, "{what}: {key:?} has lost a write");
             self.rig.check_index(key, what);
         }
-        for key in self.ledger.dropped.iter().flat_map(|index| (0..ROWS_COUNT).map(|number| key(*index, number))) {
+        for key in self
+            .ledger
+            .dropped
+            .iter()
+            .flat_map(|index| (0..ROWS_COUNT).map(|number| key(*index, number)))
+        {
             assert!(self.rig.read(&key) == Some(Object::default()), "{what}: {key:?} is back");
         }
     }
 }
 
 fn key(index: u16, number: u64) -> RowKey {
-    let place = Place { keyspace: SIBLINGS, collection: "".into(), key: format!("{number:02}").into() };
+    let place =
+        Place { keyspace: SIBLINGS, collection: "".into(), key: format!("{number:02}").into() };
     RowKey::new(Partition { index, ..partition() }, &place)
 }
 
@@ -226,7 +242,8 @@ fn needs(rule: Rule, test: impl Fn()) {
 fn a_split_a_removal_and_a_compaction_lose_nothing_at_any_crash_or_disk_error() {
     let filled = Files::filled(&splitting());
     // A fault in one of the writes before a sync leaves no other state than one in the last of them.
-    let points: BTreeSet<u64> = barriers(&filled, Files::live).into_iter().flat_map(|at| [at - 1, at]).collect();
+    let points: BTreeSet<u64> =
+        barriers(&filled, Files::live).into_iter().flat_map(|at| [at - 1, at]).collect();
     let step = points.len() / tier::count("fault points", [8, 40, points.len()]);
     for point in points.into_iter().step_by(step | 1) {
         for is_crash in [true, false] {
@@ -258,7 +275,10 @@ fn a_split_ends_although_the_node_restarts_after_each_chunk() {
     let mut files = Files::filled(&splitting());
     let restarts = (0..20).position(|restart| {
         files = files.crashed(restart);
-        assert_eq!(files.sweep(), if restart == 0 { Compaction::Wanted } else { Compaction::Paused });
+        assert_eq!(
+            files.sweep(),
+            if restart == 0 { Compaction::Wanted } else { Compaction::Paused }
+        );
         files.write(&[0, 3]);
         files.flush();
         files.sweep();
@@ -323,20 +343,27 @@ fn a_partition_is_never_split() {
     let mut files = Files::filled(&OpenOptions { file_bytes_max: 1, ..whole() });
     files.compact(&[0, 1, 2, 3]);
     assert_eq!(files.rig.store.row_stats().files_count, u64::from(PARTITIONS_COUNT));
-    assert_eq!(files.rig.store.row_stats().keyspaces[&SIBLINGS].live, u64::from(PARTITIONS_COUNT) * ROWS_COUNT);
+    assert_eq!(
+        files.rig.store.row_stats().keyspaces[&SIBLINGS].live,
+        u64::from(PARTITIONS_COUNT) * ROWS_COUNT
+    );
     files.check("after all splits");
 }
 
 #[test]
 fn hints_stay_in_one_file() {
     let mut files = Files::filled(&OpenOptions { file_bytes_max: 1, ..whole() });
-    let hints = [0, 3].map(|index| RowKey::new(hint_partition(key(index, 0).partition()), &key(index, 0).place()));
+    let hints = [0, 3].map(|index| {
+        RowKey::new(hint_partition(key(index, 0).partition()), &key(index, 0).place())
+    });
     let rows = hints.map(|key| (key, files.ledger.delta(500).encode()));
     files.rig.store.ingest(rows.into(), &mut files.rig.out);
     files.compact(&[]);
     files.rig.store.scan_hints(None, &mut files.rig.out);
     files.rig.settle();
-    assert!(matches!(files.rig.events.last(), Some(StoreEvent::Scanned { page, .. }) if page.rows.len() == 2));
+    assert!(
+        matches!(files.rig.events.last(), Some(StoreEvent::Scanned { page, .. }) if page.rows.len() == 2)
+    );
 }
 
 #[test]
@@ -369,7 +396,12 @@ fn an_empty_file_is_removed_and_its_dropped_rows_stay_dropped() {
 fn a_pass_of_tombstone_gc_goes_through_all_files() {
     let mut files = Files::split();
     let keys = [0, 3].map(|index| key(index, ROWS_COUNT));
-    let mint = Mint { dot: Dot { actor: Actor::session(100, 1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let mint = Mint {
+        dot: Dot { actor: Actor::session(100, 1), n: 1 },
+        prev: 0,
+        hlc: Hlc(1),
+        total: None,
+    };
     let tombstone = bind(&Operation::Delete, &mint, &Object::default()).unwrap();
     let Rig { store, out, .. } = &mut files.rig;
     for key in keys.iter() {
@@ -399,7 +431,10 @@ fn a_missing_or_older_file_is_refused_and_no_other_one_is_removed() {
         let disk = files.disk.copy();
         content.map_or_else(|| disk.remove(name).unwrap(), |content| disk.put(name, content));
         let refused = Rig::open(&disk).err();
-        assert!(matches!(&refused, Some(OpenError::Damaged { file, .. }) if file == blamed), "{name}: {refused:?}");
+        assert!(
+            matches!(&refused, Some(OpenError::Damaged { file, .. }) if file == blamed),
+            "{name}: {refused:?}"
+        );
         assert!(disk.exists(HALVES[1]).unwrap());
     }
 }

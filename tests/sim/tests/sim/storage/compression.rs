@@ -13,13 +13,19 @@ use shoal_testkit::tier;
 /// Loads four batches of rows, of which the first and the third cause a dictionary. Returns the durable rows.
 fn load(disk: &SimDisk) -> Vec<(RowKey, Bytes)> {
     let mut durable = Vec::new();
-    let Ok(mut rig) = Rig::open_with(disk, &OpenOptions { cache_bytes: 32 << 10, ..options() }) else { return durable };
+    let Ok(mut rig) = Rig::open_with(disk, &OpenOptions { cache_bytes: 32 << 10, ..options() })
+    else {
+        return durable;
+    };
     rig.settle();
     for batch in 0..4 {
         let row = |number: u64| {
             // Later rows sort first, so that they are the samples.
             let name = format!("{}-{number:02}", 9 - batch);
-            let key = RowKey::new(partition(), &Place { keyspace: SIBLINGS, collection: "".into(), key: name.into() });
+            let key = RowKey::new(
+                partition(),
+                &Place { keyspace: SIBLINGS, collection: "".into(), key: name.into() },
+            );
             let own = noise(100 * batch + number + 2, if number == 0 { 20_000 } else { 300 });
             let value = Value::json(format!("\"{}{own}\"", noise(batch / 2, 700)));
             let object = History::default().delta(&key, Operation::Put { value }).encode();
@@ -63,7 +69,9 @@ fn a_flipped_bit_in_any_page_never_changes_a_compressed_value() {
     let rows = load(&disk);
     let bytes = disk.bytes("rows.redb");
     let mut damaged_count = 0;
-    for at in tier::sample("flipped bits", 40, (0..bytes.len()).step_by(499).filter(|at| bytes[*at] != 0)) {
+    for at in
+        tier::sample("flipped bits", 40, (0..bytes.len()).step_by(499).filter(|at| bytes[*at] != 0))
+    {
         let copy = disk.copy();
         copy.flip("rows.redb", at, 2);
         let Ok(mut rig) = Rig::open(&copy) else { continue };
@@ -71,7 +79,10 @@ fn a_flipped_bit_in_any_page_never_changes_a_compressed_value() {
             let read = rig.read(key);
             damaged_count += usize::from(read.is_none());
             // The tests in `damage` cover rows that a damaged page hides.
-            assert!(read.is_none_or(|read| read.encode() == object || read == Object::default()), "byte {at}");
+            assert!(
+                read.is_none_or(|read| read.encode() == object || read == Object::default()),
+                "byte {at}"
+            );
         }
     }
     assert!(damaged_count > 0);

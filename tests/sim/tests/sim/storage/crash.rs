@@ -45,7 +45,8 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
         let whole = SimDisk::default();
         workload(&whole, seed, ITERATIONS);
 
-        let step = whole.operations() as usize / tier::count("first crash points of a seed", [2, 2, 12]);
+        let step =
+            whole.operations() as usize / tier::count("first crash points of a seed", [2, 2, 12]);
         for point in (1..=whole.operations()).step_by(step | 1) {
             let disk = SimDisk::default();
             disk.crash_at(point);
@@ -67,7 +68,11 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
                 recover(&again);
                 let survival = Survival::ALL[usize::try_from(second_point).unwrap() % 4];
                 let image = again.crash(survival, seed + second_point);
-                check(&image, &history, &format!("seed {seed}, crashes at {point} and {second_point}, {survival:?}"));
+                check(
+                    &image,
+                    &history,
+                    &format!("seed {seed}, crashes at {point} and {second_point}, {survival:?}"),
+                );
                 images += 1;
             }
         }

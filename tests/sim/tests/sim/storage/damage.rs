@@ -6,7 +6,9 @@ use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::id::{Actor, ClusterId, NodeId};
 use shoal_protocol::object::{Element, Object, Operation, Value};
 use shoal_sim::cluster::disk::SimDisk;
-use shoal_sim::storage::{History, KEYS_COUNT, LWW, Rig, SIBLINGS, below, key, options, random, workload};
+use shoal_sim::storage::{
+    History, KEYS_COUNT, LWW, Rig, SIBLINGS, below, key, options, random, workload,
+};
 use shoal_storage::engine::wal::BLOCK_BYTES;
 use shoal_storage::engine::{Disk, Doubt, Engine, IoThread, OpenError, OpenOptions};
 use shoal_storage::{RowKey, StoreDone, StoreEvent, StoreFailure};
@@ -31,7 +33,9 @@ enum Outcome {
 #[test]
 fn data_with_a_flipped_bit_is_never_returned() {
     let outcomes = flip_bits(Doubt::Nothing);
-    tier::coverage(|| assert!(outcomes.get(&Outcome::Named).is_some_and(|count| *count > 20), "{outcomes:?}"));
+    tier::coverage(|| {
+        assert!(outcomes.get(&Outcome::Named).is_some_and(|count| *count > 20), "{outcomes:?}")
+    });
     // redb looks up keys in pages that it does not verify. The test limits the share of such misses, so that
     // it notices a change in redb.
     let missing = outcomes.get(&Outcome::Missing).copied().unwrap_or(0);
@@ -43,7 +47,9 @@ fn data_with_a_flipped_bit_is_never_returned() {
 #[test]
 fn with_verified_pages_a_flipped_bit_never_hides_a_row() {
     let outcomes = flip_bits(Doubt::Pages);
-    tier::coverage(|| assert!(outcomes.get(&Outcome::Refused).is_some_and(|count| *count > 100), "{outcomes:?}"));
+    tier::coverage(|| {
+        assert!(outcomes.get(&Outcome::Refused).is_some_and(|count| *count > 100), "{outcomes:?}")
+    });
     assert_eq!(outcomes.get(&Outcome::Missing), None, "{outcomes:?}");
 }
 
@@ -71,8 +77,13 @@ fn flip_bits(doubt: Doubt) -> BTreeMap<Outcome, usize> {
 /// Returns the offsets of all bytes in blocks that are not empty. They are small, because padding fills most of a page.
 fn used_bytes(bytes: &[u8]) -> Vec<usize> {
     let block_bytes = 256;
-    let blocks = bytes.chunks(block_bytes).enumerate().filter(|(_, block)| block.iter().any(|byte| *byte != block[0]));
-    blocks.flat_map(|(index, block)| index * block_bytes..index * block_bytes + block.len()).collect()
+    let blocks = bytes
+        .chunks(block_bytes)
+        .enumerate()
+        .filter(|(_, block)| block.iter().any(|byte| *byte != block[0]));
+    blocks
+        .flat_map(|(index, block)| index * block_bytes..index * block_bytes + block.len())
+        .collect()
 }
 
 /// Opens the copy and reads everything by key and by scan.
@@ -80,7 +91,9 @@ fn used_bytes(bytes: &[u8]) -> Vec<usize> {
 /// # Panics
 /// The store returned data that was never written.
 fn look(disk: &SimDisk, objects: &BTreeMap<RowKey, Object>, doubt: Doubt) -> Outcome {
-    let Ok(mut rig) = Rig::open_with(disk, &OpenOptions { doubt, ..options() }) else { return Outcome::Refused };
+    let Ok(mut rig) = Rig::open_with(disk, &OpenOptions { doubt, ..options() }) else {
+        return Outcome::Refused;
+    };
     if rig.recovered.damaged_records > 0 {
         return Outcome::Refused;
     }
@@ -95,7 +108,8 @@ fn look(disk: &SimDisk, objects: &BTreeMap<RowKey, Object>, doubt: Doubt) -> Out
             Some(object) => {
                 // This is only a part of the object: the delta in the memtables, without the row, which was
                 // not found.
-                let whole = objects.get(&key).expect("the store returned a key that was never written");
+                let whole =
+                    objects.get(&key).expect("the store returned a key that was never written");
                 let mut joined = whole.clone();
                 joined.merge_into(&object);
                 assert_eq!(joined, *whole, "{key:?} has content that was never written");
@@ -108,7 +122,8 @@ fn look(disk: &SimDisk, objects: &BTreeMap<RowKey, Object>, doubt: Doubt) -> Out
 
     for keyspace in [SIBLINGS, LWW] {
         for row in &rig.scan_all(keyspace).rows {
-            let whole = objects.get(&row.key).expect("the store returned a key that was never written");
+            let whole =
+                objects.get(&row.key).expect("the store returned a key that was never written");
             let mut joined = whole.clone();
             joined.merge_into(&Object::decode(&row.object).unwrap());
             assert_eq!(joined, *whole, "{:?} has content that was never written", row.key);
@@ -129,7 +144,8 @@ fn store_with_a_damaged_row() -> (SimDisk, History, Object) {
     drop(rig);
     // The WAL contains the text as well, but in segments that are free now.
     let bytes = disk.bytes("rows.redb");
-    let needles: Vec<usize> = (0..bytes.len() - 6).filter(|at| &bytes[*at..at + 6] == b"needle").collect();
+    let needles: Vec<usize> =
+        (0..bytes.len() - 6).filter(|at| &bytes[*at..at + 6] == b"needle").collect();
     assert!(!needles.is_empty());
     for at in needles {
         disk.flip("rows.redb", at, 3);
@@ -145,7 +161,11 @@ fn a_damaged_row_is_neither_returned_nor_absent_until_it_is_repaired() {
     let mut rig = Rig::open(&disk).unwrap();
     rig.settle();
     assert_eq!(rig.read(&key(0)), None);
-    assert!(rig.events.iter().any(|event| matches!(event, StoreEvent::Damaged { keys } if keys == &[key(0)])));
+    assert!(
+        rig.events
+            .iter()
+            .any(|event| matches!(event, StoreEvent::Damaged { keys } if keys == &[key(0)]))
+    );
     let page = rig.scan_all(SIBLINGS);
     assert_eq!((page.rows.len(), page.damaged), (0, vec![key(0)]));
 
@@ -185,12 +205,18 @@ fn a_directory_of_another_node_or_cluster_is_refused_and_not_changed() {
     let cluster = |id| OpenOptions { cluster: Some(ClusterId(id)), ..options() };
     drop(Rig::open(&disk).unwrap());
     let other_node = Rig::open_with(&disk, &OpenOptions { node: NodeId(6), ..options() }).err();
-    assert!(matches!(other_node, Some(OpenError::OtherNode { found: NodeId(5), expected: NodeId(6) })));
+    assert!(matches!(
+        other_node,
+        Some(OpenError::OtherNode { found: NodeId(5), expected: NodeId(6) })
+    ));
     // A store without a cluster accepts the first one that it gets.
     assert_eq!(Rig::open_with(&disk, &cluster(1)).unwrap().recovered.cluster, Some(ClusterId(1)));
     assert_eq!(Rig::open(&disk).unwrap().recovered.cluster, Some(ClusterId(1)));
     let other_cluster = Rig::open_with(&disk, &cluster(2)).err();
-    assert!(matches!(other_cluster, Some(OpenError::OtherCluster { found: ClusterId(1), expected: ClusterId(2) })));
+    assert!(matches!(
+        other_cluster,
+        Some(OpenError::OtherCluster { found: ClusterId(1), expected: ClusterId(2) })
+    ));
     let rig = Rig::open(&disk).unwrap();
     assert!(matches!(Rig::open(&disk).err(), Some(OpenError::Locked)));
     drop(rig);
@@ -205,16 +231,28 @@ fn files_of_different_stores_are_refused() {
     let no_meta = disk.copy();
     let mixed = disk.copy();
     no_rows.remove("rows.redb").unwrap();
-    assert!(matches!(Rig::open(&no_rows).err(), Some(OpenError::Damaged { ref file, .. }) if file == "rows.redb"));
+    assert!(
+        matches!(Rig::open(&no_rows).err(), Some(OpenError::Damaged { ref file, .. }) if file == "rows.redb")
+    );
     no_meta.remove("meta.redb").unwrap();
-    assert!(matches!(Rig::open(&no_meta).err(), Some(OpenError::Damaged { ref file, .. }) if file == "meta.redb"));
+    assert!(
+        matches!(Rig::open(&no_meta).err(), Some(OpenError::Damaged { ref file, .. }) if file == "meta.redb")
+    );
     let other = SimDisk::default();
-    drop(Rig::open_with(&other, &OpenOptions { incarnation: Actor::incarnation(78), ..options() }).unwrap());
+    drop(
+        Rig::open_with(&other, &OpenOptions { incarnation: Actor::incarnation(78), ..options() })
+            .unwrap(),
+    );
     mixed.put("rows.redb", other.bytes("rows.redb"));
-    assert!(matches!(Rig::open(&mixed).err(), Some(OpenError::Damaged { ref file, .. }) if file == "rows.redb"));
+    assert!(
+        matches!(Rig::open(&mixed).err(), Some(OpenError::Damaged { ref file, .. }) if file == "rows.redb")
+    );
     // The refused file was not changed, so its own store still opens.
     other.put("rows.redb", mixed.bytes("rows.redb"));
-    drop(Rig::open_with(&other, &OpenOptions { incarnation: Actor::incarnation(79), ..options() }).unwrap());
+    drop(
+        Rig::open_with(&other, &OpenOptions { incarnation: Actor::incarnation(79), ..options() })
+            .unwrap(),
+    );
 }
 
 /// Returns a store with three records in its WAL and empty rows.
@@ -224,7 +262,8 @@ fn store_with_three_records() -> (SimDisk, [&'static str; 3]) {
     let mut history = History::default();
     let texts = ["first", "second", "third"];
     for text in texts {
-        let delta = history.delta(&key(0), Operation::AddSibling { value: Value::json(format!("\"{text}\"")) });
+        let delta = history
+            .delta(&key(0), Operation::AddSibling { value: Value::json(format!("\"{text}\"")) });
         history.apply(&mut rig, key(0), delta);
         rig.settle();
     }
@@ -241,7 +280,8 @@ fn a_damaged_wal_record_is_detected_and_never_returned() {
     for text in texts {
         let copy = disk.copy();
         let bytes = copy.bytes(WAL_FILE);
-        let places = (0..bytes.len() - text.len()).filter(|at| &bytes[*at..at + text.len()] == text.as_bytes());
+        let places = (0..bytes.len() - text.len())
+            .filter(|at| &bytes[*at..at + text.len()] == text.as_bytes());
         for at in places {
             copy.flip(WAL_FILE, at, 0);
         }
@@ -304,7 +344,10 @@ const WAL_FILE: &str = "wal-000001";
 
 #[test]
 fn a_failed_store_that_comes_back_empty_or_in_an_earlier_state_does_not_go_on_as_before() {
-    assert!(matches!(Engine::reopen(&SimDisk::default(), &options()), Err(OpenError::Damaged { .. })));
+    assert!(matches!(
+        Engine::reopen(&SimDisk::default(), &options()),
+        Err(OpenError::Damaged { .. })
+    ));
 
     let earlier = SimDisk::default();
     Rig::open(&earlier).unwrap().settle();
@@ -317,5 +360,7 @@ fn a_failed_store_that_comes_back_empty_or_in_an_earlier_state_does_not_go_on_as
 
     rig.take_in(StoreDone::Failed(StoreFailure::Full));
     rig.take_in(StoreDone::Reopened(Box::new(Engine::reopen(&earlier, &options()).unwrap().1)));
-    assert!(rig.events.iter().any(|event| matches!(event, StoreEvent::Reopened { damaged_records: 1 })));
+    assert!(
+        rig.events.iter().any(|event| matches!(event, StoreEvent::Reopened { damaged_records: 1 }))
+    );
 }

@@ -4,8 +4,12 @@ use shoal_protocol::address::Place;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Element, Object, Operation};
 use shoal_sim::cluster::disk::{SimDisk, Survival};
-use shoal_sim::storage::{BUDGET, History, KEYS_COUNT, LWW, Rig, SIBLINGS, key, options, partition, random, verify};
-use shoal_storage::{DropId, Extent, RepairEvent, RowKey, RowsEffect, StoreBudget, StoreEffect, StoreEvent};
+use shoal_sim::storage::{
+    BUDGET, History, KEYS_COUNT, LWW, Rig, SIBLINGS, key, options, partition, random, verify,
+};
+use shoal_storage::{
+    DropId, Extent, RepairEvent, RowKey, RowsEffect, StoreBudget, StoreEffect, StoreEvent,
+};
 use shoal_testkit::tier;
 
 /// The extent that is dropped.
@@ -50,14 +54,17 @@ fn workload(disk: &SimDisk, seed: u64) -> Done {
 }
 
 fn is_dropped(rig: &Rig, drop: DropId) -> bool {
-    rig.events.iter().any(|event| matches!(event, StoreEvent::Repair(RepairEvent::Dropped { id, .. }) if *id == drop))
+    rig.events.iter().any(
+        |event| matches!(event, StoreEvent::Repair(RepairEvent::Dropped { id, .. }) if *id == drop),
+    )
 }
 
 fn check(image: &SimDisk, done: &Done, what: &str) {
     verify(image, what);
     for round in 0..2 {
         let what = format!("{what}, opened {round} times before");
-        let mut rig = Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
+        let mut rig =
+            Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
         rig.settle();
 
         let objects = done.history.objects(done.history.applied.len());
@@ -67,7 +74,10 @@ fn check(image: &SimDisk, done: &Done, what: &str) {
             if key.keyspace() == LWW {
                 assert!(!done.is_complete || found == whole, "{what}: {key:?} was not dropped");
             } else if done.dropped && key == self::key(KEPT) {
-                assert!(done.later.as_ref().is_none_or(|later| found == *later), "{what}: {found:?}");
+                assert!(
+                    done.later.as_ref().is_none_or(|later| found == *later),
+                    "{what}: {found:?}"
+                );
             } else if done.dropped {
                 assert!(found == Object::default(), "{what}: {key:?} is back: {found:?}");
             }
@@ -132,7 +142,8 @@ fn a_drop_includes_memtables_and_raises_the_floor_of_the_feed() {
     assert!(!rig.read(&key(0)).unwrap().is_vacant());
 
     let through = rig.store.synced();
-    let drop = rig.store.drop_rows(Extent { keyspace: None, ..EXTENT }, through, &mut rig.out).unwrap();
+    let drop =
+        rig.store.drop_rows(Extent { keyspace: None, ..EXTENT }, through, &mut rig.out).unwrap();
     rig.settle();
     assert!(is_dropped(&rig, drop));
     assert_eq!(rig.read(&key(0)), Some(Object::default()));
@@ -178,8 +189,10 @@ fn a_flush_of_heavy_objects_lets_a_drop_pass_and_brings_no_dropped_row_back() {
     rig.step();
     assert!(rig.store.flushed_through() < last);
     while !is_dropped(&rig, drop) {
-        let flushes: Vec<_> =
-            rig.out.extract_if(.., |effect| matches!(effect, StoreEffect::Rows(RowsEffect::Flush(_)))).collect();
+        let flushes: Vec<_> = rig
+            .out
+            .extract_if(.., |effect| matches!(effect, StoreEffect::Rows(RowsEffect::Flush(_))))
+            .collect();
         assert!(!rig.out.is_empty());
         rig.step();
         rig.out.extend(flushes);
@@ -198,11 +211,16 @@ fn a_long_drop_lets_a_flush_pass_and_continues_after_a_crash() {
     let mut rig = Rig::open(&disk).unwrap();
     let mut history = History::default();
     let delta = history.delta(&key(0), Operation::SetAdd { element: Element::Int(1) });
-    let numbered = |row| RowKey::new(partition(), &Place { key: format!("row-{row:04}").into(), ..key(0).place() });
+    let numbered = |row| {
+        RowKey::new(partition(), &Place { key: format!("row-{row:04}").into(), ..key(0).place() })
+    };
     rig.store.ingest((0..1_200).map(|row| (numbered(row), delta.encode())).collect(), &mut rig.out);
     rig.settle();
 
-    let drop = rig.store.drop_rows(Extent { keyspace: None, ..EXTENT }, Lsn(u64::MAX), &mut rig.out).unwrap();
+    let drop = rig
+        .store
+        .drop_rows(Extent { keyspace: None, ..EXTENT }, Lsn(u64::MAX), &mut rig.out)
+        .unwrap();
     history.apply(&mut rig, key(0), delta);
     let last = rig.store.flush_all(&mut rig.out);
     for _ in 0..3 {

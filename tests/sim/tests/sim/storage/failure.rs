@@ -18,7 +18,11 @@ fn an_io_error_at_any_point_loses_nothing_synced() {
         let history = workload(&disk, 1, ITERATIONS);
         // Either the process reopens the files, or the machine loses power as well.
         for survival in Survival::ALL {
-            check(&disk.crash_copy(survival, point), &history, &format!("error at {point}, {survival:?}"));
+            check(
+                &disk.crash_copy(survival, point),
+                &history,
+                &format!("error at {point}, {survival:?}"),
+            );
         }
         check(&disk, &history, &format!("error at {point}, reopened"));
     }
@@ -40,7 +44,8 @@ fn after_an_io_error_the_store_does_not_rely_on_writes_that_were_not_synced() {
         failed += 1;
         drop(rig);
         let what = format!("error at {point}");
-        let mut rig = Rig::open_with(&disk, &OpenOptions { doubt: failure.doubt(), ..options() }).unwrap();
+        let mut rig =
+            Rig::open_with(&disk, &OpenOptions { doubt: failure.doubt(), ..options() }).unwrap();
         history.forget_lost(&mut rig, &what);
         history.go_on(&mut rig, &mut random(2), 3);
         drop(rig);
@@ -123,7 +128,9 @@ fn a_full_disk_stops_writes_and_loses_nothing_synced() {
             if let Ok(mut rig) = Rig::open(&disk) {
                 // The disk is still full, but synced data can be read.
                 assert!(rig.read(&key(0)).is_some() || rig.has_failed());
-                assert!(rig.events.iter().all(|event| !matches!(event, StoreEvent::Damaged { .. })));
+                assert!(
+                    rig.events.iter().all(|event| !matches!(event, StoreEvent::Damaged { .. }))
+                );
             }
             disk.set_space(Space::Enough);
             check(&disk, &history, &format!("{space:?}"));

@@ -7,9 +7,14 @@ use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::PeerScan;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
-use shoal_sim::storage::{History, KEYS_COUNT, LWW, Rig, SIBLINGS, below, key, options, partition, random};
+use shoal_sim::storage::{
+    History, KEYS_COUNT, LWW, Rig, SIBLINGS, below, key, options, partition, random,
+};
 use shoal_storage::engine::Engine;
-use shoal_storage::{RepairEvent, RowKey, ScanId, ScanPage, StoreDone, StoreEffect, StoreEvent, StoreFailure, Visible};
+use shoal_storage::{
+    RepairEvent, RowKey, ScanId, ScanPage, StoreDone, StoreEffect, StoreEvent, StoreFailure,
+    Visible,
+};
 use shoal_testkit::tier;
 
 /// A running scan: its request, the rows returned so far, and the rows that it must return.
@@ -56,7 +61,10 @@ fn in_any_order_of_completions_reads_are_current_and_only_durable_writes_are_ack
         failures += world.failures;
     }
     tier::coverage(|| {
-        assert!(walks_finished > 500 && failures > 100 && synced > 5_000, "{walks_finished} {failures} {synced}")
+        assert!(
+            walks_finished > 500 && failures > 100 && synced > 5_000,
+            "{walks_finished} {failures} {synced}"
+        )
     });
 }
 
@@ -99,7 +107,10 @@ impl World {
         self.sort_effects();
 
         let synced = self.rig.store.synced();
-        assert!(self.refused.iter().all(|lsn| *lsn > synced), "a delta that was never stored is reported as synced");
+        assert!(
+            self.refused.iter().all(|lsn| *lsn > synced),
+            "a delta that was never stored is reported as synced"
+        );
         assert!(synced <= self.appended, "a record is reported as synced before it is durable");
         assert!(
             synced.0 == 0 || synced.0 < self.rig.store.leases().lsns_end,
@@ -122,7 +133,11 @@ impl World {
             self.sort_effects();
         }
         self.history.note(&self.rig);
-        assert_eq!(self.history.synced_count, self.history.applied.len(), "everything is synced in the end");
+        assert_eq!(
+            self.history.synced_count,
+            self.history.applied.len(),
+            "everything is synced in the end"
+        );
         assert!(self.walks.is_empty(), "every scan ends");
     }
 
@@ -130,9 +145,16 @@ impl World {
         let key = key(below(&mut self.random, KEYS_COUNT));
         if let Visible::Ready(mut visible) = self.rig.store.visible(&key, &mut self.rig.out) {
             let objects = self.history.objects(self.history.applied.len());
-            assert_eq!(*visible.object(), objects.get(&key).cloned().unwrap_or_default(), "{key:?}");
+            assert_eq!(
+                *visible.object(),
+                objects.get(&key).cloned().unwrap_or_default(),
+                "{key:?}"
+            );
             let last = self.history.applied.iter().rev().find(|applied| applied.key == key);
-            assert!(last.is_none_or(|applied| applied.lsn <= visible.lsn()), "{key:?} is visible before it is synced");
+            assert!(
+                last.is_none_or(|applied| applied.lsn <= visible.lsn()),
+                "{key:?} is visible before it is synced"
+            );
         }
     }
 
@@ -141,7 +163,8 @@ impl World {
         let scan = PeerScan {
             partition: partition(),
             keyspace: if below(random, 2) == 0 { SIBLINGS } else { LWW },
-            collection: [None, Some("".into()), Some("rooms".into())][below(random, 3) as usize].clone(),
+            collection: [None, Some("".into()), Some("rooms".into())][below(random, 3) as usize]
+                .clone(),
             prefix: ["", "key-0", "key-1"][below(random, 3) as usize].into(),
             after: None,
             reverse: below(random, 2) == 0,
@@ -153,7 +176,12 @@ impl World {
             summarize: None,
             subtree: None,
         };
-        let expected = self.history.applied.iter().map(|applied| applied.key.clone()).filter(|key| covers(&scan, key));
+        let expected = self
+            .history
+            .applied
+            .iter()
+            .map(|applied| applied.key.clone())
+            .filter(|key| covers(&scan, key));
         let walk = Walk { expected: expected.collect(), scan, rows: Vec::new() };
         self.request(walk);
     }
@@ -178,13 +206,20 @@ impl World {
         for row in page.rows {
             assert!(row.lsn <= self.rig.store.synced(), "a row is visible before it is synced");
             assert!(covers(&walk.scan, &row.key), "{:?} was not asked for", row.key);
-            let versions = (0..=self.history.applied.len()).map(|count| self.history.objects(count));
-            let mut versions = versions.map(|mut objects| objects.remove(&row.key).unwrap_or_default().encode());
-            assert!(versions.any(|version| version == row.object), "{:?} never had this content", row.key);
+            let versions =
+                (0..=self.history.applied.len()).map(|count| self.history.objects(count));
+            let mut versions =
+                versions.map(|mut objects| objects.remove(&row.key).unwrap_or_default().encode());
+            assert!(
+                versions.any(|version| version == row.object),
+                "{:?} never had this content",
+                row.key
+            );
             walk.rows.push(row.key);
         }
 
-        let in_order = |pair: &[RowKey]| if walk.scan.reverse { pair[0] > pair[1] } else { pair[0] < pair[1] };
+        let in_order =
+            |pair: &[RowKey]| if walk.scan.reverse { pair[0] > pair[1] } else { pair[0] < pair[1] };
         assert!(walk.rows.windows(2).all(in_order));
         if page.finished {
             let missing = walk.expected.difference(&walk.rows.iter().cloned().collect()).count();
@@ -240,14 +275,17 @@ impl World {
                 StoreDone::FeedRead { .. } => 6,
                 StoreDone::Held { .. } => 7,
                 StoreDone::Ingested { .. } => 8,
-                StoreDone::RangesRepaired(_) | StoreDone::Repair(RepairEvent::Quarantined { .. }) => 9,
+                StoreDone::RangesRepaired(_)
+                | StoreDone::Repair(RepairEvent::Quarantined { .. }) => 9,
                 StoreDone::Dropped { .. } => 11,
                 StoreDone::Swept(_) => 13,
                 StoreDone::Weighed { .. } => 14,
                 StoreDone::Space(_) | StoreDone::SetAside { .. } => 10,
                 StoreDone::Repair(RepairEvent::Partitions { .. }) => 11,
                 StoreDone::Repair(_) => 12,
-                StoreDone::Failed(_) | StoreDone::Reopened(_) => unreachable!("this disk has no errors"),
+                StoreDone::Failed(_) | StoreDone::Reopened(_) => {
+                    unreachable!("this disk has no errors")
+                }
             };
             let overtakes = matches!(kind, 1 | 2 | 6) && below(&mut self.random, 2) == 0;
             let queue = self.done.entry(kind).or_default();
@@ -270,7 +308,12 @@ impl World {
         self.rig.take_in(StoreDone::Failed(StoreFailure::Io { reason: "power".into() }));
         assert!(matches!(self.rig.store.visible(&key(0), &mut self.rig.out), Visible::Failed));
         let nothing = Object::default();
-        self.refused.push(self.rig.store.apply(&key(0), &nothing, nothing.encode(), &mut self.rig.out));
+        self.refused.push(self.rig.store.apply(
+            &key(0),
+            &nothing,
+            nothing.encode(),
+            &mut self.rig.out,
+        ));
 
         self.disk = self.disk.crash(Survival::Nothing, 0);
         let (engine, recovered) = Engine::open(&self.disk, &options()).unwrap();
@@ -283,7 +326,8 @@ impl World {
         self.done.retain(|kind, _| *kind == 1 || *kind == 2);
         self.walks.clear();
 
-        let survived = self.history.applied.iter().take_while(|applied| applied.lsn <= self.appended).count();
+        let survived =
+            self.history.applied.iter().take_while(|applied| applied.lsn <= self.appended).count();
         assert!(survived >= self.history.synced_count);
         self.history.applied.truncate(survived);
         self.rig.take_in(StoreDone::Reopened(Box::new(recovered)));

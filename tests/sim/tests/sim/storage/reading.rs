@@ -6,7 +6,8 @@ use shoal_protocol::object::{Operation, Value};
 use shoal_sim::cluster::disk::SimDisk;
 use shoal_sim::storage::{History, LWW, Rig, SIBLINGS, key, partition};
 use shoal_storage::{
-    FeedContent, FeedId, FeedRequest, LwwKeyspaces, NewWatch, ReadEffect, RowKey, StoreDone, StoreEffect, Visible,
+    FeedContent, FeedId, FeedRequest, LwwKeyspaces, NewWatch, ReadEffect, RowKey, StoreDone,
+    StoreEffect, Visible,
 };
 
 #[test]
@@ -22,7 +23,10 @@ fn a_read_is_repeated_only_after_a_commit_of_its_own_key() {
         for done in before_the_commit {
             rig.take_in(done);
         }
-        assert_eq!(rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))), is_repeated);
+        assert_eq!(
+            rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))),
+            is_repeated
+        );
         assert_eq!(rig.read(&key(0)), Some(history.objects(1).remove(&key(0)).unwrap_or_default()));
     }
 }
@@ -64,7 +68,11 @@ fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
     };
     let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
     let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
-    assert!(read.rows.is_empty() && !read.finished && read.through > Lsn(0), "{} rows", read.rows.len());
+    assert!(
+        read.rows.is_empty() && !read.finished && read.through > Lsn(0),
+        "{} rows",
+        read.rows.len()
+    );
 }
 
 #[test]

@@ -8,7 +8,8 @@ use shoal_protocol::repair::CutId;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::{History, KEYS_COUNT, LWW, Rig, below, key, partition, random, verify};
 use shoal_storage::{
-    FeedContent, FeedId, FeedPage, FeedRequest, IngestId, RepairEvent, RowKey, StoreEvent, TreeResult, TreeTask,
+    FeedContent, FeedId, FeedPage, FeedRequest, IngestId, RepairEvent, RowKey, StoreEvent,
+    TreeResult, TreeTask,
 };
 use shoal_testkit::tier;
 
@@ -36,7 +37,11 @@ impl Follower {
         assert!(page.floor <= self.after, "the feed removed entries that were not read yet");
         assert!(page.changes.len() <= rows_max && page.damaged.is_empty());
         for change in page.changes {
-            assert!(change.lsn > self.after && change.lsn <= rig.store.synced(), "{:?}", change.lsn);
+            assert!(
+                change.lsn > self.after && change.lsn <= rig.store.synced(),
+                "{:?}",
+                change.lsn
+            );
             self.after = change.lsn;
             let change_object = Object::decode(&change.object).unwrap();
             self.objects.entry(change.key).or_default().merge_into(&change_object);
@@ -48,10 +53,9 @@ impl Follower {
 }
 
 fn page(rig: &mut Rig, wanted: FeedId) -> FeedPage {
-    let at = rig
-        .events
-        .iter()
-        .position(|event| matches!(event, StoreEvent::Repair(RepairEvent::Feed { id, .. }) if *id == wanted));
+    let at = rig.events.iter().position(
+        |event| matches!(event, StoreEvent::Repair(RepairEvent::Feed { id, .. }) if *id == wanted),
+    );
     match rig.events.swap_remove(at.expect("the store responds to each feed request")) {
         StoreEvent::Repair(RepairEvent::Feed { page, .. }) => page,
         other => unreachable!("expected a page, found {other:?}"),
@@ -83,13 +87,19 @@ fn a_page_of_keys_names_a_key_that_an_unsynced_delta_has_moved_and_waits_for_its
     let mut feed_after = |after| {
         let partition = partition();
         let content = FeedContent::Keys { keyspace: key(0).place().keyspace };
-        rig.store
-            .feed(FeedRequest { id: FeedId(0), partition, after, rows_max: 9, bytes_max: 999, content }, &mut rig.out)
+        rig.store.feed(
+            FeedRequest { id: FeedId(0), partition, after, rows_max: 9, bytes_max: 999, content },
+            &mut rig.out,
+        )
     };
     let known = feed_after(Lsn(0));
     let forged = feed_after(Lsn(1 << 60));
     rig.settle();
-    assert!(!rig.events.iter().any(|event| matches!(event, StoreEvent::Repair(RepairEvent::Feed { .. }))));
+    assert!(
+        !rig.events
+            .iter()
+            .any(|event| matches!(event, StoreEvent::Repair(RepairEvent::Feed { .. })))
+    );
 
     rig.out = unsynced;
     rig.settle();
@@ -144,7 +154,10 @@ fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
                 followed.prune_lww();
             }
             assert_eq!(followed, visible, "seed {seed}, {key:?}");
-            assert_eq!(history.objects(history.applied.len()).remove(&key).unwrap_or_default(), visible);
+            assert_eq!(
+                history.objects(history.applied.len()).remove(&key).unwrap_or_default(),
+                visible
+            );
         }
     }
 
@@ -158,7 +171,11 @@ fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
     let mut history = History::default();
     let mut random = random(1);
     let (first, delta) = history.next_delta(&mut random);
-    assert_eq!(rig.read(&first).as_ref(), Some(&Object::default()), "the row is absent before the load");
+    assert_eq!(
+        rig.read(&first).as_ref(),
+        Some(&Object::default()),
+        "the row is absent before the load"
+    );
 
     ingest(&mut rig, BTreeMap::from([(first.clone(), delta.clone())]));
     assert_eq!(rig.read(&first).as_ref(), Some(&delta), "the row is there after the load");
@@ -172,7 +189,9 @@ fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
     rig.store.work_on_tree(TreeTask::Cut(CutId(1), vec![partition()]), &mut rig.out);
     rig.settle();
     let rows_count = rig.events.iter().find_map(|event| match event {
-        StoreEvent::Repair(RepairEvent::Tree { result: TreeResult::Roots(roots), .. }) => Some(roots[0].1.rows),
+        StoreEvent::Repair(RepairEvent::Tree { result: TreeResult::Roots(roots), .. }) => {
+            Some(roots[0].1.rows)
+        }
         _ => None,
     });
     assert_eq!(rows_count, Some(1));

@@ -14,15 +14,21 @@ use shoal_storage::{StoreDone, StoreEffect, StoreFailure};
 /// Opens all stores. Returns their incarnations; new stores get `fresh`.
 fn start(disk: &SimDisk, count: Option<u8>, fresh: u64) -> Result<Vec<Actor>, OpenError> {
     let stores = prepare(disk, &options(), count, || Actor(fresh))?;
-    stores.iter().map(|(disk, options)| Ok(Engine::open(disk, options)?.1.leases.incarnation)).collect()
+    stores
+        .iter()
+        .map(|(disk, options)| Ok(Engine::open(disk, options)?.1.leases.incarnation))
+        .collect()
 }
 
 #[test]
 fn after_a_crash_all_stores_are_set_aside_or_none() {
     let original = SimDisk::default();
     start(&original, Some(2), 1).unwrap();
-    let files: Vec<_> =
-        original.files().into_iter().filter(|(name, _)| name.contains(".redb") || name.contains("wal-")).collect();
+    let files: Vec<_> = original
+        .files()
+        .into_iter()
+        .filter(|(name, _)| name.contains(".redb") || name.contains("wal-"))
+        .collect();
 
     let mut has_moved = false;
     for point in 1..files.len() as u64 + 8 {
@@ -37,7 +43,10 @@ fn after_a_crash_all_stores_are_set_aside_or_none() {
         assert_eq!(stores, [Actor(1 + u64::from(has_moved)); 2], "power loss at {point}");
         for (name, _) in files.iter().filter(|_| has_moved) {
             let (store, file) = name.split_at(name.find('/').map_or(0, |at| at + 1));
-            assert!(disk.bytes(&format!("{store}set-aside-1/{file}")) == original.bytes(name), "{name} at {point}");
+            assert!(
+                disk.bytes(&format!("{store}set-aside-1/{file}")) == original.bytes(name),
+                "{name} at {point}"
+            );
         }
     }
     assert!(has_moved);

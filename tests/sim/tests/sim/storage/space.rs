@@ -11,17 +11,30 @@ use shoal_storage::{DiskSpace, StoreDone, StoreEffect, WalEffect, WalRecord};
 #[test]
 fn space_is_scarce_before_a_flush_would_take_it() {
     let disk = SimDisk::default();
-    let (mut engine, _) = Engine::open(&disk, &OpenOptions { reserve_bytes: 4 << 20, ..options() }).unwrap();
+    let (mut engine, _) =
+        Engine::open(&disk, &OpenOptions { reserve_bytes: 4 << 20, ..options() }).unwrap();
     let used: usize = disk.files().iter().map(|(_, bytes)| bytes).sum();
     disk.set_space(Space::Reserve(used as u64 + (18 << 20)));
 
     // The WAL takes 5 MiB, which leaves more than twice the reserve. The rows can take 10 MiB more.
-    let record = WalRecord { lsn: Lsn(1), key: key(0), delta: vec![1; 5 << 20].into(), heals: false, index_bytes: 0 };
+    let record = WalRecord {
+        lsn: Lsn(1),
+        key: key(0),
+        delta: vec![1; 5 << 20].into(),
+        heals: false,
+        index_bytes: 0,
+    };
     let done = engine.perform(vec![StoreEffect::Wal(WalEffect::Append(record))]);
-    assert!(matches!(done[..], [StoreDone::Synced { .. }, StoreDone::Space(DiskSpace::Scarce), ..]), "{done:?}");
+    assert!(
+        matches!(done[..], [StoreDone::Synced { .. }, StoreDone::Space(DiskSpace::Scarce), ..]),
+        "{done:?}"
+    );
 
     engine.perform(vec![StoreEffect::Wal(WalEffect::Trim { replay_from: Lsn(1) })]);
-    assert!(matches!(engine.into_io_threads().0.idle()[..], [StoreDone::Space(DiskSpace::Enough), ..]));
+    assert!(matches!(
+        engine.into_io_threads().0.idle()[..],
+        [StoreDone::Space(DiskSpace::Enough), ..]
+    ));
 }
 
 #[test]
@@ -55,7 +68,9 @@ fn a_replay_keeps_nothing_of_deltas_that_their_row_covers() {
 fn a_store_that_has_used_up_its_last_space_can_be_opened_and_written_again() {
     let disk = SimDisk::default();
     let options = OpenOptions { reserve_bytes: 32 << 20, ..options() };
-    let fill_disk = || disk.set_space(Space::Reserve(disk.files().iter().map(|(_, bytes)| *bytes as u64).sum()));
+    let fill_disk = || {
+        disk.set_space(Space::Reserve(disk.files().iter().map(|(_, bytes)| *bytes as u64).sum()))
+    };
     let (mut wal, ..) = Engine::open(&disk, &options).unwrap().0.into_io_threads();
     fill_disk();
     assert!(matches!(wal.look_at_space()[..], [StoreDone::Space(DiskSpace::None), ..]));
@@ -63,7 +78,8 @@ fn a_store_that_has_used_up_its_last_space_can_be_opened_and_written_again() {
     fill_disk();
 
     let (mut engine, _) = Engine::open(&disk, &options).unwrap();
-    let record = WalRecord { lsn: Lsn(1), key: key(0), delta: vec![1].into(), heals: false, index_bytes: 0 };
+    let record =
+        WalRecord { lsn: Lsn(1), key: key(0), delta: vec![1].into(), heals: false, index_bytes: 0 };
     let done = engine.perform(vec![StoreEffect::Wal(WalEffect::Append(record))]);
     assert!(matches!(done[..], [StoreDone::Synced { .. }, ..]), "{done:?}");
 
@@ -71,5 +87,7 @@ fn a_store_that_has_used_up_its_last_space_can_be_opened_and_written_again() {
     let used_bytes = || disk.files().iter().map(|(_, bytes)| *bytes as u64).sum::<u64>();
     disk.set_space(Space::Reserve(used_bytes() + options.reserve_bytes / 2));
     engine.into_io_threads().0.look_at_space();
-    assert!(disk.files().iter().any(|(name, bytes)| name.ends_with("ballast") && *bytes == 1 << 20));
+    assert!(
+        disk.files().iter().any(|(name, bytes)| name.ends_with("ballast") && *bytes == 1 << 20)
+    );
 }

@@ -27,7 +27,8 @@ impl Watcher {
 
     fn is_of(&self, key: &RowKey) -> bool {
         let Place { keyspace, collection, key } = key.place();
-        let is_inside = (keyspace, collection) == (self.place.keyspace, self.place.collection.clone());
+        let is_inside =
+            (keyspace, collection) == (self.place.keyspace, self.place.collection.clone());
         is_inside && (self.place.key.is_empty() || self.place.key == key)
     }
 
@@ -35,7 +36,12 @@ impl Watcher {
     fn go_on(&mut self, rig: &mut Rig) -> usize {
         let mut told = 0;
         while let Some(Changed { keys, through, is_gap, .. }) = self.take(rig) {
-            assert!(!is_gap && !keys.is_empty() && through > self.after && through <= rig.store.synced());
+            assert!(
+                !is_gap
+                    && !keys.is_empty()
+                    && through > self.after
+                    && through <= rig.store.synced()
+            );
             for (key, lsn) in keys {
                 assert!(self.is_of(&key) && lsn > self.after && lsn <= through);
                 let object = rig.read(&key).unwrap();
@@ -94,7 +100,9 @@ fn a_watcher_receives_the_last_state_of_every_key() {
                     // The watch times out; the next one continues after the part of the feed without changes.
                     let watcher = &mut watchers[usize::try_from(below(&mut random, 2)).unwrap()];
                     told += watcher.go_on(&mut rig);
-                    if let Some(through) = watcher.waiting.take().and_then(|id| rig.store.unwatch(id)) {
+                    if let Some(through) =
+                        watcher.waiting.take().and_then(|id| rig.store.unwatch(id))
+                    {
                         watcher.after = through;
                     }
                 }
@@ -115,7 +123,8 @@ fn a_watcher_receives_the_last_state_of_every_key() {
                     break;
                 }
             }
-            let keys: Vec<RowKey> = (0..KEYS_COUNT).map(key).filter(|key| watcher.is_of(key)).collect();
+            let keys: Vec<RowKey> =
+                (0..KEYS_COUNT).map(key).filter(|key| watcher.is_of(key)).collect();
             for key in keys {
                 let seen = watcher.seen.remove(&key).unwrap_or_default();
                 assert_eq!(seen, rig.read(&key).unwrap(), "seed {seed}, {key:?}");
@@ -154,7 +163,8 @@ fn rows_that_wait_to_be_ingested_hold_back_only_their_own_watches() {
     let mut other = Watcher::new(key(3).place());
     let add = || Operation::SetAdd { element: Element::Int(1) };
     rig.store.ingest(vec![(key(1), history.delta(&key(1), add()).encode())], &mut rig.out);
-    let waiting: Vec<_> = rig.out.extract_if(.., |effect| matches!(effect, StoreEffect::Rows(_))).collect();
+    let waiting: Vec<_> =
+        rig.out.extract_if(.., |effect| matches!(effect, StoreEffect::Rows(_))).collect();
     for number in [4, 3] {
         let delta = history.delta(&key(number), add());
         history.apply(&mut rig, key(number), delta);

@@ -1,14 +1,18 @@
 //! Two accounts on three of four nodes, with a client, and a coordinator whose steps the script sends itself.
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceLayout, KeyspaceSpec};
-use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Outcome, Proposal, Stamp};
+use shoal_protocol::client::{
+    ClientRequest, ClientResponse, DataRequest, KeyspaceLayout, KeyspaceSpec,
+};
+use shoal_protocol::conditional::{
+    Change, ConditionalWrite, IdempotencyKey, Outcome, Proposal, Stamp,
+};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::peer::{PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::transaction::{
-    ActionKind, AttemptId, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult, Transaction,
-    TransactionOutcome, TransactionStep,
+    ActionKind, AttemptId, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult,
+    Transaction, TransactionOutcome, TransactionStep,
 };
 use shoal_sim::cluster::stage::{CONSISTENT, Stage};
 use shoal_sim::conditional::history::number_in;
@@ -36,27 +40,43 @@ pub(super) struct ScriptedAttempt {
 impl Accounts {
     pub(super) fn new() -> Self {
         let mut stage = Stage::new(4);
-        let keyspace = stage.create_as("core", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..CONSISTENT });
+        let keyspace = stage
+            .create_as("core", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..CONSISTENT });
         let accounts = Self { stage, keyspace, owner: 0, outsider: 0, slots_count: 0 };
         let owners = accounts.stage.proposers_of(&accounts.place(A));
-        Self { owner: owners[0], outsider: (0..4).find(|node| !owners.contains(node)).unwrap(), ..accounts }
+        Self {
+            owner: owners[0],
+            outsider: (0..4).find(|node| !owners.contains(node)).unwrap(),
+            ..accounts
+        }
     }
 
     pub(super) fn transaction(&mut self, actions: &[(&'static str, ActionKind)]) -> ClientRequest {
-        let actions =
-            actions.iter().cloned().map(|(key, kind)| KeyAction { place: self.place(key), kind, fence: None });
+        let actions = actions.iter().cloned().map(|(key, kind)| KeyAction {
+            place: self.place(key),
+            kind,
+            fence: None,
+        });
         let actions = actions.collect();
         let idempotency_key = self.idempotency_key();
-        ClientRequest::Transaction(Box::new(Transaction { actions, idempotency_key, is_sent_once: false }))
+        ClientRequest::Transaction(Box::new(Transaction {
+            actions,
+            idempotency_key,
+            is_sent_once: false,
+        }))
     }
 
-    pub(super) fn transact(&mut self, actions: &[(&'static str, ActionKind)]) -> TransactionOutcome {
+    pub(super) fn transact(
+        &mut self,
+        actions: &[(&'static str, ActionKind)],
+    ) -> TransactionOutcome {
         let request = self.transaction(actions);
         outcome_in(self.send(request))
     }
 
     pub(super) fn write(&mut self, key: &'static str, change: Change) -> Outcome {
-        let write = ConditionalWrite { change, fence: None, idempotency_key: self.idempotency_key() };
+        let write =
+            ConditionalWrite { change, fence: None, idempotency_key: self.idempotency_key() };
         let response = self.send(self.proposal(key, Some(Box::new(write))));
         let ClientResponse::Decided(outcome) = response else { panic!("{response:?} to a write") };
         outcome
@@ -66,8 +86,16 @@ impl Accounts {
         balance_in(self.send(self.proposal(key, None)))
     }
 
-    pub(super) fn proposal(&self, key: &'static str, write: Option<Box<ConditionalWrite>>) -> ClientRequest {
-        ClientRequest::Data(DataRequest::Propose(Proposal { place: self.place(key), write, is_failover: false }))
+    pub(super) fn proposal(
+        &self,
+        key: &'static str,
+        write: Option<Box<ConditionalWrite>>,
+    ) -> ClientRequest {
+        ClientRequest::Data(DataRequest::Propose(Proposal {
+            place: self.place(key),
+            write,
+            is_failover: false,
+        }))
     }
 
     /// Sends a request to the owner once.
@@ -77,7 +105,11 @@ impl Accounts {
     }
 
     /// Lets the outsider work on a request up to the matching proposals. Returns the attempt; `None` if it has ended without them.
-    pub(super) fn stall(&mut self, request: ClientRequest, is_held: fn(&Proposal) -> bool) -> Option<u64> {
+    pub(super) fn stall(
+        &mut self,
+        request: ClientRequest,
+        is_held: fn(&Proposal) -> bool,
+    ) -> Option<u64> {
         self.stage.hold_proposals(self.outsider, is_held);
         let attempt = self.stage.send_in_background(self.outsider, request);
         self.stage.is_stalled(attempt).then_some(attempt)
@@ -109,11 +141,18 @@ impl Accounts {
                 timeouts: AttemptTimeouts::NONE,
             },
         );
-        let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = result else { panic!("{result:?}") };
+        let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = result else {
+            panic!("{result:?}")
+        };
         ScriptedAttempt { id: attempt, ..earlier }
     }
 
-    pub(super) fn prepare(&mut self, attempt: ScriptedAttempt, key: &'static str, kind: ActionKind) -> PreparedKey {
+    pub(super) fn prepare(
+        &mut self,
+        attempt: ScriptedAttempt,
+        key: &'static str,
+        kind: ActionKind,
+    ) -> PreparedKey {
         let anchor = self.place(A);
         let arrived = attempt.idempotency_key.stamp;
         match self.step(
@@ -121,20 +160,35 @@ impl Accounts {
             key,
             TransactionStep::Prepare { anchor, attempt: attempt.id, arrived, kind, fence: None },
         ) {
-            StepResult::Prepared { intent, result } => PreparedKey { place: self.place(key), intent, result },
+            StepResult::Prepared { intent, result } => {
+                PreparedKey { place: self.place(key), intent, result }
+            }
             other => panic!("{other:?} to a prepare"),
         }
     }
 
     /// Returns whether the record is committed afterwards.
     pub(super) fn commit(&mut self, attempt: ScriptedAttempt, keys: &[PreparedKey]) -> bool {
-        let result = self.step(attempt, A, TransactionStep::Commit { attempt: attempt.id, keys: keys.to_vec() });
+        let result = self.step(
+            attempt,
+            A,
+            TransactionStep::Commit { attempt: attempt.id, keys: keys.to_vec() },
+        );
         matches!(result, StepResult::Record(Some(RecordState::Committed { .. })))
     }
 
-    pub(super) fn step(&mut self, attempt: ScriptedAttempt, key: &'static str, step: TransactionStep) -> StepResult {
+    pub(super) fn step(
+        &mut self,
+        attempt: ScriptedAttempt,
+        key: &'static str,
+        step: TransactionStep,
+    ) -> StepResult {
         let proposer = self.stage.proposers_of(&self.place(key))[0];
-        let request = ReplicaRequest::Propose(Proposal::of_step(self.place(key), attempt.idempotency_key, step));
+        let request = ReplicaRequest::Propose(Proposal::of_step(
+            self.place(key),
+            attempt.idempotency_key,
+            step,
+        ));
         match self.stage.round_trip_as(self.outsider, proposer, PeerRequest::Replica(request)) {
             PeerResponse::Stepped(result) => *result,
             other => panic!("{other:?} to a step"),
@@ -152,7 +206,9 @@ impl Accounts {
 }
 
 pub(super) fn outcome_in(response: ClientResponse) -> TransactionOutcome {
-    let ClientResponse::Transacted(outcome) = response else { panic!("{response:?} to a transaction") };
+    let ClientResponse::Transacted(outcome) = response else {
+        panic!("{response:?} to a transaction")
+    };
     outcome
 }
 

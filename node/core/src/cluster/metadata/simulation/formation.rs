@@ -9,7 +9,8 @@ use crate::rules::Rule;
 fn three_and_five_nodes_form_exactly_one_layout_despite_losses_and_crashes() {
     for seed in tier::seeds([4, 40, 150]) {
         for nodes_count in [3, 5] {
-            let setup = Setup { nodes_count, expect: nodes_count, seed_node: seed as usize % nodes_count };
+            let setup =
+                Setup { nodes_count, expect: nodes_count, seed_node: seed as usize % nodes_count };
             let mut world = World::new(seed, setup);
             world.add_faults(12);
             world.run_for(RUN);
@@ -25,7 +26,8 @@ fn competing_proposals_with_too_few_members_form_exactly_one_layout() {
     let mut rivalries = 0;
     let mut later_rounds = 0;
     for seed in tier::seeds([4, 50, 300]) {
-        let mut world = World::new(seed, Setup { nodes_count: 7, expect: 3, seed_node: seed as usize % 7 });
+        let mut world =
+            World::new(seed, Setup { nodes_count: 7, expect: 3, seed_node: seed as usize % 7 });
         world.add_faults(12);
         world.run_for(RUN);
         assert_eq!(world.formed.len(), 1, "seed {seed}: {}", world.metadata(0).standing());
@@ -35,7 +37,10 @@ fn competing_proposals_with_too_few_members_form_exactly_one_layout() {
         later_rounds += usize::from(founding.formed().unwrap().round > 0);
     }
     tier::coverage(|| {
-        assert!(rivalries >= 20, "the histories are too tame: {rivalries} with competing proposals");
+        assert!(
+            rivalries >= 20,
+            "the histories are too tame: {rivalries} with competing proposals"
+        );
         assert!(later_rounds > 0, "votes never split: {later_rounds}");
     });
 }
@@ -44,12 +49,15 @@ fn competing_proposals_with_too_few_members_form_exactly_one_layout() {
 fn without_the_rule_all_vote_two_first_layouts_can_be_formed() {
     let has_rivals = |seed: u64| {
         let run = move || {
-            let mut world = World::new(seed, Setup { nodes_count: 7, expect: 3, seed_node: seed as usize % 7 });
+            let mut world =
+                World::new(seed, Setup { nodes_count: 7, expect: 3, seed_node: seed as usize % 7 });
             world.add_faults(12);
             world.run_for(RUN);
         };
         let ended = std::panic::catch_unwind(run);
-        ended.is_err_and(|why| why.downcast_ref::<String>().is_some_and(|why| why.contains("two first layouts")))
+        ended.is_err_and(|why| {
+            why.downcast_ref::<String>().is_some_and(|why| why.contains("two first layouts"))
+        })
     };
     tier::coverage(|| {
         Rule::break_only(Some(Rule::AllVote));
@@ -84,8 +92,9 @@ fn a_node_forms_a_cluster_alone_only_if_configured_to() {
         let mut metadata = ClusterMetadata::open(config, &BTreeMap::new(), None).unwrap();
         let mut out = Vec::new();
         metadata.handle(Now::default(), MetadataInput::Tick, &mut out);
-        while let Some(MetadataEffect::Persist { version, .. }) =
-            std::mem::take(&mut out).into_iter().find(|effect| matches!(effect, MetadataEffect::Persist { .. }))
+        while let Some(MetadataEffect::Persist { version, .. }) = std::mem::take(&mut out)
+            .into_iter()
+            .find(|effect| matches!(effect, MetadataEffect::Persist { .. }))
         {
             assert!(metadata.state().formed().is_none(), "a vote was shown before it was durable");
             metadata.handle(Now::default(), MetadataInput::Persisted { version }, &mut out);

@@ -29,16 +29,24 @@ impl World {
                 spec,
                 store: self.incarnation(node),
             });
-            let call = IntentCall { request: RequestId(node as u64), deadline: self.now + SETTLE / 2, command };
+            let call = IntentCall {
+                request: RequestId(node as u64),
+                deadline: self.now + SETTLE / 2,
+                command,
+            };
             self.handle(node, MetadataInput::Intend(call));
         }
         self.run_for(SETTLE);
-        std::mem::take(&mut self.intended).into_values().map(|verdict| verdict.map_err(|error| error.code())).collect()
+        std::mem::take(&mut self.intended)
+            .into_values()
+            .map(|verdict| verdict.map_err(|error| error.code()))
+            .collect()
     }
 
     fn paths(&self) -> Vec<String> {
         self.assert_equal();
-        let indexes = self.metadata(0).keyspaces().keys().flat_map(|id| self.metadata(0).indexes(*id));
+        let indexes =
+            self.metadata(0).keyspaces().keys().flat_map(|id| self.metadata(0).indexes(*id));
         indexes.map(|index| index.spec.paths[0].to_string()).collect()
     }
 }
@@ -48,7 +56,11 @@ fn of_concurrent_indexes_with_one_name_exactly_the_acknowledged_one_stays() {
     for seed in 0..10 {
         let mut world = World::with_keyspace(seed);
         let commands = [("i", "a"), ("i", "b"), ("i", "c")];
-        let acked = world.define(&commands).into_iter().zip(commands).filter(|(verdict, _)| verdict.is_ok());
+        let acked = world
+            .define(&commands)
+            .into_iter()
+            .zip(commands)
+            .filter(|(verdict, _)| verdict.is_ok());
         let acked: Vec<_> = acked.map(|(_, (_, path))| path).collect();
         assert_eq!(acked.len(), 1, "seed {seed}");
         assert_eq!(world.paths(), acked, "seed {seed}");
@@ -63,7 +75,10 @@ fn equal_indexes_coincide_and_only_one_of_two_gets_the_last_place() {
     }
     let verdicts = world.define(&[("x", "x"), ("y", "y")]);
     assert!(verdicts.contains(&Ok(())) && verdicts.contains(&Err("limit")), "{verdicts:?}");
-    assert_eq!(world.define(&[("1", ""), ("none", ""), ("..", "a")]), [Ok(()), Err("bad_request"), Err("bad_request")]);
+    assert_eq!(
+        world.define(&[("1", ""), ("none", ""), ("..", "a")]),
+        [Ok(()), Err("bad_request"), Err("bad_request")]
+    );
     assert_eq!(world.paths().len(), INDEXES_COUNT_MAX - 1);
 }
 
@@ -87,7 +102,11 @@ fn the_first_fence_of_an_index_changes_the_view_and_further_ones_not_even_the_sc
         assert_eq!(world.metadata(1).view(), plain);
 
         let keyspace = *world.metadata(0).keyspaces().keys().next().unwrap();
-        let id = world.metadata(0).index_repair(keyspace, &world.metadata(0).indexes(keyspace)[0]).unwrap().0;
+        let id = world
+            .metadata(0)
+            .index_repair(keyspace, &world.metadata(0).indexes(keyspace)[0])
+            .unwrap()
+            .0;
         let mut attest = |evidence| {
             world.handle(0, MetadataInput::Index(id, evidence));
             world.run_for(SETTLE);

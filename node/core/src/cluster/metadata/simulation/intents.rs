@@ -14,7 +14,11 @@ fn credential(number: u8) -> Credential {
 
 impl World {
     /// Gives a command to a node and runs the simulation until the verdict.
-    pub(super) fn intend(&mut self, node: usize, command: IntentCommand) -> Result<(), RequestError> {
+    pub(super) fn intend(
+        &mut self,
+        node: usize,
+        command: IntentCommand,
+    ) -> Result<(), RequestError> {
         self.requests_count += 1;
         let request = RequestId(self.requests_count);
         let deadline = Instant(self.now.0 + 5_000_000);
@@ -90,6 +94,9 @@ fn the_last_policy_wins_whichever_node_got_it() {
         assert_eq!(world.intend(0, IntentCommand::SetPolicy(first)), Ok(()));
         assert_eq!(world.intend(4, IntentCommand::SetPolicy(last.clone())), Ok(()));
         world.run_for(SETTLE);
-        assert!((0..5).all(|node| world.metadata(node).state().policy() == Some(last.as_str())), "seed {seed}");
+        assert!(
+            (0..5).all(|node| world.metadata(node).state().policy() == Some(last.as_str())),
+            "seed {seed}"
+        );
     }
 }

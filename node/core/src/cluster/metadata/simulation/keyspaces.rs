@@ -1,7 +1,9 @@
 //! Histories of keyspace changes: acknowledged changes stay, and a name has at most one keyspace.
 
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::client::{
+    KeyspaceChange, KeyspaceInfo, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, QuorumMode,
+};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::time::Day;
 use shoal_testkit::tier;
@@ -13,7 +15,8 @@ fn name(text: &str) -> KeyspaceName {
 }
 
 pub(super) fn create(text: &str) -> KeyspaceCommand {
-    let spec = KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings));
+    let spec =
+        KeyspaceSpec::new(KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::Siblings));
     KeyspaceCommand::Create { name: name(text), spec, area: None }
 }
 
@@ -34,8 +37,10 @@ fn at_most_one_of_concurrent_creations_of_a_name_is_acknowledged_and_it_stays() 
         }
         world.run_for(RUN);
 
-        let acked: Vec<&KeyspaceInfo> =
-            requests.iter().filter_map(|request| world.verdicts.get(request)?.as_ref().ok()).collect();
+        let acked: Vec<&KeyspaceInfo> = requests
+            .iter()
+            .filter_map(|request| world.verdicts.get(request)?.as_ref().ok())
+            .collect();
         assert!(acked.len() <= 1, "seed {seed}: {acked:?}");
         world.assert_equal();
         let visible: Vec<&KeyspaceInfo> = world.metadata(0).keyspaces().values().collect();
@@ -62,11 +67,15 @@ fn a_change_is_acknowledged_by_a_majority_and_seen_by_all() {
     let info = world.verdicts[&made].clone().unwrap();
     assert_eq!(world.metadata(2).keyspace_by_name(&name("app")), Some(info.clone()));
 
-    let change = KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: Some(Some(60)), level: None };
+    let change =
+        KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: Some(Some(60)), level: None };
     let set = world.change(1, KeyspaceCommand::Set { name: name("app"), change });
     world.run_for(SETTLE);
     let set = world.verdicts[&set].clone().unwrap();
-    assert_eq!((set.id, set.spec.quorum(), set.spec.ttl_s()), (info.id, QuorumMode::Sloppy, Some(60)));
+    assert_eq!(
+        (set.id, set.spec.quorum(), set.spec.ttl_s()),
+        (info.id, QuorumMode::Sloppy, Some(60))
+    );
     assert_eq!(world.metadata(0).keyspace_by_id(info.id), Some(&set));
 
     let dropped = world.change(2, KeyspaceCommand::Drop { name: name("app") });
@@ -90,7 +99,9 @@ fn acknowledged(world: &mut World, command: KeyspaceCommand) -> KeyspaceInfo {
 #[test]
 fn every_reachable_node_shows_an_acknowledged_setting_or_drop() {
     let mut world = formed_world(1, 5);
-    let shown = |world: &World| [0, 1, 2, 3, 4].map(|node| world.metadata(node).keyspace_by_name(&name("app")));
+    let shown = |world: &World| {
+        [0, 1, 2, 3, 4].map(|node| world.metadata(node).keyspace_by_name(&name("app")))
+    };
     acknowledged(&mut world, create("app"));
 
     let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(60)), level: None };
@@ -102,7 +113,8 @@ fn every_reachable_node_shows_an_acknowledged_setting_or_drop() {
 }
 
 #[test]
-fn a_node_that_missed_more_changes_than_its_peers_remember_catches_up_and_brings_no_keyspace_back() {
+fn a_node_that_missed_more_changes_than_its_peers_remember_catches_up_and_brings_no_keyspace_back()
+{
     let mut world = formed_world(1, 3);
     acknowledged(&mut world, create("app"));
     world.run_for(SETTLE);
@@ -116,7 +128,10 @@ fn a_node_that_missed_more_changes_than_its_peers_remember_catches_up_and_brings
     world.link(0, 2, true);
     world.run_for(SETTLE);
     world.assert_equal();
-    assert_eq!((world.metadata(2).keyspaces().len(), world.metadata(2).state().dropped().ranges().len()), (1, 1));
+    assert_eq!(
+        (world.metadata(2).keyspaces().len(), world.metadata(2).state().dropped().ranges().len()),
+        (1, 1)
+    );
 }
 
 /// Changes the progress of tombstone GC at a node, and lets that spread.
@@ -134,7 +149,10 @@ fn before_the_horizon_only_live_keyspaces_divide_the_dropped_ids() {
     let mut old_disk = MetadataState::default();
     for day in 1..=5 {
         acknowledged(&mut world, create("app"));
-        old_disk.keyspaces.records_mut().extend(world.metadata(0).state().keyspaces.records.as_ref().clone());
+        old_disk
+            .keyspaces
+            .records_mut()
+            .extend(world.metadata(0).state().keyspaces.records.as_ref().clone());
         acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
         advance_gc(&mut world, 0, |news| news.today = Day(day));
     }
@@ -179,7 +197,10 @@ fn few_pushes_of_a_peer_wait_for_a_disk_that_does_not_respond() {
     state.stability.today = Day(1);
     for round in 0..20 {
         let body = MetadataRequest::Join(state.encode().into());
-        world.handle(0, MetadataInput::Request { from: node_id(1), request: RequestId(round * 256 + 1), body });
+        world.handle(
+            0,
+            MetadataInput::Request { from: node_id(1), request: RequestId(round * 256 + 1), body },
+        );
     }
     assert_eq!(world.metadata(0).waiting.len(), 8);
 }
@@ -204,7 +225,10 @@ fn a_name_that_a_pending_creation_has_taken_is_not_reported_as_unknown() {
     world.change(0, create("app"));
     let second = world.change(0, create("app"));
     assert_eq!(world.verdicts[&second], Err(RequestError::KeyspaceExists { name: name("app") }));
-    assert!(matches!(world.metadata(0).show_keyspace(name("app")), Err(RequestError::Unavailable { .. })));
+    assert!(matches!(
+        world.metadata(0).show_keyspace(name("app")),
+        Err(RequestError::Unavailable { .. })
+    ));
 
     world.run_for(SETTLE);
     assert!(world.metadata(0).show_keyspace(name("app")).is_ok());
@@ -250,7 +274,10 @@ fn without_a_majority_no_change_is_acknowledged_and_a_creation_is_withdrawn() {
     let other = world.change(0, create("other"));
     world.run_for(SETTLE);
     assert_eq!(world.verdicts[&set], Err(RequestError::Unknown { acked: 1, needed: 2 }));
-    assert_eq!(world.verdicts[&other], Err(RequestError::Unavailable { replied: 1, needed: 2, region: None }));
+    assert_eq!(
+        world.verdicts[&other],
+        Err(RequestError::Unavailable { replied: 1, needed: 2, region: None })
+    );
     world.link(0, 1, true);
     world.run_for(SETTLE);
     world.assert_equal();
@@ -262,7 +289,8 @@ fn a_wiped_member_learns_the_layout_and_its_new_store_counts_towards_majorities(
     for seed in 0..20 {
         let mut world = formed_world(seed, 3);
         world.crash(1);
-        world.machines[1] = Machine { boot: world.machines[1].boot, wipes: 1, ..Machine::default() };
+        world.machines[1] =
+            Machine { boot: world.machines[1].boot, wipes: 1, ..Machine::default() };
         world.start(1);
         world.run_for(SETTLE);
         world.assert_equal();
@@ -295,13 +323,17 @@ fn a_wiped_member_does_not_complete_the_majority_of_a_competing_creation() {
                 let pause = Duration::from_micros(world.below(300_000));
                 world.run_for(pause);
                 world.crash(1);
-                world.machines[1] = Machine { boot: world.machines[1].boot, wipes: 1, ..Machine::default() };
+                world.machines[1] =
+                    Machine { boot: world.machines[1].boot, wipes: 1, ..Machine::default() };
                 world.start(1);
             }
         }
         world.run_for(RUN);
 
-        let acked = requests.iter().filter(|&request| matches!(world.verdicts.get(request), Some(Ok(_)))).count();
+        let acked = requests
+            .iter()
+            .filter(|&request| matches!(world.verdicts.get(request), Some(Ok(_))))
+            .count();
         assert!(acked <= 1, "seed {seed}: {acked} creations of one name were acknowledged");
         world.assert_equal();
         let visible = world.metadata(0).keyspaces().len();
@@ -331,13 +363,21 @@ fn an_invalid_keyspace_is_refused_at_once() {
     assert_eq!(refused(with(|spec| spec.class.n = 0)), "bad_request");
     assert_eq!(refused(with(|spec| spec.class.n = 16)), "bad_request");
     assert_eq!(refused(with(|spec| spec.class.w = 4)), "bad_request");
-    assert_eq!(refused(with(|spec| (spec.kind, spec.class.w) = (KeyspaceKind::Consistent, 1))), "bad_request");
-    for (conflict, ttl_s, ttl_max_s) in
-        [(Conflict::Siblings, Some(0), None), (Conflict::Siblings, None, Some(5)), (Conflict::Lww, Some(6), Some(5))]
-    {
+    assert_eq!(
+        refused(with(|spec| (spec.kind, spec.class.w) = (KeyspaceKind::Consistent, 1))),
+        "bad_request"
+    );
+    for (conflict, ttl_s, ttl_max_s) in [
+        (Conflict::Siblings, Some(0), None),
+        (Conflict::Siblings, None, Some(5)),
+        (Conflict::Lww, Some(6), Some(5)),
+    ] {
         let kind = KeyspaceKind::Merging { conflict, quorum: QuorumMode::Strict, ttl_max_s };
         let spec = KeyspaceSpec::new(KeyspaceLayout::Key, kind).with_ttl(ttl_s);
-        assert_eq!(refused(KeyspaceCommand::Create { name: name("app"), spec, area: None }), "bad_request");
+        assert_eq!(
+            refused(KeyspaceCommand::Create { name: name("app"), spec, area: None }),
+            "bad_request"
+        );
     }
     assert_eq!(refused(KeyspaceCommand::Drop { name: name("app") }), "unknown_keyspace");
     let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(9)), level: None };

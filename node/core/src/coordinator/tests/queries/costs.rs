@@ -34,11 +34,21 @@ fn a_page_of_a_keyspace_moves_few_bytes_in_few_round_trips() {
         (r#"{"limit":1000}"#, 0, 1_000, 50_000, 5),
         (r#"{"where":{"n":4999}}"#, 4_999, 1, 50_000, 50),
     ] {
-        assert_eq!(keys(&[cluster.page(&across(json)).unwrap()]), Vec::from_iter(first..first + count));
+        assert_eq!(
+            keys(&[cluster.page(&across(json)).unwrap()]),
+            Vec::from_iter(first..first + count)
+        );
         let bytes = cluster.remote_bytes;
         let rounds = cluster.rounds_count;
-        assert!(cluster.requests_count <= 2 * rounds, "{json}: {} requests", cluster.requests_count);
-        assert!(bytes <= bytes_max && rounds <= rounds_max, "{json}: {bytes} bytes, {rounds} round trips");
+        assert!(
+            cluster.requests_count <= 2 * rounds,
+            "{json}: {} requests",
+            cluster.requests_count
+        );
+        assert!(
+            bytes <= bytes_max && rounds <= rounds_max,
+            "{json}: {bytes} bytes, {rounds} round trips"
+        );
     }
 
     cluster.silent = Some(2);
@@ -63,12 +73,18 @@ fn a_slow_page_ends_with_its_progress_before_the_deadline() {
     for node in [1, 2] {
         scene.respond(
             node,
-            PeerResponse::Rows { rows: vec![("c".into(), "k".into(), put(1).encode())], finished: false },
+            PeerResponse::Rows {
+                rows: vec![("c".into(), "k".into(), put(1).encode())],
+                finished: false,
+            },
         );
     }
     scene.wait(750);
     assert!(
-        matches!(scene.response, Some(Ok(ClientResponse::Page(Page { cursor: Some(_), examined: 1, .. })))),
+        matches!(
+            scene.response,
+            Some(Ok(ClientResponse::Page(Page { cursor: Some(_), examined: 1, .. })))
+        ),
         "{}",
         scene.trace
     );
@@ -105,14 +121,20 @@ fn only_the_rows_of_ranges_that_differ_move_between_nodes() {
     for n in 0..4_000 {
         cluster.put("c", n, format!(r#"{{"n":{n},"text":"{:400}"}}"#, ""));
     }
-    for (missed, bytes_max) in [(&[][..], 5_000), (&[(1, "00000"), (2, "01500"), (1, "03999")][..], 500_000)] {
-        cluster.missed = missed.iter().map(|&(node, key): &(u64, &'static str)| (node, key.into())).collect();
+    for (missed, bytes_max) in
+        [(&[][..], 5_000), (&[(1, "00000"), (2, "01500"), (1, "03999")][..], 500_000)]
+    {
+        cluster.missed =
+            missed.iter().map(|&(node, key): &(u64, &'static str)| (node, key.into())).collect();
         for reverse in [false, true] {
             let mut query = find(r#"{"where":{"n":{"ne":7}},"sum":"n"}"#);
             query.scan.limit = 10_000;
             query.scan.reverse = reverse;
             let page = cluster.page(&query).unwrap();
-            assert_eq!((page.count, page.examined, page.aggregates[0].as_str()), (3_999, 4_000, "7997993"));
+            assert_eq!(
+                (page.count, page.examined, page.aggregates[0].as_str()),
+                (3_999, 4_000, "7997993")
+            );
             assert!(cluster.remote_bytes <= bytes_max, "{} bytes", cluster.remote_bytes);
         }
     }
@@ -121,8 +143,12 @@ fn only_the_rows_of_ranges_that_differ_move_between_nodes() {
 #[test]
 fn partitions_whose_replicas_differ_share_their_round_trips() {
     let mut cluster = table(1_500);
-    cluster.missed = (0..1_500).flat_map(|n| [2, 3].map(|node| (node, Bytes::from(format!("{n:05}"))))).collect();
-    for (json, key) in [(r#"{"where":{"n":1499}}"#, 1_499), (r#"{"where":{"n":0},"reverse":true}"#, 0)] {
+    cluster.missed = (0..1_500)
+        .flat_map(|n| [2, 3].map(|node| (node, Bytes::from(format!("{n:05}")))))
+        .collect();
+    for (json, key) in
+        [(r#"{"where":{"n":1499}}"#, 1_499), (r#"{"where":{"n":0},"reverse":true}"#, 0)]
+    {
         assert_eq!(keys(&[cluster.page(&across(json)).unwrap()]), [key]);
         assert!(cluster.rounds_count <= 100, "{json}: {} round trips", cluster.rounds_count);
     }
@@ -132,7 +158,11 @@ fn partitions_whose_replicas_differ_share_their_round_trips() {
 fn a_compound_index_serves_several_values_of_a_leading_field() {
     let mut cluster = Cluster::with_orders(300);
     cluster.index("customer,open,date", false);
-    let pages = cluster.pages(find(r#"{"where":{"open":true,"customer":{"in":[2,7]}},"order":"date","limit":3}"#));
+    let pages = cluster
+        .pages(find(r#"{"where":{"open":true,"customer":{"in":[2,7]}},"order":"date","limit":3}"#));
     assert_eq!(keys(&pages), [78, 76, 74, 72, 70, 28, 26, 24, 22, 20]);
-    assert!(pages.iter().all(|page| page.index.is_some() && page.examined == page.count), "{pages:?}");
+    assert!(
+        pages.iter().all(|page| page.index.is_some() && page.examined == page.count),
+        "{pages:?}"
+    );
 }

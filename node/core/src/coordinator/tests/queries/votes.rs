@@ -11,7 +11,8 @@ use crate::rules::Rule;
 const WRITE: IdempotencyKey = IdempotencyKey { slot: 1, stamp: Stamp(1) };
 
 fn row_with(change: impl FnOnce(&mut Versioned)) -> Object {
-    let mut state = Versioned { ballot: Ballot(10_001), value: Some(Value::json("1")), ..Versioned::default() };
+    let mut state =
+        Versioned { ballot: Ballot(10_001), value: Some(Value::json("1")), ..Versioned::default() };
     change(&mut state);
     state.object()
 }
@@ -24,7 +25,13 @@ fn unread(copies: [&Object; 2]) -> Option<Vec<Bytes>> {
     }
     scene.start(DataRequest::Find(Box::new(find("{}"))));
     for (node, copy) in (1..).zip(copies) {
-        scene.respond(node, PeerResponse::Rows { rows: vec![("c".into(), "k".into(), copy.encode())], finished: true });
+        scene.respond(
+            node,
+            PeerResponse::Rows {
+                rows: vec![("c".into(), "k".into(), copy.encode())],
+                finished: true,
+            },
+        );
     }
     let Ok(ClientResponse::Page(page)) = scene.response.take()? else { panic!("{}", scene.trace) };
     Some(page.rows.into_iter().map(|row| row.object).collect())

@@ -24,7 +24,9 @@ fn an_attempt_asks_for_twice_the_time_of_the_aborted_one() {
     script.scene.now.instant = script.scene.now.instant + Duration::from_millis(1_500);
     script.reply("a Commit", record(None));
     let wanted = AttemptTimeouts { blocking_ms: 3_000, recovery_ms: 3_500 };
-    assert!(matches!(script.open[2].1.step(), Some(TransactionStep::Begin { timeouts, .. }) if *timeouts == wanted));
+    assert!(
+        matches!(script.open[2].1.step(), Some(TransactionStep::Begin { timeouts, .. }) if *timeouts == wanted)
+    );
 }
 
 #[test]
@@ -44,7 +46,11 @@ fn recovery_leaves_an_attempt_alone_until_the_deadline_of_its_coordinator() {
 #[test]
 fn a_pause_of_any_keyspace_holds_the_first_step_back_until_it_ends() {
     let command = |script: &mut ScriptedProposers, command| {
-        script.scene.coordinator.pauses.apply(script.scene.now.instant, &[at("b").keyspace], command);
+        script.scene.coordinator.pauses.apply(
+            script.scene.now.instant,
+            &[at("b").keyspace],
+            command,
+        );
     };
     for (last, ms) in [(PauseCommand::Resume, 50), (PauseCommand::Pause, 2_000)] {
         let mut script = ScriptedProposers::new();
@@ -74,7 +80,8 @@ fn a_key_of_a_dropped_keyspace_counts_as_resolved() {
 #[test]
 fn gets_above_the_limit_abort_the_attempt_and_free_all_keys() {
     let mut script = ScriptedProposers::writing();
-    let result = ActionResult { value: Some(Value::json("1".repeat(TRANSACTION_BYTES_MAX))), ..result() };
+    let result =
+        ActionResult { value: Some(Value::json("1".repeat(TRANSACTION_BYTES_MAX))), ..result() };
     script.prepare(stepped(StepResult::Prepared { intent: Version(5), result }));
     script.resolve("a", false);
     script.resolve("b", false);

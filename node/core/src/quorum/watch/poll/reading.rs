@@ -42,7 +42,12 @@ impl ChangeReading {
     }
 
     /// Continues without `node`. Fails if a key cannot be read any more.
-    pub(super) fn lose(&mut self, cx: &mut OpContext<'_>, partition: Partition, node: NodeId) -> Step {
+    pub(super) fn lose(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        partition: Partition,
+        node: NodeId,
+    ) -> Step {
         for read in self.open.values_mut() {
             read.lose(cx, node);
             if read.tally.verdict() == QuorumVerdict::Impossible {
@@ -53,7 +58,11 @@ impl ChangeReading {
     }
 
     /// Fails if reads have begun, and none has ended.
-    pub(super) fn check_progress(&self, cx: &OpContext<'_>, partition: Partition) -> Result<(), RequestError> {
+    pub(super) fn check_progress(
+        &self,
+        cx: &OpContext<'_>,
+        partition: Partition,
+    ) -> Result<(), RequestError> {
         let stuck = self.open.values().next().filter(|_| self.rows.is_empty());
         stuck.map_or(Ok(()), |read| Err(unavailable(cx, partition, &read.tally)))
     }
@@ -84,10 +93,13 @@ impl ChangePoll {
             return Step::Respond(Err(error));
         }
 
-        let rows_max = if self.watched.has_votes { CONFIRMED_ROWS_MAX - OPEN_MAX } else { usize::MAX };
-        let ChangeReading { oldest_first, open, first, began, rows, rows_bytes, .. } = &mut self.reading;
+        let rows_max =
+            if self.watched.has_votes { CONFIRMED_ROWS_MAX - OPEN_MAX } else { usize::MAX };
+        let ChangeReading { oldest_first, open, first, began, rows, rows_bytes, .. } =
+            &mut self.reading;
         began.get_or_insert((cx.cluster.now.instant, cx.cluster.calendar.horizon));
-        while open.len() < OPEN_MAX && *rows_bytes < cx.response_bytes_max && rows.len() < rows_max {
+        while open.len() < OPEN_MAX && *rows_bytes < cx.response_bytes_max && rows.len() < rows_max
+        {
             let Some((_, place)) = oldest_first.pop_first() else { break };
             let Some(mut reporters) = self.changed.remove(&place) else { continue };
             // If a replica cannot be reached any more, its mark must stay before the changes that it
@@ -112,7 +124,9 @@ impl ChangePoll {
     /// Fetches objects from further replicas, because no read has ended lately. The deadline of a round is too far to wait for.
     pub(super) fn hedge(&mut self, cx: &mut OpContext<'_>) -> Step {
         let now = cx.cluster.now.instant;
-        if self.kind == PollKind::Round && self.reading.began.is_some_and(|(began, _)| began + READ_WITHIN <= now) {
+        if self.kind == PollKind::Round
+            && self.reading.began.is_some_and(|(began, _)| began + READ_WITHIN <= now)
+        {
             return self.expired(cx);
         }
         for read in self.reading.open.values_mut() {
@@ -126,12 +140,18 @@ impl ChangePoll {
         let place = self.watched.place_of(&row.collection, &row.key);
         let reading = &mut self.reading;
         let Some(mut read) = reading.open.remove(&place) else { return Step::Pending };
-        let known =
-            row.object.is_none().then(|| cx.shared_polls.object(&self.watched, cx.account.tenant(), &place)).flatten();
+        let known = row
+            .object
+            .is_none()
+            .then(|| cx.shared_polls.object(&self.watched, cx.account.tenant(), &place))
+            .flatten();
         read.shown(cx, from, row, known);
 
-        let coming_bytes: usize = reading.open.values().chain([&read]).map(|read| read.object_bytes).sum();
-        if reading.rows_bytes + coming_bytes > cx.response_bytes_max && reading.first.as_ref() != Some(&place) {
+        let coming_bytes: usize =
+            reading.open.values().chain([&read]).map(|read| read.object_bytes).sum();
+        if reading.rows_bytes + coming_bytes > cx.response_bytes_max
+            && reading.first.as_ref() != Some(&place)
+        {
             // This key and all that are not read yet are left to the next poll.
             self.changed.insert(place, read.reporters);
             reading.oldest_first.clear();
@@ -153,20 +173,30 @@ impl ChangePoll {
     /// Responds with the rows read so far. The new marks stay before all changes that were not read.
     pub(super) fn finish(&mut self, cx: &OpContext<'_>) -> Step {
         let ChangeReading { open, mut rows, began, .. } = std::mem::take(&mut self.reading);
-        for (node, lsn) in self.changed.values().chain(open.values().map(|read| &read.reporters)).flatten() {
+        for (node, lsn) in
+            self.changed.values().chain(open.values().map(|read| &read.reporters)).flatten()
+        {
             if let Some(seen) = self.told.get_mut(node) {
                 seen.stop_before(*lsn);
             }
         }
         // Under a later horizon, such a row can have replaced a delete that the watch has not seen.
         if self.watched.has_votes && self.horizon >= cx.cluster.calendar.horizon {
-            rows.retain(|row| !Object::decode_shared(&row.object).is_ok_and(|object| object.is_unwritten()));
+            rows.retain(|row| {
+                !Object::decode_shared(&row.object).is_ok_and(|object| object.is_unwritten())
+            });
         }
 
         let marks = std::mem::take(&mut self.told);
-        let cursor = WatchCursor { marks, receipt: None, horizon: self.horizon }.encode(self.watched.hash);
+        let cursor =
+            WatchCursor { marks, receipt: None, horizon: self.horizon }.encode(self.watched.hash);
         let horizon = began.map_or(cx.cluster.calendar.horizon, |(_, horizon)| horizon);
-        Step::Respond(Ok(ClientResponse::Changes(Changes { rows, cursor: Some(cursor), horizon, has_more: false })))
+        Step::Respond(Ok(ClientResponse::Changes(Changes {
+            rows,
+            cursor: Some(cursor),
+            horizon,
+            has_more: false,
+        })))
     }
 }
 

@@ -76,7 +76,8 @@ impl RowsFiles {
         for file in &self.files {
             let file_bytes = self.directory.allocated_bytes(&file.name())?;
             swept.row_stats.files_bytes += file_bytes;
-            swept.row_stats.reclaimable_bytes += gone_bytes(file.writer.usage()).max(file.bloat_bytes(file_bytes));
+            swept.row_stats.reclaimable_bytes +=
+                gone_bytes(file.writer.usage()).max(file.bloat_bytes(file_bytes));
         }
         Ok(())
     }
@@ -121,14 +122,24 @@ impl RowsFiles {
             // A file that is mostly free space needs no split.
             let is_large = file_bytes.min(2 * usage.bytes) > options.file_bytes_max;
             let part_bytes_min = options.file_bytes_max / PART_DIVISOR;
-            let middle =
-                if is_large { self.reader.blaming(file.number, || file.middle(part_bytes_min))? } else { None };
-            let has_shrunk = gone_bytes(usage) >= (usage.peak_bytes / 4).max(options.compaction_bytes_min);
-            let is_bloated = file.bloat_bytes(file_bytes) > (usage.bytes + usage.overhead_bytes) / 4;
+            let middle = if is_large {
+                self.reader.blaming(file.number, || file.middle(part_bytes_min))?
+            } else {
+                None
+            };
+            let has_shrunk =
+                gone_bytes(usage) >= (usage.peak_bytes / 4).max(options.compaction_bytes_min);
+            let is_bloated =
+                file.bloat_bytes(file_bytes) > (usage.bytes + usage.overhead_bytes) / 4;
 
             let is_due = middle.is_some() || (has_shrunk || is_bloated) && !is_shrinking;
-            if is_due && self.directory.has_free_space((usage.bytes / 2 * 3) << self.compactor.cramped_count) {
-                let runs = middle.map_or_else(|| vec![run.clone()], |at| vec![run.start..at, at..run.end]);
+            if is_due
+                && self
+                    .directory
+                    .has_free_space((usage.bytes / 2 * 3) << self.compactor.cramped_count)
+            {
+                let runs =
+                    middle.map_or_else(|| vec![run.clone()], |at| vec![run.start..at, at..run.end]);
                 due.push((file_bytes.saturating_sub(usage.bytes), CopyPlan { index, runs }));
             }
         }
@@ -139,7 +150,11 @@ impl RowsFiles {
         let file = &self.files[index];
         let begun = file.writer.with_copies(|copies| {
             for (name, run) in COPY_FILES.into_iter().zip(runs) {
-                copies.push(RowsCopy::begin(self.directory.open_copy(name).map_err(as_failure)?, file.number, run)?);
+                copies.push(RowsCopy::begin(
+                    self.directory.open_copy(name).map_err(as_failure)?,
+                    file.number,
+                    run,
+                )?);
             }
             Ok(())
         });
@@ -154,7 +169,11 @@ impl RowsFiles {
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<WriteVolume, StoreFailure> {
         let bytes = self.files[index].writer.usage().bytes;
-        let growth = self.compactor.source_bytes.replace(bytes).map_or(0, |before| bytes.saturating_sub(before));
+        let growth = self
+            .compactor
+            .source_bytes
+            .replace(bytes)
+            .map_or(0, |before| bytes.saturating_sub(before));
 
         // The first call only tells the throttle when the chunk begins.
         let mut written = WriteVolume::default();
@@ -184,10 +203,15 @@ impl RowsFiles {
         for ((name, copy), number) in COPY_FILES.into_iter().zip(copies).zip(first..) {
             let run = copy.run.clone();
             let file_bytes = self.directory.allocated_bytes(name)?;
-            self.reader
-                .blaming(old.number, || copy.finish(&old.writer, number, file_bytes)?.close().map_err(failed))?;
+            self.reader.blaming(old.number, || {
+                copy.finish(&old.writer, number, file_bytes)?.close().map_err(failed)
+            })?;
             self.directory.rename(name, &file_name(number))?;
-            new.push(self.directory.open(number, run, cache_bytes, Doubt::Nothing).map_err(as_failure)?);
+            new.push(
+                self.directory
+                    .open(number, run, cache_bytes, Doubt::Nothing)
+                    .map_err(as_failure)?,
+            );
         }
 
         // This thread closes the old file unless a reader still uses it, because freeing its blocks takes time.
@@ -198,15 +222,25 @@ impl RowsFiles {
             self.list()?;
             self.directory.remove(&old.name()).map_err(as_failure)?;
         }
-        tracing::info!(file = old.name(), bytes = old.writer.usage().bytes, is_split, "a rows file was compacted");
+        tracing::info!(
+            file = old.name(),
+            bytes = old.writer.usage().bytes,
+            is_split,
+            "a rows file was compacted"
+        );
         self.compactor = Compactor::default();
         self.show()
     }
 
     /// Gives up a copy before its next chunk takes the reserve, because that would stop all writers. Returns whether it did.
     fn end_cramped_copy(&mut self) -> Result<bool, StoreFailure> {
-        let Some(index) = self.copied().filter(|index| self.is_cramped(*index)) else { return Ok(false) };
-        tracing::warn!(file = self.files[index].name(), "compaction aborted: too little disk space; free some space");
+        let Some(index) = self.copied().filter(|index| self.is_cramped(*index)) else {
+            return Ok(false);
+        };
+        tracing::warn!(
+            file = self.files[index].name(),
+            "compaction aborted: too little disk space; free some space"
+        );
         self.compactor.cramped_count = (self.compactor.cramped_count + 1).min(CRAMPED_COUNT_MAX);
         self.files[index].writer.copies.get_mut().clear();
         self.remove_copies().map(|()| true)
@@ -214,7 +248,8 @@ impl RowsFiles {
 
     /// Removes the files of a copy that was given up. The next one begins at once, and further ones ever later.
     pub(super) fn remove_copies(&mut self) -> Result<(), StoreFailure> {
-        self.compactor.backoff_count = (16u32.saturating_pow(self.compactor.given_up_count) - 1).min(BACKOFF_COUNT_MAX);
+        self.compactor.backoff_count =
+            (16u32.saturating_pow(self.compactor.given_up_count) - 1).min(BACKOFF_COUNT_MAX);
         self.compactor.given_up_count += 1;
         COPY_FILES.iter().try_for_each(|name| self.directory.remove(name)).map_err(as_failure)
     }
@@ -226,7 +261,9 @@ impl RowsFiles {
 
     /// Removes one file without rows, and gives its partitions to a neighbour. Returns whether there was one.
     fn remove_empty(&mut self) -> Result<bool, StoreFailure> {
-        for (heir, empty) in (1..self.files.len()).flat_map(|index| [(index - 1, index), (index, index - 1)]) {
+        for (heir, empty) in
+            (1..self.files.len()).flat_map(|index| [(index - 1, index), (index, index - 1)])
+        {
             if self.copied().is_some_and(|index| index == heir || index == empty)
                 || !self.in_file(empty, RowsWriter::is_empty)?
             {
@@ -252,20 +289,29 @@ impl RowsFile {
     /// Space that writes would soon take again is left out: the gaps in pages, and the pages of the last chunks.
     fn bloat_bytes(&self, file_bytes: u64) -> u64 {
         let Usage { bytes, overhead_bytes, .. } = self.writer.usage();
-        file_bytes.saturating_sub((bytes + overhead_bytes) / 2 * 3 + self.writer.bounds.rows_max as u64 * CHURN_BYTES)
+        file_bytes.saturating_sub(
+            (bytes + overhead_bytes) / 2 * 3 + self.writer.bounds.rows_max as u64 * CHURN_BYTES,
+        )
     }
 
     /// Returns the partition before which the rows divide most evenly, if each part then has `bytes_min`.
     fn middle(&self, bytes_min: u64) -> Result<Option<u64>, StoreFailure> {
         let mut bounds = Vec::new();
         let mut sum = 0;
-        row_counts::read(&self.writer.reader().snapshot().row_counts, &[], |partition, _, counts| {
-            // Hints stay together, because one scan reads all of them.
-            bounds.push((ordinal(&encode_partition(partition)).min(ordinal(&[HINT])), sum));
-            sum += counts.bytes;
-        })?;
+        row_counts::read(
+            &self.writer.reader().snapshot().row_counts,
+            &[],
+            |partition, _, counts| {
+                // Hints stay together, because one scan reads all of them.
+                bounds.push((ordinal(&encode_partition(partition)).min(ordinal(&[HINT])), sum));
+                sum += counts.bytes;
+            },
+        )?;
         bounds.dedup_by_key(|(partition, _)| *partition);
-        let best = bounds.into_iter().map(|(partition, before)| (before.min(sum - before), partition)).max();
+        let best = bounds
+            .into_iter()
+            .map(|(partition, before)| (before.min(sum - before), partition))
+            .max();
         Ok(best.filter(|(smaller, _)| *smaller > bytes_min).map(|(_, partition)| partition))
     }
 }

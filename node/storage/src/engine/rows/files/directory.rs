@@ -22,7 +22,13 @@ pub(super) trait RowsDirectory: Debug + Send {
     fn allocated_bytes(&self, name: &str) -> Result<u64, StoreFailure>;
 
     /// Opens a rows file that exists.
-    fn open(&self, number: u64, run: Run, cache_bytes: usize, doubt: Doubt) -> Result<RowsFile, OpenError>;
+    fn open(
+        &self,
+        number: u64,
+        run: Run,
+        cache_bytes: usize,
+        doubt: Doubt,
+    ) -> Result<RowsFile, OpenError>;
 
     /// Opens or creates one of `COPY_FILES`.
     fn open_copy(&self, name: &str) -> Result<Database, OpenError>;
@@ -52,28 +58,45 @@ impl<D: Disk> RowsDirectory for DiskDirectory<D> {
 
     fn has_free_space(&self, bytes: u64) -> bool {
         // Without a measurement, only a failing write shows that the disk is full.
-        !self.disk.free_bytes().is_ok_and(|free| free < bytes.saturating_add(self.options.reserve_bytes))
+        !self
+            .disk
+            .free_bytes()
+            .is_ok_and(|free| free < bytes.saturating_add(self.options.reserve_bytes))
     }
 
     fn allocated_bytes(&self, name: &str) -> Result<u64, StoreFailure> {
         Ok(self.disk.allocated_bytes(name)?)
     }
 
-    fn open(&self, number: u64, run: Run, cache_bytes: usize, doubt: Doubt) -> Result<RowsFile, OpenError> {
+    fn open(
+        &self,
+        number: u64,
+        run: Run,
+        cache_bytes: usize,
+        doubt: Doubt,
+    ) -> Result<RowsFile, OpenError> {
         damage::LAST_FILE.set(Some((self.options.place.cell, number)));
         let name = file_name(number);
-        let database = open_file(&self.disk, &OpenOptions { cache_bytes, doubt, ..self.options }, &name)?;
-        let mut writer = in_file(&name, || RowsWriter::open(database, self.store_id, self.options.cache_bytes))?;
+        let database =
+            open_file(&self.disk, &OpenOptions { cache_bytes, doubt, ..self.options }, &name)?;
+        let mut writer =
+            in_file(&name, || RowsWriter::open(database, self.store_id, self.options.cache_bytes))?;
         writer.run = run;
         writer.bounds.pages_max =
             Bounds::within(cache_bytes).pages_max.max(writer.bounds.pages_max.min(CHUNK_PAGES_MIN));
-        let writer = writer.with_fanout(self.options.fanout).with_feed_bytes_min(self.options.feed_bytes_min);
+        let writer = writer
+            .with_fanout(self.options.fanout)
+            .with_feed_bytes_min(self.options.feed_bytes_min);
         Ok(RowsFile { number, writer, cache_bytes })
     }
 
     fn open_copy(&self, name: &str) -> Result<Database, OpenError> {
         let cache_bytes = self.options.cache_bytes / COPY_CACHE_DIVISOR;
-        open_file(&self.disk, &OpenOptions { cache_bytes, doubt: Doubt::Nothing, ..self.options }, name)
+        open_file(
+            &self.disk,
+            &OpenOptions { cache_bytes, doubt: Doubt::Nothing, ..self.options },
+            name,
+        )
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), StoreFailure> {
@@ -88,7 +111,11 @@ impl<D: Disk> RowsDirectory for DiskDirectory<D> {
 
 /// Turns the error of a file that a running store has opened into a failure of the store.
 pub(super) fn as_failure(error: OpenError) -> StoreFailure {
-    if let OpenError::Disk(failure) = error { failure } else { StoreFailure::Damaged { reason: error.to_string() } }
+    if let OpenError::Disk(failure) = error {
+        failure
+    } else {
+        StoreFailure::Damaged { reason: error.to_string() }
+    }
 }
 
 /// A copy gets this part of the store's page cache. It writes in key order, and serves no reads.

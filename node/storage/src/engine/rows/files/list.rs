@@ -24,13 +24,19 @@ pub(super) struct ListedFile {
 
 impl Default for FileList {
     fn default() -> Self {
-        Self { next_number: 1, files: vec![ListedFile { number: 0, run: ALL_PARTITIONS, commits: 0 }] }
+        Self {
+            next_number: 1,
+            files: vec![ListedFile { number: 0, run: ALL_PARTITIONS, commits: 0 }],
+        }
     }
 }
 
 impl FileList {
     pub(in crate::engine) fn encode(&self) -> Vec<u8> {
-        let files = self.files.iter().flat_map(|file| [file.number, file.run.start, file.run.end, file.commits]);
+        let files = self
+            .files
+            .iter()
+            .flat_map(|file| [file.number, file.run.start, file.run.end, file.commits]);
         std::iter::once(self.next_number).chain(files).flat_map(u64::to_be_bytes).collect()
     }
 
@@ -42,13 +48,15 @@ impl FileList {
             files.push(ListedFile { number, run: start..end, commits });
             rest = after;
         }
-        covers(files.iter().map(|file| &file.run), &ALL_PARTITIONS).then_some(Self { next_number, files })
+        covers(files.iter().map(|file| &file.run), &ALL_PARTITIONS)
+            .then_some(Self { next_number, files })
     }
 }
 
 /// Returns whether `parts` follow each other from the start of `whole` to its end.
 pub(super) fn covers<'a>(mut parts: impl Iterator<Item = &'a Run>, whole: &Run) -> bool {
-    parts.try_fold(whole.start, |end, part| (part.start == end).then_some(part.end)) == Some(whole.end)
+    parts.try_fold(whole.start, |end, part| (part.start == end).then_some(part.end))
+        == Some(whole.end)
 }
 
 pub(in crate::engine) fn file_name(number: u64) -> String {
@@ -58,7 +66,8 @@ pub(in crate::engine) fn file_name(number: u64) -> String {
 /// Returns the number of the rows file with this name.
 pub(in crate::engine) fn file_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("rows-").and_then(|rest| rest.strip_suffix(".redb"));
-    Some(digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)).filter(|number| file_name(*number) == name)
+    Some(digits.and_then(|digits| digits.parse().ok()).unwrap_or(0))
+        .filter(|number| file_name(*number) == name)
 }
 
 /// The names of unfinished copies. Only a split needs the second.

@@ -28,10 +28,15 @@ impl RowsFiles {
         let directory = DiskDirectory { disk: disk.clone(), options: *options, store_id };
         let doubts = disk.doubts();
         // Damage that was not traced to a file can be in any.
-        let is_traced = list.files.iter().any(|file| doubts.of(&file_name(file.number)) > Some(Doubt::Nothing));
-        let least = if options.doubt == Doubt::Pages && !is_traced { Doubt::Pages } else { Doubt::Nothing };
+        let is_traced =
+            list.files.iter().any(|file| doubts.of(&file_name(file.number)) > Some(Doubt::Nothing));
+        let least =
+            if options.doubt == Doubt::Pages && !is_traced { Doubt::Pages } else { Doubt::Nothing };
         // A copy may have the error too, or the space that is needed now.
-        if least > Doubt::Nothing || is_traced || COPY_FILES.iter().any(|name| doubts.of(name).is_some()) {
+        if least > Doubt::Nothing
+            || is_traced
+            || COPY_FILES.iter().any(|name| doubts.of(name).is_some())
+        {
             COPY_FILES.iter().try_for_each(|name| directory.remove(name))?;
         }
 
@@ -60,8 +65,16 @@ impl RowsFiles {
         let (listed_at, lap, compactor) = Default::default();
         let reader = FilesReader::new(options.place.cell, doubts);
         let directory = Box::new(directory);
-        let mut rows =
-            Self { files, next_number: list.next_number, reader, directory, meta, listed_at, lap, compactor };
+        let mut rows = Self {
+            files,
+            next_number: list.next_number,
+            reader,
+            directory,
+            meta,
+            listed_at,
+            lap,
+            compactor,
+        };
         rows.take_absorbed();
         in_file(&rows.files[0].name(), || rows.show())?;
         Ok(rows)
@@ -71,7 +84,9 @@ impl RowsFiles {
     pub(in crate::engine) fn resume(&mut self, disk: &impl Disk) -> Result<(), OpenError> {
         let names = disk.list().map_err(|error| OpenError::Disk(error.into()))?;
         for name in &names {
-            if file_number(name).is_some_and(|number| self.files.iter().all(|file| file.number != number)) {
+            if file_number(name)
+                .is_some_and(|number| self.files.iter().all(|file| file.number != number))
+            {
                 // The list may still name a file that was absorbed.
                 in_file(META_FILE, || self.list())?;
                 self.directory.remove(name)?;
@@ -89,7 +104,8 @@ impl RowsFiles {
     }
 
     fn resume_copies(&mut self, count: usize) -> Result<(), StoreFailure> {
-        let open = |name: &&str| RowsCopy::open(self.directory.open_copy(name).map_err(as_failure)?);
+        let open =
+            |name: &&str| RowsCopy::open(self.directory.open_copy(name).map_err(as_failure)?);
         let mut copies = COPY_FILES[..count].iter().map(open).collect::<Result<Vec<_>, _>>()?;
         let is_source = |file: &&RowsFile| {
             copies.iter().all(|copy| copy.source == file.number)
@@ -104,7 +120,9 @@ impl RowsFiles {
 
     /// Reads the marks of all files, for a replay of the WAL.
     pub(in crate::engine) fn marks(&self) -> Result<Marks, OpenError> {
-        let add = |marks: Marks, file: &RowsFile| Ok(marks.joined(in_file(&file.name(), || file.writer.marks())?));
+        let add = |marks: Marks, file: &RowsFile| {
+            Ok(marks.joined(in_file(&file.name(), || file.writer.marks())?))
+        };
         self.files.iter().try_fold(Marks::default(), add)
     }
 
@@ -112,8 +130,11 @@ impl RowsFiles {
     pub(super) fn take_absorbed(&mut self) -> Option<RowsFile> {
         let (heir, empty) = (1..self.files.len())
             .flat_map(|index| [(index - 1, index), (index, index - 1)])
-            .find(|(heir, empty)| self.files[*heir].writer.usage().absorbed == Some(self.files[*empty].number))?;
-        let run = self.files[heir.min(empty)].writer.run.start..self.files[heir.max(empty)].writer.run.end;
+            .find(|(heir, empty)| {
+                self.files[*heir].writer.usage().absorbed == Some(self.files[*empty].number)
+            })?;
+        let run = self.files[heir.min(empty)].writer.run.start
+            ..self.files[heir.max(empty)].writer.run.end;
         self.files[heir].writer.run = run;
         Some(self.files.remove(empty))
     }
@@ -128,10 +149,13 @@ impl RowsFiles {
     /// Returns the page cache for each of `count` files that replace the file at `index`.
     pub(super) fn cache_share(&self, index: usize, count: usize) -> usize {
         // The other files make room while a split is in progress. Shares change only when the number of files doubles.
-        let splits_count = self.files.iter().filter(|file| file.writer.copies.borrow().len() > 1).count();
-        let others = self.files.iter().map(|file| file.cache_bytes).sum::<usize>() - self.files[index].cache_bytes;
+        let splits_count =
+            self.files.iter().filter(|file| file.writer.copies.borrow().len() > 1).count();
+        let others = self.files.iter().map(|file| file.cache_bytes).sum::<usize>()
+            - self.files[index].cache_bytes;
         let whole = self.directory.files_cache_bytes();
-        (whole / (self.files.len() + splits_count + count - 1).next_power_of_two()).min((whole - others) / count)
+        (whole / (self.files.len() + splits_count + count - 1).next_power_of_two())
+            .min((whole - others) / count)
     }
 
     /// Opens one file again whose cache is far from its share, because redb cannot resize a cache. A file that is being
@@ -154,13 +178,17 @@ impl RowsFiles {
             let run = file.writer.run.clone();
             shown.hide();
             self.files.remove(index).writer.close()?;
-            self.files.insert(index, self.directory.open(number, run, share, Doubt::Nothing).map_err(as_failure)?);
+            self.files.insert(
+                index,
+                self.directory.open(number, run, share, Doubt::Nothing).map_err(as_failure)?,
+            );
             self.share_progress(at)?;
             shown.show(&self.files);
             break;
         }
         debug_assert!(
-            self.files.iter().map(|file| file.cache_bytes).sum::<usize>() <= self.directory.files_cache_bytes()
+            self.files.iter().map(|file| file.cache_bytes).sum::<usize>()
+                <= self.directory.files_cache_bytes()
         );
         Ok(())
     }

@@ -59,18 +59,26 @@ impl FilesReader {
     }
 
     /// Reads rows, with one completion for each of their files.
-    pub(in crate::engine) fn load(&self, mut keys: Vec<RowKey>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+    pub(in crate::engine) fn load(
+        &self,
+        mut keys: Vec<RowKey>,
+        done: &mut Vec<StoreDone>,
+    ) -> Result<(), StoreFailure> {
         let mut is_fetched = false;
         while let Some(least) = keys.iter().map(|key| ordinal(key.as_bytes())).min() {
             let file = self.file(least)?;
             // With many files, each has too few of the keys to read ahead by itself. Its first key tells whether they are cold.
             if !is_fetched && keys.iter().any(|key| ordinal(key.as_bytes()) >= file.end) {
                 let first = keys.iter().find(|key| ordinal(key.as_bytes()) < file.end);
-                self.blaming(file.number, || first.map(|key| file.rows.fetch_row(key, &0.into())).transpose())?;
+                self.blaming(file.number, || {
+                    first.map(|key| file.rows.fetch_row(key, &0.into())).transpose()
+                })?;
                 is_fetched = read_ahead::is_offered();
                 if is_fetched {
                     let files = self.snapshots()?;
-                    read_ahead::fetch(keys.clone(), move |key| _ = files.of(key.partition()).fetch_row(key, &0.into()));
+                    read_ahead::fetch(keys.clone(), move |key| {
+                        _ = files.of(key.partition()).fetch_row(key, &0.into())
+                    });
                 }
             }
             let later = keys.extract_if(.., |key| ordinal(key.as_bytes()) >= file.end).collect();
@@ -81,7 +89,10 @@ impl FilesReader {
     }
 
     /// Reads a page of the rows of one partition, or of hints.
-    pub(in crate::engine) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
+    pub(in crate::engine) fn scan(
+        &self,
+        request: &ScanRequest,
+    ) -> Result<ScannedRows, StoreFailure> {
         let file = self.file(match &request.range.from {
             Bound::Included(from) | Bound::Excluded(from) => ordinal(from),
             Bound::Unbounded => 0,
@@ -90,7 +101,10 @@ impl FilesReader {
     }
 
     /// Searches an index in each partition of a request, until one fails.
-    pub(in crate::engine) fn look_up(&self, mut request: LookupRequest) -> Result<LookedUp, StoreFailure> {
+    pub(in crate::engine) fn look_up(
+        &self,
+        mut request: LookupRequest,
+    ) -> Result<LookedUp, StoreFailure> {
         for partition in std::mem::take(&mut request.partitions) {
             request.move_to(partition);
             let result = self.read(partition, |file| file.look_up(&mut request))?;
@@ -112,7 +126,11 @@ impl FilesReader {
 
     fn file(&self, ordinal: u64) -> Result<ShownFile<Arc<Snapshot>>, StoreFailure> {
         let shown = self.shown.read().unwrap_or_else(PoisonError::into_inner);
-        shown.0.get(shown.0.partition_point(|file| file.end <= ordinal)).map(ShownFile::snapshot).ok_or_else(closed)
+        shown
+            .0
+            .get(shown.0.partition_point(|file| file.end <= ordinal))
+            .map(ShownFile::snapshot)
+            .ok_or_else(closed)
     }
 
     /// Returns the last commit of every file.
@@ -150,8 +168,11 @@ impl ShownFile<RowsReader> {
 
 impl ShownFiles {
     pub(super) fn show(&mut self, files: &[RowsFile]) {
-        let shown =
-            |file: &RowsFile| ShownFile { number: file.number, end: file.writer.run.end, rows: file.writer.reader() };
+        let shown = |file: &RowsFile| ShownFile {
+            number: file.number,
+            end: file.writer.run.end,
+            rows: file.writer.reader(),
+        };
         self.0 = files.iter().map(shown).collect();
     }
 
@@ -162,7 +183,8 @@ impl ShownFiles {
 
 impl Snapshots {
     pub(in crate::engine) fn of(&self, partition: Partition) -> &Arc<Snapshot> {
-        &self.0[self.0.partition_point(|file| file.end <= ordinal(&encode_partition(partition)))].rows
+        &self.0[self.0.partition_point(|file| file.end <= ordinal(&encode_partition(partition)))]
+            .rows
     }
 
     /// Returns each snapshot with the name of its file.

@@ -34,22 +34,29 @@ impl RowsFiles {
         let is_continued = self.lap.next > 0;
         for index in 0..self.files.len() {
             let end = self.files[index].writer.run.end;
-            let has_worked = swept.written.chunks > 0 || !swept.expired.is_empty() || swept.is_unfinished;
+            let has_worked =
+                swept.written.chunks > 0 || !swept.expired.is_empty() || swept.is_unfinished;
             let is_full = swept.due.count() >= self.files[index].writer.bounds.rows_max;
             if has_worked || is_full || end <= self.lap.next {
                 row_stats.add(&self.change(index, |writer| writer.row_stats(work))?);
                 continue;
             }
-            let Swept { due, passed, .. } = std::mem::replace(&mut swept, self.sweep_file(index, work, throttle)?);
+            let Swept { due, passed, .. } =
+                std::mem::replace(&mut swept, self.sweep_file(index, work, throttle)?);
             swept.due.add(due);
             swept.passed = swept.passed.or(passed);
             row_stats.add(&swept.row_stats);
-            self.lap = FilesLap { next: end, is_unfinished: self.lap.is_unfinished || swept.is_unfinished };
+            self.lap = FilesLap {
+                next: end,
+                is_unfinished: self.lap.is_unfinished || swept.is_unfinished,
+            };
         }
 
         // A keyspace can be dropped when the lap has passed its rows.
-        self.lap.is_unfinished |= is_continued && row_stats.keyspaces.keys().any(|id| work.dropped.contains(id));
-        swept.is_unfinished = self.lap.next < super::ALL_PARTITIONS.end || std::mem::take(&mut self.lap).is_unfinished;
+        self.lap.is_unfinished |=
+            is_continued && row_stats.keyspaces.keys().any(|id| work.dropped.contains(id));
+        swept.is_unfinished = self.lap.next < super::ALL_PARTITIONS.end
+            || std::mem::take(&mut self.lap).is_unfinished;
         swept.row_stats = row_stats;
         self.compact(work, &mut swept, throttle)?;
         Ok(swept)
@@ -65,10 +72,14 @@ impl RowsFiles {
         let run = self.files[index].writer.run.clone();
         let whole = work.pass.as_ref().filter(|pass| run.contains(&ordinal(&pass.from)));
         let pass = whole.map(|pass| {
-            let own = pass.partitions.iter().filter(|one| run.contains(&ordinal(&encode_partition(**one))));
+            let own = pass
+                .partitions
+                .iter()
+                .filter(|one| run.contains(&ordinal(&encode_partition(**one))));
             Pass { partitions: Arc::new(own.copied().collect()), ..pass.clone() }
         });
-        let mut swept = self.change(index, |writer| writer.sweep(&Sweep { pass, ..work.clone() }, throttle))?;
+        let mut swept =
+            self.change(index, |writer| writer.sweep(&Sweep { pass, ..work.clone() }, throttle))?;
 
         let following = (index + 1 < self.files.len()).then(|| prefix(run.end));
         swept.passed = swept.passed.zip(whole).map(|(part, whole)| Passed {

@@ -51,7 +51,8 @@ impl Snapshot {
         for (section, header) in &headers {
             let is_kept = header.is_some()
                 && stats.indexes.contains_key(&(section.keyspace, section.index))
-                && (counts.contains_key(&section.extent()) || may_have_rows(&self.rows, section.extent())?);
+                && (counts.contains_key(&section.extent())
+                    || may_have_rows(&self.rows, section.extent())?);
             tasks.extend((!is_kept).then_some(IndexTask::Clear(*section)));
         }
         for (&extent, &rows_count) in counts {
@@ -85,7 +86,12 @@ impl RowsWriter {
         swept: &mut Swept,
     ) -> Result<(), StoreFailure> {
         tasks.retain(|task| {
-            free_space < if matches!(task, IndexTask::Build(..)) { DiskSpace::Scarce } else { DiskSpace::None }
+            free_space
+                < if matches!(task, IndexTask::Build(..)) {
+                    DiskSpace::Scarce
+                } else {
+                    DiskSpace::None
+                }
         });
         if tasks.is_empty() {
             return Ok(());
@@ -99,7 +105,11 @@ impl RowsWriter {
                 IndexTask::Build(section, spec) => chunk.build(tables, *section, spec),
             })
         })?;
-        swept.written.add(&WriteVolume { chunks: 1, feed_bytes: chunk.written_bytes, ..WriteVolume::default() });
+        swept.written.add(&WriteVolume {
+            chunks: 1,
+            feed_bytes: chunk.written_bytes,
+            ..WriteVolume::default()
+        });
         swept.is_unfinished |= chunk.is_full();
         Ok(())
     }
@@ -123,15 +133,16 @@ impl IndexChunk {
     fn clear(&mut self, tables: &mut RowTables<'_>, section: Section) -> Result<(), StoreFailure> {
         let prefix = section.prefix();
         let mut last = prefix.to_vec();
-        let stray = Search::ascending(SealedKind::Index, &prefix).run(&tables.indexes, |key, _| {
-            let goes_on = key.starts_with(&prefix) && !self.is_full();
-            if goes_on {
-                self.count = self.count + 1;
-                self.weight = self.weight + key.len();
-                key.clone_into(&mut last);
-            }
-            Ok(goes_on)
-        })?;
+        let stray =
+            Search::ascending(SealedKind::Index, &prefix).run(&tables.indexes, |key, _| {
+                let goes_on = key.starts_with(&prefix) && !self.is_full();
+                if goes_on {
+                    self.count = self.count + 1;
+                    self.weight = self.weight + key.len();
+                    key.clone_into(&mut last);
+                }
+                Ok(goes_on)
+            })?;
         if let Some(key) = stray {
             // The remaining tasks may be outdated now.
             self.count = self.bounds.rows_max;
@@ -141,13 +152,19 @@ impl IndexChunk {
     }
 
     /// Adds the entries of the next rows.
-    fn build(&mut self, tables: &mut RowTables<'_>, section: Section, spec: &IndexSpec) -> Result<(), StoreFailure> {
+    fn build(
+        &mut self,
+        tables: &mut RowTables<'_>,
+        section: Section,
+        spec: &IndexSpec,
+    ) -> Result<(), StoreFailure> {
         // All covered collections begin with this.
         let mut first = section.keyspace.0.to_be_bytes().to_vec();
         push_escaped(&mut first, &spec.collection);
         first.truncate(first.len() - 2);
         let header = SectionHeader::read(&tables.indexes, section)?;
-        let mut header = header.unwrap_or_else(|| SectionHeader::new(spec, Some(first.clone().into())));
+        let mut header =
+            header.unwrap_or_else(|| SectionHeader::new(spec, Some(first.clone().into())));
         let Some(from) = header.next.take() else { return Ok(()) };
 
         let specs = IndexSpecs::from([(section.index, spec.clone())]);
@@ -160,7 +177,11 @@ impl IndexChunk {
                 return Ok(false);
             }
             let left = RowsLeft::of_bytes(self.bounds.bytes_max - self.weight);
-            ahead.rows(key.as_bytes(), Unbounded, RowsLeft { count: self.bounds.rows_max - self.count, ..left });
+            ahead.rows(
+                key.as_bytes(),
+                Unbounded,
+                RowsLeft { count: self.bounds.rows_max - self.count, ..left },
+            );
 
             let read = tables.objects.read(&key, value)?.filter(|(row, _)| !row.partial);
             let object = read.and_then(|(_, bytes)| Object::decode(&bytes).ok());

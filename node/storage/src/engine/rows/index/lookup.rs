@@ -29,7 +29,10 @@ type EntryGap = Range<Vec<u8>>;
 
 impl Snapshot {
     /// Searches the present section of a request.
-    pub(crate) fn look_up(&self, request: &mut LookupRequest) -> Result<Result<(), LookupError>, StoreFailure> {
+    pub(crate) fn look_up(
+        &self,
+        request: &mut LookupRequest,
+    ) -> Result<Result<(), LookupError>, StoreFailure> {
         let extent = request.section.extent();
         let (header, mut gap) = self.search_header(request.section)?;
         let is_built = match header {
@@ -44,7 +47,13 @@ impl Snapshot {
         if self.quarantines.contains_key(&extent.partition) {
             let start = extent.prefix();
             let end = successor(extent.prefix());
-            if self.quarantine_between(Included(&start[..]), end.as_deref().map_or(Unbounded, Excluded)).is_some() {
+            if self
+                .quarantine_between(
+                    Included(&start[..]),
+                    end.as_deref().map_or(Unbounded, Excluded),
+                )
+                .is_some()
+            {
                 return Ok(Err(LookupError::Quarantined));
             }
         }
@@ -52,10 +61,11 @@ impl Snapshot {
         let mut suspect: Option<Vec<u8>> = None;
         request.find_collections::<StoreFailure>(|from| {
             let mut first: Option<Vec<u8>> = None;
-            suspect = Search::ascending(SealedKind::Index, from).run(&self.indexes, |entry, _| {
-                first = Some(entry.to_vec());
-                Ok(false)
-            })?;
+            suspect =
+                Search::ascending(SealedKind::Index, from).run(&self.indexes, |entry, _| {
+                    first = Some(entry.to_vec());
+                    Ok(false)
+                })?;
             Ok(first.filter(|_| suspect.is_none()))
         })?;
         if let Some(stray) = suspect {
@@ -65,8 +75,8 @@ impl Snapshot {
         // The wild rows come first, because their entries would follow the header.
         for (ranges, page) in request.searches.iter_mut().rev() {
             for range in ranges.iter() {
-                let is_needless =
-                    gap.contains(&range.from) && (range.to <= gap.end || page.ends_below(range, &gap.end));
+                let is_needless = gap.contains(&range.from)
+                    && (range.to <= gap.end || page.ends_below(range, &gap.end));
                 if !is_needless
                     && page.needs(range)
                     && let Some(stray) = self.search_entries(range, page, &mut gap)?
@@ -79,19 +89,23 @@ impl Snapshot {
     }
 
     /// Returns the header of a section, and the gap behind it.
-    fn search_header(&self, section: Section) -> Result<(Option<SectionHeader>, EntryGap), StoreFailure> {
+    fn search_header(
+        &self,
+        section: Section,
+    ) -> Result<(Option<SectionHeader>, EntryGap), StoreFailure> {
         let prefix = section.prefix();
         let mut header = None;
         let mut gap = EntryGap::default();
-        let stray = Search::ascending(SealedKind::Index, &prefix).run(&self.indexes, |key, sealed| {
-            let is_header = key == prefix.as_slice();
-            if is_header {
-                header = SectionHeader::decode(key, sealed);
-            } else {
-                gap = [prefix.as_slice(), &[0]].concat()..key.to_vec();
-            }
-            Ok(is_header)
-        })?;
+        let stray =
+            Search::ascending(SealedKind::Index, &prefix).run(&self.indexes, |key, sealed| {
+                let is_header = key == prefix.as_slice();
+                if is_header {
+                    header = SectionHeader::decode(key, sealed);
+                } else {
+                    gap = [prefix.as_slice(), &[0]].concat()..key.to_vec();
+                }
+                Ok(is_header)
+            })?;
         Ok((header, if stray.is_none() { gap } else { EntryGap::default() }))
     }
 
@@ -127,18 +141,33 @@ pub(in crate::engine::rows) struct IndexScrub<'a> {
 }
 
 impl<'a> IndexScrub<'a> {
-    pub(in crate::engine::rows) fn new(snapshot: &'a Snapshot, partition: Partition) -> Result<Self, StoreFailure> {
-        let Sections { headers, stray } = Sections::read(&snapshot.indexes, &encode_partition(partition))?;
+    pub(in crate::engine::rows) fn new(
+        snapshot: &'a Snapshot,
+        partition: Partition,
+    ) -> Result<Self, StoreFailure> {
+        let Sections { headers, stray } =
+            Sections::read(&snapshot.indexes, &encode_partition(partition))?;
         let mut built = Indexes::new();
         for (section, header) in headers {
-            let spec = header.filter(|header| header.next.is_none()).map(|header| (section.index, header.spec));
+            let spec = header
+                .filter(|header| header.next.is_none())
+                .map(|header| (section.index, header.spec));
             built.entry(section.keyspace).or_default().extend(spec);
         }
-        Ok(Self { snapshot, built, expected: Vec::new(), lost: stray.into_iter().map(|key| (None, key)).collect() })
+        Ok(Self {
+            snapshot,
+            built,
+            expected: Vec::new(),
+            lost: stray.into_iter().map(|key| (None, key)).collect(),
+        })
     }
 
     /// Notes a whole row, and returns the weight of its entries.
-    pub(in crate::engine::rows) fn add(&mut self, key: &RowKey, object: &Object) -> Result<usize, StoreFailure> {
+    pub(in crate::engine::rows) fn add(
+        &mut self,
+        key: &RowKey,
+        object: &Object,
+    ) -> Result<usize, StoreFailure> {
         let entries = entries_of(self.built.get(&key.keyspace()), key, Some(object));
         let weight = entry::weight(&entries);
         self.expected.extend(entries);
@@ -148,10 +177,15 @@ impl<'a> IndexScrub<'a> {
         Ok(weight)
     }
 
-    pub(in crate::engine::rows) fn finish(&mut self, report: &mut VerifyReport) -> Result<(), StoreFailure> {
+    pub(in crate::engine::rows) fn finish(
+        &mut self,
+        report: &mut VerifyReport,
+    ) -> Result<(), StoreFailure> {
         self.search()?;
         for key in std::mem::take(&mut self.lost).into_values() {
-            report.first_damage.get_or_insert_with(|| format!("an index has lost an entry at {}", key.escape_ascii()));
+            report.first_damage.get_or_insert_with(|| {
+                format!("an index has lost an entry at {}", key.escape_ascii())
+            });
             report.lost_entries.push(key);
         }
         Ok(())

@@ -94,8 +94,12 @@ impl Codec {
     ) -> Result<Option<Vec<u8>>, StoreFailure> {
         let mut object = Vec::with_capacity(plain_bytes);
         let len = if let Some(name) = DictionaryName::in_frame(key.keyspace(), frame) {
-            let Some(decoder) = self.0.decoders.get(table, name, DDict::try_create)? else { return Ok(None) };
-            DECOMPRESSOR.with_borrow_mut(|context| context.decompress_using_ddict(&mut object, frame, &decoder))
+            let Some(decoder) = self.0.decoders.get(table, name, DDict::try_create)? else {
+                return Ok(None);
+            };
+            DECOMPRESSOR.with_borrow_mut(|context| {
+                context.decompress_using_ddict(&mut object, frame, &decoder)
+            })
         } else {
             DECOMPRESSOR.with_borrow_mut(|context| context.decompress(&mut object, frame))
         };
@@ -121,11 +125,17 @@ impl std::fmt::Debug for Codec {
 }
 
 impl WriterState {
-    fn trend(&mut self, table: &impl ReadPairs, keyspace: KeyspaceId) -> Result<&mut Trend, StoreFailure> {
+    fn trend(
+        &mut self,
+        table: &impl ReadPairs,
+        keyspace: KeyspaceId,
+    ) -> Result<&mut Trend, StoreFailure> {
         Ok(match self.trends.entry(keyspace) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => {
-                let current = Dictionary::all(table, keyspace)?.pop().map(|newest| (newest.name, newest.ratio));
+                let current = Dictionary::all(table, keyspace)?
+                    .pop()
+                    .map(|newest| (newest.name, newest.ratio));
                 unknown.insert(Trend { current, ..Trend::default() })
             }
         })
@@ -157,7 +167,8 @@ impl<T, const COUNT_MAX: usize> Prepared<T, COUNT_MAX> {
         }
         drop(cache);
 
-        let prepared = name.read(table)?.and_then(|dictionary| prepare(&dictionary.bytes)).map(Arc::new);
+        let prepared =
+            name.read(table)?.and_then(|dictionary| prepare(&dictionary.bytes)).map(Arc::new);
         let mut cache = locked(&self.0);
         cache.extend(prepared.clone().map(|prepared| (name, prepared)));
         if cache.len() > COUNT_MAX {
@@ -222,10 +233,16 @@ mod tests {
         let cache = Prepared::<u8, 16>::default();
         let mut hits_count = 0;
         for number in (1..=18).cycle().take(180) {
-            let name = DictionaryName { keyspace: KeyspaceId(number.into()), id: (7 * number).into() };
-            Dictionary { name, generation: 0, ratio: 0, bytes: vec![number] }.put(&mut table).unwrap();
+            let name =
+                DictionaryName { keyspace: KeyspaceId(number.into()), id: (7 * number).into() };
+            Dictionary { name, generation: 0, ratio: 0, bytes: vec![number] }
+                .put(&mut table)
+                .unwrap();
             hits_count += locked(&cache.0).iter().filter(|(cached, _)| *cached == name).count();
-            assert_eq!(cache.get(&table, name, |bytes| Some(bytes[0])).unwrap().as_deref(), Some(&number));
+            assert_eq!(
+                cache.get(&table, name, |bytes| Some(bytes[0])).unwrap().as_deref(),
+                Some(&number)
+            );
         }
         assert_eq!(locked(&cache.0).len(), 16);
         assert!(hits_count > 90, "{hits_count}");

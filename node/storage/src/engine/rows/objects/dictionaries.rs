@@ -50,9 +50,16 @@ impl DictionaryName {
         COPIES.into_iter().find_map(|copy| self.read_copy(table, copy).transpose()).transpose()
     }
 
-    fn read_copy(self, table: &impl ReadPairs, copy: u8) -> Result<Option<Dictionary>, StoreFailure> {
+    fn read_copy(
+        self,
+        table: &impl ReadPairs,
+        copy: u8,
+    ) -> Result<Option<Dictionary>, StoreFailure> {
         let key = self.key(copy);
-        Ok(table.get(key.as_slice()).map_err(failed)?.and_then(|sealed| Dictionary::decode(&key, sealed.value())))
+        Ok(table
+            .get(key.as_slice())
+            .map_err(failed)?
+            .and_then(|sealed| Dictionary::decode(&key, sealed.value())))
     }
 
     fn key(self, copy: u8) -> Vec<u8> {
@@ -61,16 +68,24 @@ impl DictionaryName {
 
     fn decode(key: &[u8]) -> Option<Self> {
         let (keyspace, id) = key.get(1..)?.split_first_chunk()?;
-        Some(Self { keyspace: KeyspaceId(u64::from_be_bytes(*keyspace)), id: u32::from_be_bytes(id.try_into().ok()?) })
+        Some(Self {
+            keyspace: KeyspaceId(u64::from_be_bytes(*keyspace)),
+            id: u32::from_be_bytes(id.try_into().ok()?),
+        })
     }
 }
 
 impl Dictionary {
     /// Reads the sound dictionaries of a keyspace, the newest last.
-    pub(super) fn all(table: &impl ReadPairs, keyspace: KeyspaceId) -> Result<Vec<Self>, StoreFailure> {
+    pub(super) fn all(
+        table: &impl ReadPairs,
+        keyspace: KeyspaceId,
+    ) -> Result<Vec<Self>, StoreFailure> {
         let mut all = Vec::new();
         for copy in COPIES {
-            for pair in with_range(&prefix(copy, keyspace), |range| table.range::<&[u8]>(range)).map_err(failed)? {
+            for pair in with_range(&prefix(copy, keyspace), |range| table.range::<&[u8]>(range))
+                .map_err(failed)?
+            {
                 let (key, sealed) = pair.map_err(failed)?;
                 all.extend(Self::decode(key.value(), sealed.value()));
             }
@@ -91,7 +106,8 @@ impl Dictionary {
     }
 
     fn decode(key: &[u8], sealed: &[u8]) -> Option<Self> {
-        let (generation, rest) = unseal(SealedKind::Dictionary, key, sealed)?.split_first_chunk()?;
+        let (generation, rest) =
+            unseal(SealedKind::Dictionary, key, sealed)?.split_first_chunk()?;
         let (ratio, bytes) = rest.split_first_chunk()?;
         let generation = u32::from_be_bytes(*generation);
         let ratio = u32::from_be_bytes(*ratio);
@@ -101,7 +117,10 @@ impl Dictionary {
 
 impl RowsWriter {
     /// Removes the dictionaries of keyspaces that were dropped, and have no rows any more.
-    pub(in crate::engine::rows) fn drop_dictionaries(&self, dropped: &DroppedKeyspaces) -> Result<(), StoreFailure> {
+    pub(in crate::engine::rows) fn drop_dictionaries(
+        &self,
+        dropped: &DroppedKeyspaces,
+    ) -> Result<(), StoreFailure> {
         let mut found = BTreeSet::new();
         let snapshot = self.reader().snapshot();
         for (first, last) in dropped.ranges() {
@@ -109,7 +128,12 @@ impl RowsWriter {
                 let start = prefix(copy, first);
                 let mut end = prefix(copy, last);
                 end.extend(u32::MAX.to_be_bytes());
-                for pair in snapshot.objects.dictionaries.range::<&[u8]>(&start[..]..=&end[..]).map_err(failed)? {
+                for pair in snapshot
+                    .objects
+                    .dictionaries
+                    .range::<&[u8]>(&start[..]..=&end[..])
+                    .map_err(failed)?
+                {
                     let name = DictionaryName::decode(pair.map_err(failed)?.0.value());
                     found.extend(name.map(|name| name.keyspace).filter(|id| dropped.contains(id)));
                 }
@@ -121,8 +145,10 @@ impl RowsWriter {
             self.commit(|transaction| {
                 let mut table = transaction.open_table(DICTIONARIES).map_err(failed)?;
                 COPIES.into_iter().try_for_each(|copy| {
-                    with_range(&prefix(copy, keyspace), |range| table.retain_in::<&[u8], _>(range, |_, _| false))
-                        .map_err(failed)
+                    with_range(&prefix(copy, keyspace), |range| {
+                        table.retain_in::<&[u8], _>(range, |_, _| false)
+                    })
+                    .map_err(failed)
                 })
             })?;
             self.codec.forget(keyspace);
@@ -136,7 +162,9 @@ impl RowsWriter {
         let snapshot = self.reader().snapshot();
         let table = &snapshot.objects.dictionaries;
         let last = std::mem::take(&mut self.codec.writing().checked);
-        let Some(pair) = table.range::<&[u8]>((Excluded(&last[..]), Unbounded)).map_err(failed)?.next() else {
+        let Some(pair) =
+            table.range::<&[u8]>((Excluded(&last[..]), Unbounded)).map_err(failed)?.next()
+        else {
             return Ok(());
         };
         let key = pair.map_err(failed)?.0.value().to_vec();

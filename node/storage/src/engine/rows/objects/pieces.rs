@@ -24,7 +24,8 @@ pub(super) fn put(table: &mut Bytes<'_>, row: &[u8], bytes: &[u8]) -> Result<usi
         if rest.len() <= TAIL_BYTES_MAX {
             break;
         }
-        let leaf_bytes = (1usize << (rest.len() + OVERHEAD_BYTES).ilog2()).clamp(PAGE_BYTES, PIECE_LEAF_BYTES_MAX);
+        let leaf_bytes = (1usize << (rest.len() + OVERHEAD_BYTES).ilog2())
+            .clamp(PAGE_BYTES, PIECE_LEAF_BYTES_MAX);
         let (piece, after) = rest.split_at(rest.len().min(leaf_bytes - OVERHEAD_BYTES));
         table.insert(key.as_slice(), piece).map_err(failed)?;
         rest = after;
@@ -55,7 +56,11 @@ pub(super) fn join<'a>(
 }
 
 /// Looks up the pieces of a row, which have `bytes` together, and keeps none.
-pub(super) fn fetch(table: &impl ReadPairs, row: &[u8], mut bytes: usize) -> Result<(), StoreFailure> {
+pub(super) fn fetch(
+    table: &impl ReadPairs,
+    row: &[u8],
+    mut bytes: usize,
+) -> Result<(), StoreFailure> {
     for key in keys(row) {
         match table.get(key.as_slice()).map_err(failed)? {
             Some(piece) if piece.value().len() < bytes => bytes -= piece.value().len(),

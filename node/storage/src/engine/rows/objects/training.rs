@@ -40,7 +40,8 @@ impl RowsWriter {
             return Ok(());
         }
         let due = self.codec.writing().trends.iter_mut().find_map(|(keyspace, trend)| {
-            (trend.take_due(self.training_bytes) && !rules.no_dictionary.contains(keyspace)).then_some(*keyspace)
+            (trend.take_due(self.training_bytes) && !rules.no_dictionary.contains(keyspace))
+                .then_some(*keyspace)
         });
         let Some(keyspace) = due else { return Ok(()) };
 
@@ -52,9 +53,15 @@ impl RowsWriter {
             && let Some(new) = samples.train(keyspace, older.last())
             && older.iter().all(|old| old.name != new.name)
         {
-            self.commit(|transaction| new.put(&mut transaction.open_table(DICTIONARIES).map_err(failed)?))?;
+            self.commit(|transaction| {
+                new.put(&mut transaction.open_table(DICTIONARIES).map_err(failed)?)
+            })?;
             self.codec.forget(keyspace);
-            tracing::debug!(keyspace = keyspace.0, ratio = new.ratio, "trained a compression dictionary");
+            tracing::debug!(
+                keyspace = keyspace.0,
+                ratio = new.ratio,
+                "trained a compression dictionary"
+            );
         }
         Ok(())
     }
@@ -71,7 +78,8 @@ impl Trend {
         if self.plain_bytes < period_bytes {
             return false;
         }
-        let now = ratio(std::mem::take(&mut self.packed_bytes), std::mem::take(&mut self.plain_bytes));
+        let now =
+            ratio(std::mem::take(&mut self.packed_bytes), std::mem::take(&mut self.plain_bytes));
         let is_due = self.current.is_none_or(|(_, trained)| now > trained + trained / 4);
         self.failures_count = if is_due { self.failures_count + 1 } else { 0 };
         is_due
@@ -100,16 +108,22 @@ impl Samples {
         written: &[impl KeyValue],
     ) -> Result<bool, StoreFailure> {
         let written = written.iter().rev().filter_map(|row| RowKey::decode(row.key()));
-        for key in written.filter(|key| key.keyspace() == keyspace && !is_hint_partition(key.partition())) {
+        for key in
+            written.filter(|key| key.keyspace() == keyspace && !is_hint_partition(key.partition()))
+        {
             let Some(value) = from.rows.get(key.as_bytes()).map_err(failed)? else { continue };
             if !self.add(from, key.as_bytes(), value.value())? {
                 return Ok(self.bytes >= self.wanted_bytes);
             }
         }
 
-        for partition in from.partitions()?.into_iter().filter(|partition| !is_hint_partition(*partition)) {
+        for partition in
+            from.partitions()?.into_iter().filter(|partition| !is_hint_partition(*partition))
+        {
             let prefix = Extent { partition, keyspace: Some(keyspace) }.prefix();
-            for pair in with_range(&prefix, |range| from.rows.range::<&[u8]>(range)).map_err(failed)? {
+            for pair in
+                with_range(&prefix, |range| from.rows.range::<&[u8]>(range)).map_err(failed)?
+            {
                 let (key, value) = pair.map_err(failed)?;
                 if !self.add(from, key.value(), value.value())? {
                     return Ok(self.bytes >= self.wanted_bytes);
@@ -131,7 +145,8 @@ impl Samples {
             self.bytes += object.len();
             self.objects.insert(hash, object.into_owned());
         }
-        Ok(self.bytes < self.wanted_bytes && self.examined_bytes < EXAMINED_FACTOR * self.wanted_bytes)
+        Ok(self.bytes < self.wanted_bytes
+            && self.examined_bytes < EXAMINED_FACTOR * self.wanted_bytes)
     }
 
     /// Trains a dictionary; `None` unless it saves a tenth, compared with the `current` one or with none.
@@ -143,7 +158,8 @@ impl Samples {
         // This shows much sooner than training that the samples have nothing in common.
         frame(&joined, None)?;
 
-        let bytes_max = (self.wanted_bytes / SAMPLES_FACTOR).max(DICTIONARY_BYTES_MIN) - OVERHEAD_BYTES;
+        let bytes_max =
+            (self.wanted_bytes / SAMPLES_FACTOR).max(DICTIONARY_BYTES_MIN) - OVERHEAD_BYTES;
         let mut bytes = zstd::dict::from_continuous(&joined, &sizes, bytes_max).ok()?;
         // zstd's own id does not cover the entropy tables. The id 0 means no dictionary.
         let id = u32::try_from(xxh3_64(&bytes) >> 32).ok()?.max(1);
@@ -151,14 +167,21 @@ impl Samples {
 
         let ratio_with = |dictionary: Option<&[u8]>| {
             let encoder = dictionary.and_then(encoder);
-            let packed = |object: &Vec<u8>| frame(object, encoder.as_ref()).map_or(object.len(), |frame| frame.len());
+            let packed = |object: &Vec<u8>| {
+                frame(object, encoder.as_ref()).map_or(object.len(), |frame| frame.len())
+            };
             ratio(held_out.iter().map(packed).sum(), held_out.iter().map(Vec::len).sum())
         };
         let before = ratio_with(current.map(|current| &current.bytes[..]));
         let after = ratio_with(Some(&bytes[..]));
         let name = DictionaryName { keyspace, id };
         let generation = current.map_or(0, |current| current.generation + 1);
-        (after < before - before / 10).then_some(Dictionary { name, generation, ratio: after, bytes })
+        (after < before - before / 10).then_some(Dictionary {
+            name,
+            generation,
+            ratio: after,
+            bytes,
+        })
     }
 }
 

@@ -11,7 +11,9 @@ use crate::effect::StoreFailure;
 use crate::engine::rows::ahead::RowsLeft;
 use crate::engine::rows::snapshot::Snapshot;
 use crate::rules::StorageRule;
-use crate::tree::{Fanout, KeySpan, ListedRow, ROOT_LEVEL, RangesPage, RowsPage, TreeRange, TreeRoot};
+use crate::tree::{
+    Fanout, KeySpan, ListedRow, ROOT_LEVEL, RangesPage, RowsPage, TreeRange, TreeRoot,
+};
 
 use super::{CHECKED_RANGES_MAX, Level, RangeRow, StoredRange, Totals, rows_within};
 
@@ -30,7 +32,11 @@ impl Snapshot {
             let (stored, is_intact) = self.stored_range(level, &[])?;
             let is_alone = stored.span.to.is_none();
             if is_alone || level.number == ROOT_LEVEL {
-                let range = self.shown(partition, StoredRange { span: KeySpan::ALL, ..stored }, is_intact && is_alone);
+                let range = self.shown(
+                    partition,
+                    StoredRange { span: KeySpan::ALL, ..stored },
+                    is_intact && is_alone,
+                );
                 return Ok(TreeRoot { range, level: level.number });
             }
             level.number += 1;
@@ -72,16 +78,19 @@ impl Snapshot {
         while let Some(from) = page.next.take() {
             let rest = KeySpan { from: from.clone(), to: span.to.clone() };
             ahead.spans(partition, &[rest], RowsLeft::of_bytes(bytes_max - page.read_bytes));
-            let range = self.check_range(partition, &from, |RangeRow { key, content, totals, .. }| {
-                if let Some((_, object)) = content.filter(|_| totals.damaged == 0 && span.contains(key.position())) {
-                    page.rows.push(ListedRow {
-                        key,
-                        digest: Digest(totals.sum),
-                        object: Bytes::from(object.into_owned()),
-                    });
-                }
-                Ok(())
-            })?;
+            let range =
+                self.check_range(partition, &from, |RangeRow { key, content, totals, .. }| {
+                    if let Some((_, object)) =
+                        content.filter(|_| totals.damaged == 0 && span.contains(key.position()))
+                    {
+                        page.rows.push(ListedRow {
+                            key,
+                            digest: Digest(totals.sum),
+                            object: Bytes::from(object.into_owned()),
+                        });
+                    }
+                    Ok(())
+                })?;
             let is_suspect = range.is_wrong || range.found.damaged > 0;
             page.is_damaged |= is_suspect || self.equals_nothing(partition, &range.span);
             page.suspects.extend(is_suspect.then_some(from));
@@ -120,7 +129,11 @@ impl Snapshot {
     }
 
     /// Returns the range at a position, and whether it is intact. The level must not lie above the root.
-    fn stored_range(&self, level: Level, position: &[u8]) -> Result<(StoredRange, bool), StoreFailure> {
+    fn stored_range(
+        &self,
+        level: Level,
+        position: &[u8],
+    ) -> Result<(StoredRange, bool), StoreFailure> {
         let (stored, stray) = level.find(&self.ranges, position)?;
         let mut is_intact = stray.is_none();
         if stored.summary.is_none() {
@@ -135,12 +148,15 @@ impl Snapshot {
 
     fn shown(&self, partition: Partition, stored: StoredRange, is_intact: bool) -> TreeRange {
         let summary = stored.summary.unwrap_or_default();
-        let is_sound = is_intact && summary.totals.damaged == 0 && !self.equals_nothing(partition, &stored.span);
+        let is_sound = is_intact
+            && summary.totals.damaged == 0
+            && !self.equals_nothing(partition, &stored.span);
         let Totals { rows: rows_count, bytes, .. } = summary.totals;
         TreeRange { span: stored.span, hash: is_sound.then(|| summary.hash()), rows_count, bytes }
     }
 
     fn equals_nothing(&self, partition: Partition, span: &KeySpan) -> bool {
-        self.quarantined(partition).any(|lost| lost.overlaps(span)) && !StorageRule::QuarantineEqualsNothing.is_broken()
+        self.quarantined(partition).any(|lost| lost.overlaps(span))
+            && !StorageRule::QuarantineEqualsNothing.is_broken()
     }
 }

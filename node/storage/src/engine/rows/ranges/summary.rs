@@ -33,7 +33,8 @@ pub(crate) struct Summary {
 }
 
 impl Totals {
-    pub(crate) const UNREADABLE: Self = Self { sum: 0, rows: 1, bytes: 0, deleted_bytes: 0, damaged: 1 };
+    pub(crate) const UNREADABLE: Self =
+        Self { sum: 0, rows: 1, bytes: 0, deleted_bytes: 0, damaged: 1 };
 
     pub(crate) fn of_row(key: &RowKey, digest: Digest, size: RowSize, is_partial: bool) -> Self {
         let bytes = (key.as_bytes().len() + size.plain) as u64;
@@ -82,8 +83,11 @@ impl Summary {
             && (level == 2 || summaries().all(|child| child.root.is_some()));
         Self {
             totals: summaries().fold(Totals::default(), |sum, child| sum.plus(child.totals)),
-            root: is_natural
-                .then(|| merkle_root(&summaries().map(|child| child.hash().to_be_bytes()).collect::<Vec<_>>())),
+            root: is_natural.then(|| {
+                merkle_root(
+                    &summaries().map(|child| child.hash().to_be_bytes()).collect::<Vec<_>>(),
+                )
+            }),
             rank: summaries().next().map_or(0, |first| first.rank),
         }
     }
@@ -96,8 +100,12 @@ impl Summary {
         let Totals { sum, rows, bytes, deleted_bytes, damaged } = self.totals;
         let counts = [rows, bytes, deleted_bytes, damaged].map(u64::to_be_bytes);
         let root = self.root.map(u128::to_be_bytes);
-        let body: [&[u8]; 4] =
-            [&[self.rank], &sum.to_be_bytes(), counts.as_flattened(), root.as_slice().as_flattened()];
+        let body: [&[u8]; 4] = [
+            &[self.rank],
+            &sum.to_be_bytes(),
+            counts.as_flattened(),
+            root.as_slice().as_flattened(),
+        ];
         seal(SealedKind::Range, key, &body)
     }
 
@@ -122,7 +130,8 @@ impl Fanout {
         let hash = blake3::keyed_hash(&digest_key.0.map(|byte| !byte), key.position());
         let lowest = u64::from_be_bytes(hash.as_bytes().as_chunks().0[0]);
         let higher = u64::from_be_bytes(hash.as_bytes().as_chunks().0[1]);
-        let is_bound = lowest.leading_zeros() >= self.rows_bits || lowest / (u64::MAX / RANGE_BYTES) < totals.bytes;
+        let is_bound = lowest.leading_zeros() >= self.rows_bits
+            || lowest / (u64::MAX / RANGE_BYTES) < totals.bytes;
         let rank = u8::try_from(1 + higher.leading_zeros() / self.children_bits).unwrap_or(u8::MAX);
         Summary { totals, root: None, rank: if is_bound { rank.min(ROOT_LEVEL - 1) } else { 0 } }
     }
@@ -130,7 +139,8 @@ impl Fanout {
     /// Returns whether these rows are too many for so many ranges of level 1.
     pub(crate) const fn is_overfull(self, totals: Totals, ranges_count: u64) -> bool {
         let slack = self.slack * ranges_count;
-        totals.rows > slack << self.rows_bits || totals.rows > 1 && totals.bytes > slack * RANGE_BYTES
+        totals.rows > slack << self.rows_bits
+            || totals.rows > 1 && totals.bytes > slack * RANGE_BYTES
     }
 
     /// Groups adjacent children into ranges of `level`. An overfull range is cut into halves of the limit, which leaves
@@ -141,7 +151,8 @@ impl Fanout {
         for mut rest in children.chunk_by(|_, (_, next)| next.rank < level) {
             while let Some((from, _)) = rest.first() {
                 let fits = self.fitting_count(level, rest) == rest.len();
-                let (own, later) = rest.split_at(if fits { rest.len() } else { half.fitting_count(level, rest) });
+                let (own, later) =
+                    rest.split_at(if fits { rest.len() } else { half.fitting_count(level, rest) });
                 ranges.push((from.clone(), Summary::of(level, own)));
                 rest = later;
             }

@@ -22,7 +22,10 @@ use crate::row::{Row, SealedKind};
 use crate::rules::StorageRule;
 use crate::tree::{Fanout, KeySpan, ROOT_LEVEL};
 
-use super::{CHECKED_RANGES_MAX, Level, RangeRow, Searched, StoredRange, Summary, Totals, TreeChange, rows_within};
+use super::{
+    CHECKED_RANGES_MAX, Level, RangeRow, Searched, StoredRange, Summary, Totals, TreeChange,
+    rows_within,
+};
 
 /// Updates one level of one tree.
 struct LevelWriter<'a, 'txn> {
@@ -56,13 +59,22 @@ impl RowTables<'_> {
     }
 
     /// Removes the strays around the first `count` rows of `from..to`, so that redb can search and change these.
-    pub(crate) fn remove_strays(&mut self, from: &[u8], to: Option<&[u8]>, count: usize) -> Result<(), StoreFailure> {
+    pub(crate) fn remove_strays(
+        &mut self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        count: usize,
+    ) -> Result<(), StoreFailure> {
         self.without_strays(SealedKind::Row, |tables| {
             let mut left = 0..count;
             let mut ahead = tables.ahead.clone();
             let goes_on = |key: &[u8], _: &[u8]| {
                 let rest = RowsLeft { count: left.len(), ..RowsLeft::of_bytes(usize::MAX) };
-                ahead.rows(key, to.map_or(Unbounded, Excluded), RowsLeft { with_pieces: false, ..rest });
+                ahead.rows(
+                    key,
+                    to.map_or(Unbounded, Excluded),
+                    RowsLeft { with_pieces: false, ..rest },
+                );
                 Ok(left.next().is_some() && to.is_none_or(|to| key < to))
             };
             Ok(((), Search::ascending(SealedKind::Row, from).run(&tables.rows, goes_on)?))
@@ -86,16 +98,21 @@ impl RowTables<'_> {
 
     fn suspect(&mut self, kind: SealedKind, gap: &StrayGap) -> Result<(), StoreFailure> {
         let ends = [gap.before.as_deref(), gap.after.as_deref()];
-        let [first, last] = ends.map(|key| key.and_then(|key| key.get(..PARTITION_BYTES)).map_or(Unbounded, Included));
+        let [first, last] = ends
+            .map(|key| key.and_then(|key| key.get(..PARTITION_BYTES)).map_or(Unbounded, Included));
         let ends = ends.map(|key| split_partition(key?));
-        let mut partitions: BTreeSet<_> = ends.iter().flatten().map(|(partition, _)| *partition).collect();
+        let mut partitions: BTreeSet<_> =
+            ends.iter().flatten().map(|(partition, _)| *partition).collect();
         // The stray can have been the only entry of its partition.
         for pair in self.counts.range::<&[u8]>((first, last)).map_err(failed)? {
-            partitions.extend(split_partition(pair.map_err(failed)?.0.value()).map(|(partition, _)| partition));
+            partitions.extend(
+                split_partition(pair.map_err(failed)?.0.value()).map(|(partition, _)| partition),
+            );
         }
 
         for partition in partitions {
-            let [before, after] = ends.map(|end| end.filter(|(of, _)| *of == partition).map(|(_, rest)| rest));
+            let [before, after] =
+                ends.map(|end| end.filter(|(of, _)| *of == partition).map(|(_, rest)| rest));
             let span = |from, to: Option<&[u8]>| KeySpan {
                 from: Bytes::copy_from_slice(from),
                 to: to.map(Bytes::copy_from_slice),
@@ -107,7 +124,9 @@ impl RowTables<'_> {
 
             // The lost range came after its neighbor, or was the first of its level.
             let (level, from) = before.and_then(<[u8]>::split_first).unwrap_or((&1, &[]));
-            self.tree.suspects.extend([from, &[]].map(|position| (partition, KeySpan::only(position))));
+            self.tree
+                .suspects
+                .extend([from, &[]].map(|position| (partition, KeySpan::only(position))));
             // If its rows are lost with it, no sum shows that.
             let lost = span(from, after.and_then(|after| after.strip_prefix(&[1])));
             if *level == 1 && lost.ends_after(from) {
@@ -126,8 +145,9 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
     fn apply(mut self, mut rest: &[TreeChange]) -> Result<(), StoreFailure> {
         while let Some(first) = rest.first() {
             let range = self.find(first.key.position())?;
-            let (own, later) =
-                rest.split_at(rest.partition_point(|change| range.span.ends_after(change.key.position())));
+            let (own, later) = rest.split_at(
+                rest.partition_point(|change| range.span.ends_after(change.key.position())),
+            );
             self.update(&range, own)?;
             rest = later;
         }
@@ -135,7 +155,11 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
     }
 
     fn check(mut self, span: &KeySpan) -> Result<(), StoreFailure> {
-        self.tables.remove_strays(&[&encode_partition(self.level.partition), &span.from[..]].concat(), None, 1)?;
+        self.tables.remove_strays(
+            &[&encode_partition(self.level.partition), &span.from[..]].concat(),
+            None,
+            1,
+        )?;
         let mut next = Some(span.from.clone());
         while let Some(position) = next {
             let range = self.find(&position)?;
@@ -185,10 +209,12 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         let was_unreadable = changes.iter().any(|change| change.before == Totals::UNREADABLE);
         let is_thorough = changes.is_empty() || was_unreadable || expected.damaged > 0;
         let check = RowsCheck { fanout, partition, span, changes, is_thorough };
-        let FoundRows { mut rows, stop } = self.tables.without_strays(SealedKind::Row, |tables| check.run(tables))?;
+        let FoundRows { mut rows, stop } =
+            self.tables.without_strays(SealedKind::Row, |tables| check.run(tables))?;
 
         let found = Summary::of(1, &rows).totals;
-        let is_unreadable = was_unreadable || rows.iter().any(|(_, row)| row.totals == Totals::UNREADABLE);
+        let is_unreadable =
+            was_unreadable || rows.iter().any(|(_, row)| row.totals == Totals::UNREADABLE);
         let is_trusted = !is_thorough && StorageRule::SplitsAreChecked.is_broken();
         let is_wrong = !expected.accounts_for(found, is_unreadable) && !is_trusted;
         if is_wrong {
@@ -197,7 +223,8 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
             quarantine::add(&mut self.tables.quarantine, partition, span.clone(), has_lost_rows)?;
         }
         if (is_wrong || was_unreadable)
-            && recount::cursor(&self.tables.row_counts, partition)?.is_none_or(|next| span.from < next)
+            && recount::cursor(&self.tables.row_counts, partition)?
+                .is_none_or(|next| span.from < next)
         {
             recount::begin(self.tables, partition)?;
         }
@@ -275,7 +302,9 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         }
 
         let mut children = self.within(level.below(), &span)?;
-        let has_rank = children.first().is_some_and(|(from, first)| *from == span.from && first.rank >= level.number);
+        let has_rank = children
+            .first()
+            .is_some_and(|(from, first)| *from == span.from && first.rank >= level.number);
         if !has_rank && !span.from.is_empty() {
             span.from = self.find_before(&span.from)?.span.from;
             old.insert(span.from.clone());
@@ -291,7 +320,8 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
     }
 
     fn find(&mut self, position: &[u8]) -> Result<StoredRange, StoreFailure> {
-        self.tables.without_strays(SealedKind::Range, |tables| self.level.find(&tables.ranges, position))
+        self.tables
+            .without_strays(SealedKind::Range, |tables| self.level.find(&tables.ranges, position))
     }
 
     /// Returns the range that ends at a bound.
@@ -299,7 +329,8 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         let level = self.level;
         let key = self.level.key(bound);
         let from = self.tables.without_strays(SealedKind::Range, |tables| {
-            let search = Search { kind: SealedKind::Range, start: Excluded(&key[..]), reverse: true };
+            let search =
+                Search { kind: SealedKind::Range, start: Excluded(&key[..]), reverse: true };
             let mut from = None;
             let stray = search.run(&tables.ranges, |key, _| {
                 from = level.position(key);
@@ -310,7 +341,11 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         self.find(&from.unwrap_or_default())
     }
 
-    fn within(&mut self, level: Level, span: &KeySpan) -> Result<Vec<(Bytes, Summary)>, StoreFailure> {
+    fn within(
+        &mut self,
+        level: Level,
+        span: &KeySpan,
+    ) -> Result<Vec<(Bytes, Summary)>, StoreFailure> {
         self.tables.without_strays(SealedKind::Range, |tables| level.within(&tables.ranges, span))
     }
 
@@ -367,11 +402,18 @@ impl RowsCheck<'_> {
         Ok((found, stray))
     }
 
-    fn summary(&self, tables: &RowTables<'_>, key: &RowKey, value: &[u8]) -> Result<Summary, StoreFailure> {
+    fn summary(
+        &self,
+        tables: &RowTables<'_>,
+        key: &RowKey,
+        value: &[u8],
+    ) -> Result<Summary, StoreFailure> {
         let totals = match Row::decode(key.as_bytes(), value).filter(|_| !self.is_thorough) {
             Some(row) => {
                 let digest = tables.objects.digest(key, &row)?;
-                digest.map_or(Totals::UNREADABLE, |digest| Totals::of_row(key, digest, row.size, row.partial))
+                digest.map_or(Totals::UNREADABLE, |digest| {
+                    Totals::of_row(key, digest, row.size, row.partial)
+                })
             }
             None => RangeRow::read(&tables.objects, key.clone(), value)?.totals,
         };

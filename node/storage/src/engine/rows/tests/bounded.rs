@@ -55,7 +55,12 @@ impl CountingFile {
 
 impl World {
     /// Flushes one operation on each row, by an actor that ends on `day`.
-    fn write_until(&mut self, day: u16, rows: impl IntoIterator<Item = usize>, operation: &Operation) {
+    fn write_until(
+        &mut self,
+        day: u16,
+        rows: impl IntoIterator<Item = usize>,
+        operation: &Operation,
+    ) {
         let mut frozen = Memtable::default();
         for key in rows.into_iter().map(numbered) {
             let actor = Actor::incarnation(1).until(Day(day));
@@ -76,10 +81,21 @@ impl World {
         let mut next = Some(Vec::new());
         let mut counts = (0, 0);
         while let Some(from) = next {
-            let pass = Some(Pass { horizon: Day(horizon), partitions: Arc::new([partition(0)].into()), from });
+            let pass = Some(Pass {
+                horizon: Day(horizon),
+                partitions: Arc::new([partition(0)].into()),
+                from,
+            });
             let (dropped, lww, free_space) = Default::default();
-            let work =
-                Sweep { dropped, expired_by: None, lww, indexes: Arc::default(), may_compact: false, pass, free_space };
+            let work = Sweep {
+                dropped,
+                expired_by: None,
+                lww,
+                indexes: Arc::default(),
+                may_compact: false,
+                pass,
+                free_space,
+            };
             let swept = self.writer.sweep(&work, &mut |_| ()).unwrap();
             for key in swept.ended.iter() {
                 self.model.remove(key);
@@ -95,7 +111,10 @@ impl World {
 
     /// Returns the keys that the feed names after an lsn; `None` if it has a gap.
     fn named(&self, after: u64, content: FeedContent) -> Option<Vec<RowKey>> {
-        let request = FeedRequest { content, ..feed_request(partition(0), Lsn(after), usize::MAX, usize::MAX) };
+        let request = FeedRequest {
+            content,
+            ..feed_request(partition(0), Lsn(after), usize::MAX, usize::MAX)
+        };
         let page = self.reader().feed(&request).unwrap();
         assert!(page.finished && page.damaged.is_empty());
         (page.floor <= Lsn(after)).then(|| page.rows.into_iter().map(|row| row.key).collect())
@@ -116,7 +135,9 @@ fn watch(row: usize) -> FeedContent {
 
 /// Returns a put that does not compress.
 fn put(bytes: usize) -> Operation {
-    Operation::Replace { value: Value { bytes: Documents(1).noise(bytes).into(), ..Value::json("1") } }
+    Operation::Replace {
+        value: Value { bytes: Documents(1).noise(bytes).into(), ..Value::json("1") },
+    }
 }
 
 /// Returns ten rows, of which the first four are deleted and the next four overwritten by an actor that ends on day 7.
@@ -143,8 +164,10 @@ fn a_pass_the_feed_and_a_step_of_a_drop_read_a_small_part_of_the_rows() {
 
     let early = file.cold(&mut world, |world| assert_eq!(world.pass(6), (0, 0)));
     let due = file.cold(&mut world, |world| assert_eq!(world.pass(7), (2, 1)));
-    let keys = file.cold(&mut world, |world| assert_eq!(world.named(0, changed_keys()).unwrap().len(), 2_003));
-    let watched = file.cold(&mut world, |world| assert_eq!(world.named(0, watch(5)), Some(vec![numbered(5)])));
+    let keys = file
+        .cold(&mut world, |world| assert_eq!(world.named(0, changed_keys()).unwrap().len(), 2_003));
+    let watched = file
+        .cold(&mut world, |world| assert_eq!(world.named(0, watch(5)), Some(vec![numbered(5)])));
     let step = file.cold(&mut world, |world| {
         world.writer.bounds = Bounds { rows_max: 20, bytes_max: 20_000, ..world.writer.bounds };
         let extent = Extent { partition: partition(0), keyspace: None };
@@ -176,7 +199,11 @@ fn a_lost_entry_delays_a_purge_until_the_scrub_and_a_wrong_one_purges_nothing() 
     let mut world = with_due_rows();
     world.remove(EXPIRIES, &world.pairs(EXPIRIES)[0].0);
     for row in [1, 9, 99].map(numbered) {
-        world.put(EXPIRIES, &[&expiries::day_prefix(partition(0), Day(2)), row.position()].concat(), &[]);
+        world.put(
+            EXPIRIES,
+            &[&expiries::day_prefix(partition(0), Day(2)), row.position()].concat(),
+            &[],
+        );
     }
     assert_eq!([6, 7].map(|horizon| world.pass(horizon)), [(0, 0), (3, 4)]);
     assert_eq!(world.pairs(EXPIRIES), []);
@@ -188,9 +215,11 @@ fn a_lost_entry_delays_a_purge_until_the_scrub_and_a_wrong_one_purges_nothing() 
 
 #[test]
 fn the_feed_is_limited_by_the_bytes_of_its_partition() {
-    for (value_bytes, limit) in
-        [(1, (|bytes| bytes + 50) as fn(u64) -> u64), (1_000, |_| 3_200), (4_000, |bytes| bytes / 20)]
-    {
+    for (value_bytes, limit) in [
+        (1, (|bytes| bytes + 50) as fn(u64) -> u64),
+        (1_000, |_| 3_200),
+        (4_000, |bytes| bytes / 20),
+    ] {
         let mut world = World::new();
         world.writer.bounds = Bounds { feed_bytes_min: 3_200, ..Bounds::default() };
         for _ in 0..8 {
@@ -253,9 +282,15 @@ fn a_busy_keyspace_restarts_the_watch_of_another_one_only_if_that_has_lost_a_cha
     world.write_until(3, 0..20, &put(1));
 
     assert_eq!(world.named(changed, watch(0)), None);
-    assert_eq!([changed - 1, changed].map(|after| world.named(after, quiet.clone())), [None, Some(Vec::new())]);
+    assert_eq!(
+        [changed - 1, changed].map(|after| world.named(after, quiet.clone())),
+        [None, Some(Vec::new())]
+    );
     let backup = FeedContent::Keys { keyspace: row_key(0).keyspace() };
-    assert_eq!([changed - 1, changed].map(|after| world.named(after, backup.clone()).is_some()), [false, true]);
+    assert_eq!(
+        [changed - 1, changed].map(|after| world.named(after, backup.clone()).is_some()),
+        [false, true]
+    );
 
     // A later chunk of a flush can bring a change that is below the floor already.
     let newest = std::mem::replace(&mut world.lsn, changed);

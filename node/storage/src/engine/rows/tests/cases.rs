@@ -21,14 +21,21 @@ fn repeating_a_flush_changes_no_byte() {
 fn a_flipped_bit_of_the_feed_raises_the_floor_for_its_reader() {
     let world = World::flushed();
     let partition = partition(0);
-    for (key, value) in world.pairs(FEED).into_iter().filter(|(key, _)| key.starts_with(&encode_partition(partition))) {
+    for (key, value) in world
+        .pairs(FEED)
+        .into_iter()
+        .filter(|(key, _)| key.starts_with(&encode_partition(partition)))
+    {
         let lsn = feed::lsn_of(&key).unwrap();
         let right = world.feed(partition, 100);
         for bit in 0..value.len() * 8 {
             world.put(FEED, &key, &flipped(&value, bit));
             let read = world.feed(partition, 100);
             assert!(read.floor >= lsn, "the reader is not told that {lsn:?} may be missing");
-            assert_eq!(read.rows, right.rows.iter().filter(|row| row.lsn != lsn).cloned().collect::<Vec<_>>());
+            assert_eq!(
+                read.rows,
+                right.rows.iter().filter(|row| row.lsn != lsn).cloned().collect::<Vec<_>>()
+            );
             assert_eq!(world.verified().feed_missing, 1);
         }
         world.put(FEED, &key, &value);
@@ -72,7 +79,10 @@ fn two_rows_with_one_lsn_are_refused() {
     let object = Object::default().encode();
     let mut rows: Vec<_> = (0..4).map(|row| row_key(row * 2)).collect();
     rows.sort();
-    let rows: Vec<_> = rows.into_iter().map(|key| IngestRow { key, object: object.clone(), lsn: Lsn(5) }).collect();
+    let rows: Vec<_> = rows
+        .into_iter()
+        .map(|key| IngestRow { key, object: object.clone(), lsn: Lsn(5) })
+        .collect();
     let rules = RowRules {
         lww: &LwwKeyspaces::default(),
         no_dictionary: &BTreeSet::new(),

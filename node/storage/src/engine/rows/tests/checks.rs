@@ -6,7 +6,8 @@ impl World {
     pub(super) fn check(&mut self) {
         self.check_rows();
         for (key, object) in &self.model {
-            let StoreDone::Loaded { rows, .. } = self.reader().load(vec![key.clone()]).unwrap() else {
+            let StoreDone::Loaded { rows, .. } = self.reader().load(vec![key.clone()]).unwrap()
+            else {
                 panic!("a load returns rows");
             };
             match rows[0].row.as_ref().unwrap() {
@@ -21,7 +22,10 @@ impl World {
         // A damaged range hides the bounds of its neighbors, also in another partition.
         assert!(report.ranges_wrong.is_empty() || !self.spoiled.is_empty(), "{report:?}");
         assert!(report.counts_wrong.is_empty() || !self.spoiled.is_empty(), "{report:?}");
-        assert!(report.uncounted.is_empty() || !self.damaged.is_empty() || self.is_recounting(), "{report:?}");
+        assert!(
+            report.uncounted.is_empty() || !self.damaged.is_empty() || self.is_recounting(),
+            "{report:?}"
+        );
         assert_eq!(BTreeSet::from_iter(report.damaged_rows), self.damaged);
         if self.spoiled.is_empty() {
             assert_eq!(report.feed_missing, 0);
@@ -68,16 +72,33 @@ impl World {
     /// Checks that no piece has outlived its row.
     fn check_pieces(&self) {
         let rows = self.pairs(ROWS).into_iter();
-        let needed: Option<usize> = rows.map(|(key, value)| Some(Row::decode(&key, &value)?.packed.pieces_bytes)).sum();
-        let stored: usize =
-            self.reader().objects.pieces.iter().unwrap().map(|pair| pair.unwrap().1.value().len()).sum();
-        assert!(needed.is_none_or(|needed| needed == stored), "{stored} bytes of pieces for {needed:?}");
+        let needed: Option<usize> =
+            rows.map(|(key, value)| Some(Row::decode(&key, &value)?.packed.pieces_bytes)).sum();
+        let stored: usize = self
+            .reader()
+            .objects
+            .pieces
+            .iter()
+            .unwrap()
+            .map(|pair| pair.unwrap().1.value().len())
+            .sum();
+        assert!(
+            needed.is_none_or(|needed| needed == stored),
+            "{stored} bytes of pieces for {needed:?}"
+        );
     }
 
     /// Compares the pages of a scan with the table of rows.
     pub(super) fn check_scan(&self, reverse: bool) {
-        let range = RowRange { keyspace: LWW, from: Unbounded, to: Unbounded, key_prefix: Bytes::new(), subtree: None };
-        let mut request = ScanRequest { id: ScanId(1), range, reverse, rows_max: 3, bytes_max: 400 };
+        let range = RowRange {
+            keyspace: LWW,
+            from: Unbounded,
+            to: Unbounded,
+            key_prefix: Bytes::new(),
+            subtree: None,
+        };
+        let mut request =
+            ScanRequest { id: ScanId(1), range, reverse, rows_max: 3, bytes_max: 400 };
         let mut found = Vec::new();
 
         loop {
@@ -127,9 +148,12 @@ impl World {
             }
         }
 
-        let expected: Vec<_> = listed.range((partition, Lsn(0))..=(partition, Lsn(u64::MAX))).collect();
-        let expected = expected.into_iter().filter(|((_, lsn), _)| *lsn > floor || floor == Lsn(u64::MAX));
-        let expected: Vec<_> = expected.map(|((_, lsn), (key, object))| (lsn, key, object)).collect();
+        let expected: Vec<_> =
+            listed.range((partition, Lsn(0))..=(partition, Lsn(u64::MAX))).collect();
+        let expected =
+            expected.into_iter().filter(|((_, lsn), _)| *lsn > floor || floor == Lsn(u64::MAX));
+        let expected: Vec<_> =
+            expected.map(|((_, lsn), (key, object))| (lsn, key, object)).collect();
         let found: Vec<_> = found.iter().map(|row| (&row.lsn, &row.key, &row.object)).collect();
         if floor == Lsn(u64::MAX) {
             assert!(found.iter().all(|row| expected.contains(row)));

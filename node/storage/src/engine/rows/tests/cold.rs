@@ -79,7 +79,8 @@ impl World {
         let disk = ColdDisk(InMemoryBackend::new());
         let database = Database::builder().set_cache_size(0).create_with_backend(disk).unwrap();
         begin(&database, 1).unwrap();
-        let mut world = Self { writer: RowsWriter::open(database, 1, 64 << 20).unwrap(), ..Self::new() };
+        let mut world =
+            Self { writer: RowsWriter::open(database, 1, 64 << 20).unwrap(), ..Self::new() };
         world.writer.bounds.fanout.rows_bits = 5;
         world.flush_numbers((0..2_000).map(|index| index * 1_237 % 2_000 * 2));
         world
@@ -90,8 +91,14 @@ impl World {
         for number in numbers {
             let lsn = self.next_lsn();
             let value = Value { expires_at: Some(WallTime(10_000 - lsn.0)), ..Value::json("1") };
-            let mint = Mint { dot: Dot { actor: Actor(1), n: lsn.0 }, prev: 0, hlc: Hlc(lsn.0), total: None };
-            let object = &bind(&Operation::AddSibling { value }, &mint, &Object::default()).unwrap();
+            let mint = Mint {
+                dot: Dot { actor: Actor(1), n: lsn.0 },
+                prev: 0,
+                hlc: Hlc(lsn.0),
+                total: None,
+            };
+            let object =
+                &bind(&Operation::AddSibling { value }, &mint, &Object::default()).unwrap();
             frozen.join(&key(number), Delta { object, bytes: &object.encode(), lsn, heals: false });
         }
         let work = self.frozen(frozen);
@@ -111,7 +118,8 @@ impl World {
     }
 
     fn list_spans(&self, step: usize) {
-        let ranges = self.reader().ranges(partition(0), 1, &KeySpan::ALL, usize::MAX).unwrap().ranges;
+        let ranges =
+            self.reader().ranges(partition(0), 1, &KeySpan::ALL, usize::MAX).unwrap().ranges;
         let spans = ranges.into_iter().step_by(step).map(|range| range.span).collect();
         let request = PageRequest {
             partition: partition(0),
@@ -132,7 +140,9 @@ type ColdLoop = (&'static str, usize, fn(&mut World));
 #[test]
 fn loops_over_cold_rows_wait_less_and_read_no_more_pages() {
     let loops: [ColdLoop; 11] = [
-        ("load", 4, |world| _ = world.reader().load((0..64).map(|index| key(index * 61)).collect())),
+        ("load", 4, |world| {
+            _ = world.reader().load((0..64).map(|index| key(index * 61)).collect())
+        }),
         ("scan", 3, |world| world.scan_page(false, 1_000)),
         ("reverse scan", 3, |world| world.scan_page(true, 1_000)),
         ("short scan", 1, |world| world.scan_page(false, 20)),
@@ -151,7 +161,12 @@ fn loops_over_cold_rows_wait_less_and_read_no_more_pages() {
             world.writer.bounds.rows_max = 1_000;
             world.writer.bounds.bytes_max = 1 << 20;
             let extent = Extent { partition: partition(0), keyspace: None };
-            let work = DropRows { id: DropId(0), extent, through: Lsn(world.lsn), from: Some(extent.prefix()) };
+            let work = DropRows {
+                id: DropId(0),
+                extent,
+                through: Lsn(world.lsn),
+                from: Some(extent.prefix()),
+            };
             world.writer.drop_rows(&work, &mut |_| ()).unwrap();
         }),
     ];
@@ -166,14 +181,21 @@ fn loops_over_cold_rows_wait_less_and_read_no_more_pages() {
     };
     let plain = measure_waits(false);
     let ahead = measure_waits(true);
-    for (((name, speedup, _), (needed, _)), (pages, time)) in loops.into_iter().zip(plain).zip(ahead) {
-        assert!(pages <= needed + needed / 10 + 3 && time * speedup <= pages, "{name}: {plain:?} {ahead:?}");
+    for (((name, speedup, _), (needed, _)), (pages, time)) in
+        loops.into_iter().zip(plain).zip(ahead)
+    {
+        assert!(
+            pages <= needed + needed / 10 + 3 && time * speedup <= pages,
+            "{name}: {plain:?} {ahead:?}"
+        );
     }
 }
 
 #[test]
 fn a_chunk_of_a_large_file_leaves_four_pages_for_each_row() {
-    let rows_max = |cache_mib: usize, file_mib: u64| Bounds::within(cache_mib << 20).fitted(file_mib << 20).rows_max;
+    let rows_max = |cache_mib: usize, file_mib: u64| {
+        Bounds::within(cache_mib << 20).fitted(file_mib << 20).rows_max
+    };
     assert_eq!([rows_max(64, 0), rows_max(64, 256), rows_max(64, 32 << 10)], [7_168, 5_120, 1_792]);
     assert_eq!(rows_max(1 << 10, 32 << 10), 8_000);
 }

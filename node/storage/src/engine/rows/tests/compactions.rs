@@ -8,7 +8,10 @@ impl World {
     pub(super) fn compact(&mut self) -> bool {
         if !self.writer.is_copied() {
             let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
-            self.writer.copies.get_mut().push(RowsCopy::begin(database, 0, ALL_PARTITIONS).unwrap());
+            self.writer
+                .copies
+                .get_mut()
+                .push(RowsCopy::begin(database, 0, ALL_PARTITIONS).unwrap());
         }
         let (_, is_complete) = self.writer.copy_chunk().unwrap();
         if is_complete {
@@ -44,7 +47,11 @@ fn a_copy_has_the_changes_made_while_it_was_written() {
     assert!(operation > 3);
     assert_eq!((world.tables(), world.writer.usage().bytes), (tables, bytes));
     world.check();
-    assert_eq!(before.rows.iter().unwrap().count(), KEYS_COUNT, "a reader can go on with the old file");
+    assert_eq!(
+        before.rows.iter().unwrap().count(),
+        KEYS_COUNT,
+        "a reader can go on with the old file"
+    );
 }
 
 #[test]
@@ -58,11 +65,14 @@ fn a_row_that_the_old_file_has_lost_is_still_missed_after_a_compaction() {
 #[test]
 fn a_row_with_a_damaged_key_is_not_absent_after_a_compaction() {
     let mut world = World::flushed();
-    let (key, value) = world.pairs(ROWS).into_iter().find(|(key, _)| key == row_key(5).as_bytes()).unwrap();
+    let (key, value) =
+        world.pairs(ROWS).into_iter().find(|(key, _)| key == row_key(5).as_bytes()).unwrap();
     world.remove(ROWS, &key);
     world.put(ROWS, &[&key[..], b"x"].concat(), &value);
     while world.compact() {}
-    assert!(world.reader().quarantined(partition(1)).any(|span| span.contains(row_key(5).position())));
+    assert!(
+        world.reader().quarantined(partition(1)).any(|span| span.contains(row_key(5).position()))
+    );
 }
 
 #[test]
@@ -70,7 +80,9 @@ fn a_file_without_rows_is_empty_however_long_its_feeds_are() {
     let world = World::new();
     let filled = world.writer.commit(|transaction| {
         let mut feed = transaction.open_table(FEED).unwrap();
-        (0..9_000u64).try_for_each(|lsn| feed.insert(&lsn.to_be_bytes(), &[]).map(drop)).map_err(failed)
+        (0..9_000u64)
+            .try_for_each(|lsn| feed.insert(&lsn.to_be_bytes(), &[]).map(drop))
+            .map_err(failed)
     });
     assert!(filled.is_ok() && world.writer.is_empty().unwrap());
 }

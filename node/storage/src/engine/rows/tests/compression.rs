@@ -26,7 +26,12 @@ impl Shop {
     }
 
     /// Flushes new documents under random keys, as three nodes would write them.
-    fn put(&mut self, keyspace: KeyspaceId, count: usize, document: impl Fn(&mut Documents) -> Vec<u8>) -> Vec<RowKey> {
+    fn put(
+        &mut self,
+        keyspace: KeyspaceId,
+        count: usize,
+        document: impl Fn(&mut Documents) -> Vec<u8>,
+    ) -> Vec<RowKey> {
         let mut frozen = Memtable::default();
         let mut keys = Vec::new();
         for _ in 0..count {
@@ -34,16 +39,25 @@ impl Shop {
             let bytes = document(&mut self.documents);
             let lsn = self.world.next_lsn();
             self.user_bytes += name.len() + bytes.len();
-            let key = RowKey::new(partition(0), &Place { keyspace, collection: "orders".into(), key: name.into() });
-            let dot = Dot { actor: Actor::incarnation(Documents(lsn.0 % 3).below(u64::MAX)), n: 1_000_000 + lsn.0 };
+            let key = RowKey::new(
+                partition(0),
+                &Place { keyspace, collection: "orders".into(), key: name.into() },
+            );
+            let dot = Dot {
+                actor: Actor::incarnation(Documents(lsn.0 % 3).below(u64::MAX)),
+                n: 1_000_000 + lsn.0,
+            };
             let hlc = Hlc(0).next_write(WallTime(1_790_000_000_000 + 997 * lsn.0));
             let put = Operation::Put { value: Value::json(bytes) };
-            let object = bind(&put, &Mint { dot, prev: 0, hlc, total: None }, &Object::default()).unwrap();
-            frozen.join(&key, Delta { object: &object, bytes: &object.encode(), lsn, heals: false });
+            let object =
+                bind(&put, &Mint { dot, prev: 0, hlc, total: None }, &Object::default()).unwrap();
+            frozen
+                .join(&key, Delta { object: &object, bytes: &object.encode(), lsn, heals: false });
             self.world.model.insert(key.clone(), object);
             keys.push(key);
         }
-        let work = Flush { no_dictionary: Arc::clone(&self.no_dictionary), ..self.world.frozen(frozen) };
+        let work =
+            Flush { no_dictionary: Arc::clone(&self.no_dictionary), ..self.world.frozen(frozen) };
         self.world.flush(work);
         keys
     }
@@ -52,7 +66,10 @@ impl Shop {
     fn damaged_count(&self) -> usize {
         let snapshot = self.world.reader();
         let is_damaged = |(key, object): &(&RowKey, &Object)| {
-            let StoreDone::Loaded { rows, .. } = snapshot.load(vec![(*key).clone()]).unwrap() else { unreachable!() };
+            let StoreDone::Loaded { rows, .. } = snapshot.load(vec![(*key).clone()]).unwrap()
+            else {
+                unreachable!()
+            };
             match &rows[0].row {
                 Some(RowRead::Found(row)) if row.object == object.encode() => false,
                 Some(RowRead::Damaged { .. }) => true,
@@ -65,7 +82,10 @@ impl Shop {
     fn compressed_count(&self, keys: &[RowKey]) -> usize {
         let snapshot = self.world.reader();
         let is_compressed = |key: &&[u8]| {
-            Row::decode(key, snapshot.rows.get(*key).unwrap().unwrap().value()).unwrap().packed.is_compressed
+            Row::decode(key, snapshot.rows.get(*key).unwrap().unwrap().value())
+                .unwrap()
+                .packed
+                .is_compressed
         };
         keys.iter().map(RowKey::as_bytes).filter(is_compressed).count()
     }
@@ -87,8 +107,9 @@ impl Shop {
     /// Returns the pages of all tables, compared with the keys and values.
     fn space(&self) -> f64 {
         // Later commits free the pages that the last flush has replaced.
-        let pages =
-            [(); 4].map(|()| self.world.writer.commit(|all| Ok(all.raw.stats().unwrap().allocated_pages())).unwrap());
+        let pages = [(); 4].map(|()| {
+            self.world.writer.commit(|all| Ok(all.raw.stats().unwrap().allocated_pages())).unwrap()
+        });
         (pages[3] * 4096) as f64 / self.user_bytes as f64
     }
 }
@@ -128,7 +149,9 @@ fn the_search_for_a_neighbour_fetches_nothing_of_a_large_value() {
     for bytes in (3_900..4_100).step_by(7).chain([6_000, 6_200, 8_100, 65_500, 200_000]) {
         shop.put(SHOP, 1, |documents| documents.noise(bytes));
     }
-    assert!(shop.world.pairs(ROWS).iter().all(|(key, value)| key.len() + value.len() <= 4_096 - 12));
+    assert!(
+        shop.world.pairs(ROWS).iter().all(|(key, value)| key.len() + value.len() <= 4_096 - 12)
+    );
     let pieces = &shop.world.reader().objects.pieces;
     assert_eq!(pieces.stats().unwrap().leaf_pages(), pieces.len().unwrap());
     shop.compact();
@@ -143,7 +166,10 @@ fn a_row_with_a_damaged_piece_or_header_is_reported_and_leaves_no_piece_behind()
     assert_eq!(pieces.len(), 3);
     for (key, piece) in pieces {
         shop.world.spoil(ROW_PIECES, &key, 9_999);
-        assert_eq!((shop.damaged_count(), shop.world.verified().damaged_rows), (1, vec![row.clone()]));
+        assert_eq!(
+            (shop.damaged_count(), shop.world.verified().damaged_rows),
+            (1, vec![row.clone()])
+        );
         shop.world.remove(ROW_PIECES, &key);
         assert_eq!(shop.damaged_count(), 1);
         shop.world.put(ROW_PIECES, &key, &piece);
@@ -167,7 +193,9 @@ fn loads_and_chunks_are_limited_by_plain_bytes() {
     assert!(counts.bytes < 2_000 && counts.plain_bytes > 800_000, "{counts:?}");
     assert!(shop.world.reader().sizes().unwrap()[&partition(0)].bytes > 800_000);
 
-    let StoreDone::Loaded { rows, .. } = shop.world.reader().load(keys).unwrap() else { unreachable!() };
+    let StoreDone::Loaded { rows, .. } = shop.world.reader().load(keys).unwrap() else {
+        unreachable!()
+    };
     assert_eq!(rows.iter().filter(|loaded| loaded.row.is_some()).count(), 1);
 
     shop.put(SHOP, 4, |_| vec![b'1'; 200_000]);

@@ -33,7 +33,8 @@ impl World {
             let mut suspects = report.suspects;
             while !suspects.is_empty() {
                 let task = RangeRepairTask::Check(suspects);
-                suspects = self.writer.repair_ranges(RangeRepair { partition, task }).unwrap().suspects;
+                suspects =
+                    self.writer.repair_ranges(RangeRepair { partition, task }).unwrap().suspects;
             }
         }
         for partition in self.partitions() {
@@ -51,19 +52,35 @@ impl World {
     }
 
     pub(super) fn is_recounting(&self) -> bool {
-        self.partitions().into_iter().any(|of| recount::cursor(&self.reader().row_counts, of).unwrap().is_some())
+        self.partitions()
+            .into_iter()
+            .any(|of| recount::cursor(&self.reader().row_counts, of).unwrap().is_some())
     }
 
     fn read(&self, row: usize) -> Result<RowRead, StoreFailure> {
-        let StoreDone::Loaded { mut rows, .. } = self.reader().load(vec![row_key(row)])? else { panic!("no rows") };
+        let StoreDone::Loaded { mut rows, .. } = self.reader().load(vec![row_key(row)])? else {
+            panic!("no rows")
+        };
         Ok(rows.remove(0).row.unwrap())
     }
 
     /// Returns whether a scan of just this row says that there is none.
     fn is_absent_in_scan(&self, row: usize, reverse: bool) -> bool {
         let bound = Bound::Included(Bytes::copy_from_slice(row_key(row).as_bytes()));
-        let range = RowRange { keyspace: LWW, from: bound.clone(), to: bound, key_prefix: Bytes::new(), subtree: None };
-        let page = self.reader().scan(&ScanRequest { id: ScanId(1), range, reverse, rows_max: 9, bytes_max: 999 });
+        let range = RowRange {
+            keyspace: LWW,
+            from: bound.clone(),
+            to: bound,
+            key_prefix: Bytes::new(),
+            subtree: None,
+        };
+        let page = self.reader().scan(&ScanRequest {
+            id: ScanId(1),
+            range,
+            reverse,
+            rows_max: 9,
+            bytes_max: 999,
+        });
         page.is_ok_and(|page| page.rows.is_empty() && page.suspect.is_none())
     }
 
@@ -133,14 +150,18 @@ fn with_flipped_keys(page_kind: u8, stride: usize) -> impl Iterator<Item = World
     let bytes = file.bytes();
 
     let pages = (0..bytes.len()).step_by(4096).filter(|page| bytes[*page] == page_kind);
-    let names: Vec<_> =
-        pages.flat_map(|page| page..page + 4090).filter(|at| bytes[at + 1..].starts_with(b"c\0\0")).collect();
+    let names: Vec<_> = pages
+        .flat_map(|page| page..page + 4090)
+        .filter(|at| bytes[at + 1..].starts_with(b"c\0\0"))
+        .collect();
     assert!(!names.is_empty());
     // The bits are in the name, in the end of the collection, and in the keyspace.
-    let flips = names.into_iter().flat_map(|at| [(at + 4, 1), (at + 4, 0x20), (at + 3, 4), (at, 0x40)]);
+    let flips =
+        names.into_iter().flat_map(|at| [(at + 4, 1), (at + 4, 0x20), (at + 3, 4), (at, 0x40)]);
     flips.step_by(stride).map(move |(at, bit)| {
         let file = SharedFile::flipped(&bytes, at, bit);
-        let mut damaged = World { model: world.model.clone(), dots: world.dots, lsn: world.lsn, ..World::new() };
+        let mut damaged =
+            World { model: world.model.clone(), dots: world.dots, lsn: world.lsn, ..World::new() };
         damaged.open(&file);
         damaged
     })
@@ -151,13 +172,19 @@ fn a_flipped_key_in_a_leaf_or_a_branch_makes_no_row_absent() {
     for (page_kind, stride) in [(LEAF, 23), (BRANCH, 1)] {
         let mut hidden_max = 0;
         for world in with_flipped_keys(page_kind, stride) {
-            let hidden: Vec<_> =
-                (0..ROWS_COUNT).filter(|row| !matches!(world.read(*row), Ok(RowRead::Found(_)))).collect();
+            let hidden: Vec<_> = (0..ROWS_COUNT)
+                .filter(|row| !matches!(world.read(*row), Ok(RowRead::Found(_))))
+                .collect();
             hidden_max = hidden.len().max(hidden_max);
             for row in hidden {
                 let read = (world.read(row), page_kind);
-                assert!(matches!(read, (Ok(RowRead::Unknown), LEAF) | (Err(_), BRANCH)), "{row}: {read:?}");
-                assert!(!world.is_absent_in_scan(row, false) && !world.is_absent_in_scan(row, true));
+                assert!(
+                    matches!(read, (Ok(RowRead::Unknown), LEAF) | (Err(_), BRANCH)),
+                    "{row}: {read:?}"
+                );
+                assert!(
+                    !world.is_absent_in_scan(row, false) && !world.is_absent_in_scan(row, true)
+                );
             }
         }
         assert!(hidden_max > 1, "no search for a neighbor was misdirected");
@@ -176,9 +203,13 @@ fn a_write_to_a_row_with_a_flipped_key_is_not_taken_for_its_whole_object() {
         let mut lost = BTreeSet::new();
         for row in 0..ROWS_COUNT {
             match world.read(row).unwrap() {
-                RowRead::Found(stored) => assert_eq!(stored.object, world.model[&row_key(row)].encode()),
+                RowRead::Found(stored) => {
+                    assert_eq!(stored.object, world.model[&row_key(row)].encode())
+                }
                 RowRead::Unknown => assert!(lost.insert(row)),
-                RowRead::Absent | RowRead::Damaged { .. } => panic!("row {row} is not reported as unknown"),
+                RowRead::Absent | RowRead::Damaged { .. } => {
+                    panic!("row {row} is not reported as unknown")
+                }
             }
         }
         assert!(lost.len() < ROWS_COUNT / 4);
@@ -189,9 +220,11 @@ fn a_write_to_a_row_with_a_flipped_key_is_not_taken_for_its_whole_object() {
 }
 
 #[test]
-fn a_range_that_has_lost_a_row_is_quarantined_when_it_splits_and_equals_nothing_until_its_release() {
+fn a_range_that_has_lost_a_row_is_quarantined_when_it_splits_and_equals_nothing_until_its_release()
+{
     let mut world = World::shaped(Fanout::PAIRS);
-    let (bounds, others): (Vec<_>, Vec<_>) = (0..40).step_by(2).partition(|row| world.rank(*row) > 0);
+    let (bounds, others): (Vec<_>, Vec<_>) =
+        (0..40).step_by(2).partition(|row| world.rank(*row) > 0);
     let lost = others[3];
     let span = KeySpan::only(row_key(others[3]).position());
     world.add_rows(others);
@@ -205,7 +238,9 @@ fn a_range_that_has_lost_a_row_is_quarantined_when_it_splits_and_equals_nothing_
     world.writer.repair_ranges(RangeRepair { partition: partition(0), task: outdated }).unwrap();
     assert!((1..=ROOT_LEVEL).all(|level| world.level(level, &span)[0].hash.is_none()));
     assert!(world.reader().list_rows(partition(0), &span, 0).unwrap().is_damaged);
-    assert!(matches!(world.read(lost), Ok(RowRead::Unknown)) && !world.is_absent_in_scan(lost, false));
+    assert!(
+        matches!(world.read(lost), Ok(RowRead::Unknown)) && !world.is_absent_in_scan(lost, false)
+    );
 
     world.heal(&[lost].into());
     world.release();
@@ -218,7 +253,10 @@ fn an_unreadable_row_equals_nothing_and_leaves_its_neighbors_in_service() {
     let mut world = World::flushed();
     world.step(Step::SpoilRow(0, 99));
     world.repair_ranges();
-    assert!(world.reader().quarantines.is_empty() && world.level(ROOT_LEVEL, &KeySpan::ALL)[0].hash.is_none());
+    assert!(
+        world.reader().quarantines.is_empty()
+            && world.level(ROOT_LEVEL, &KeySpan::ALL)[0].hash.is_none()
+    );
     world.heal(&[0].into());
     world.check();
 }
@@ -235,7 +273,10 @@ fn the_scrub_restores_each_damaged_or_missing_range_and_reports_no_lost_rows() {
             _ = world.spoil(RANGES, key, 77)
         }
         world.repair_ranges();
-        assert!(world.reader().quarantines.values().all(|quarantine| !quarantine.has_lost_rows), "{key:?}");
+        assert!(
+            world.reader().quarantines.values().all(|quarantine| !quarantine.has_lost_rows),
+            "{key:?}"
+        );
         assert!(world.pairs(RANGES) == right, "{key:?}, {is_missing}");
         world.release();
     }
@@ -256,16 +297,27 @@ fn a_row_that_is_lost_together_with_its_range_is_not_absent() {
 #[test]
 fn a_full_quarantine_joins_only_its_nearest_spans() {
     let mut world = World::new();
-    let mut spans = (0..=255).map(|first| [first, 1]).chain([[7, 9]]).map(|position| KeySpan::only(&position));
-    let add = |tables: &mut RowTables<'_>, span| quarantine::add(&mut tables.quarantine, partition(0), span, true);
+    let mut spans =
+        (0..=255).map(|first| [first, 1]).chain([[7, 9]]).map(|position| KeySpan::only(&position));
+    let add = |tables: &mut RowTables<'_>, span| {
+        quarantine::add(&mut tables.quarantine, partition(0), span, true)
+    };
     world.writer.change_rows(|_, tables| spans.try_for_each(|span| add(tables, span))).unwrap();
-    let is_covered = |first: &u8| world.reader().quarantined(partition(0)).any(|span| span.contains(&[*first, 5]));
+    let is_covered = |first: &u8| {
+        world.reader().quarantined(partition(0)).any(|span| span.contains(&[*first, 5]))
+    };
     assert_eq!(Vec::from_iter((0..=255).filter(is_covered)), [7]);
 
     let mut rest = world.reader().quarantines[&partition(0)].clone();
     rest.spans.pop();
     world.writer.new_quarantines();
-    world.writer.repair_ranges(RangeRepair { partition: partition(0), task: RangeRepairTask::Release(rest) }).unwrap();
+    world
+        .writer
+        .repair_ranges(RangeRepair {
+            partition: partition(0),
+            task: RangeRepairTask::Release(rest),
+        })
+        .unwrap();
     assert!(world.writer.new_quarantines().is_empty(), "the rest of a quarantine is no new loss");
 }
 
@@ -290,7 +342,9 @@ fn a_tree_that_is_lost_whole_is_built_again_in_bounded_steps() {
     let right = world.pairs(RANGES);
     world
         .writer
-        .commit(|transaction| transaction.raw.open_table(RANGES).unwrap().retain(|_, _| false).map_err(failed))
+        .commit(|transaction| {
+            transaction.raw.open_table(RANGES).unwrap().retain(|_, _| false).map_err(failed)
+        })
         .unwrap();
     assert_eq!(world.level(ROOT_LEVEL, &KeySpan::ALL)[0].hash, None);
 

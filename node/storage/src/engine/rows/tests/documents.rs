@@ -14,7 +14,11 @@ impl Documents {
             self.below(1 << 33)
         );
         let status = self.pick(&["paid", "shipped", "open"]);
-        let state = format!(r#""status":"{status}","created_at":"{}","updated_at":"{}""#, self.time(), self.time());
+        let state = format!(
+            r#""status":"{status}","created_at":"{}","updated_at":"{}""#,
+            self.time(),
+            self.time()
+        );
         let address = format!(
             r#""shipping_address":{{"street":"{} {}","city":"{}","postal_code":"{:05}","country":"DE"}}"#,
             self.words(1),
@@ -27,13 +31,19 @@ impl Documents {
         let id = self.uuid();
         let total = self.below(99_999);
         let note_count = self.below(20);
-        let payment = format!(r#""payment":{{"method":"card","transaction":"{id}","currency":"EUR","total":{total}}}"#);
+        let payment = format!(
+            r#""payment":{{"method":"card","transaction":"{id}","currency":"EUR","total":{total}}}"#
+        );
         let note = self.words(note_count);
-        format!(r#"{{{customer},{state},{address},"items":[{items}],{payment},"note":"{note}"}}"#).into()
+        format!(r#"{{{customer},{state},{address},"items":[{items}],{payment},"note":"{note}"}}"#)
+            .into()
     }
 
     pub(super) fn noise(&mut self, bytes: usize) -> Vec<u8> {
-        std::iter::repeat_with(|| self.below(u64::MAX).to_be_bytes()).flatten().take(bytes).collect()
+        std::iter::repeat_with(|| self.below(u64::MAX).to_be_bytes())
+            .flatten()
+            .take(bytes)
+            .collect()
     }
 
     pub(super) fn uuid(&mut self) -> String {

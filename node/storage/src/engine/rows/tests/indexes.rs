@@ -4,7 +4,9 @@ mod building;
 mod subtrees;
 mod verifying;
 
-use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup, WILD_COUNT_MAX};
+use shoal_protocol::index::{
+    IndexEntry, IndexPage, IndexSpec, IndexStage, LookupRange, PeerLookup, WILD_COUNT_MAX,
+};
 use shoal_protocol::object::Totals;
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::query::{FieldPath, Term};
@@ -13,11 +15,18 @@ use shoal_protocol::time::Instant;
 use super::*;
 use crate::index::entry::{Section, entries_of};
 use crate::invariants::tests::empty_store;
-use crate::{LookedUp, ReadEffect, RepairEvent, RowsEffect, ScrubRequest, Store, StoreEffect, StoreEvent, WalEffect};
+use crate::{
+    LookedUp, ReadEffect, RepairEvent, RowsEffect, ScrubRequest, Store, StoreEffect, StoreEvent,
+    WalEffect,
+};
 
 /// Returns an index of the field `a`: across the keyspace, or in the collection `c`.
 fn spec(across: bool) -> IndexSpec {
-    IndexSpec { collection: if across { "" } else { "c" }.into(), paths: vec![FieldPath::parse("a").unwrap()], across }
+    IndexSpec {
+        collection: if across { "" } else { "c" }.into(),
+        paths: vec![FieldPath::parse("a").unwrap()],
+        across,
+    }
 }
 
 /// Returns one index for each of the low four bits.
@@ -34,12 +43,22 @@ impl World {
     /// Compares the entries with the model, after sweeps have ended. A row that was unreadable can have left old entries.
     pub(super) fn check_indexes(&self, stats: &RowStats) {
         let found = self.pairs(INDEXES).into_iter().map(|(key, _)| key);
-        let found: BTreeSet<_> = found.filter(|key| Section::of(key).unwrap().prefix().len() < key.len()).collect();
+        let found: BTreeSet<_> =
+            found.filter(|key| Section::of(key).unwrap().prefix().len() < key.len()).collect();
         let sound = self.model.iter().filter(|(key, _)| !self.damaged.contains(key));
-        let expected: BTreeSet<_> =
-            sound.flat_map(|(key, object)| entries_of(self.indexes.get(&key.keyspace()), key, Some(object))).collect();
-        assert!(expected == found || self.was_unreadable && expected.is_subset(&found), "{expected:?} {found:?}");
-        assert_eq!(stats.indexes.values().map(|index| index.entries).sum::<u64>(), found.len() as u64);
+        let expected: BTreeSet<_> = sound
+            .flat_map(|(key, object)| {
+                entries_of(self.indexes.get(&key.keyspace()), key, Some(object))
+            })
+            .collect();
+        assert!(
+            expected == found || self.was_unreadable && expected.is_subset(&found),
+            "{expected:?} {found:?}"
+        );
+        assert_eq!(
+            stats.indexes.values().map(|index| index.entries).sum::<u64>(),
+            found.len() as u64
+        );
         assert!(stats.indexes.values().all(|index| index.rows_left == 0));
     }
 }
@@ -91,11 +110,17 @@ impl IndexedStore {
         let reader = self.world.reader();
         let writer = &mut self.world.writer;
         Some(match effect {
-            StoreEffect::Wal(WalEffect::Append(record)) => StoreDone::Synced { through: record.lsn, wal_end: 0 },
+            StoreEffect::Wal(WalEffect::Append(record)) => {
+                StoreDone::Synced { through: record.lsn, wal_end: 0 }
+            }
             StoreEffect::Wal(WalEffect::Lease(leases)) => StoreDone::Leased(leases),
             StoreEffect::Rows(RowsEffect::Flush(work)) => {
                 let (written, paused_at) = writer.flush(&work, &mut |_| ()).unwrap();
-                StoreDone::Flushed { replay_from: work.replay_from.filter(|_| paused_at.is_none()), paused_at, written }
+                StoreDone::Flushed {
+                    replay_from: work.replay_from.filter(|_| paused_at.is_none()),
+                    paused_at,
+                    written,
+                }
             }
             StoreEffect::Rows(RowsEffect::Sweep(work)) => {
                 StoreDone::Swept(writer.sweep(&work, &mut |_| ()).unwrap().into())
@@ -103,14 +128,20 @@ impl IndexedStore {
             StoreEffect::Rows(RowsEffect::RangeRepair(work)) => {
                 StoreDone::RangesRepaired(writer.repair_ranges(work).unwrap().into())
             }
-            StoreEffect::Reads(ReadEffect::Scrub(step)) => StoreDone::Repair(RepairEvent::Verified {
-                partition: step.partition,
-                report: reader.scrub(*step).unwrap(),
-            }),
+            StoreEffect::Reads(ReadEffect::Scrub(step)) => {
+                StoreDone::Repair(RepairEvent::Verified {
+                    partition: step.partition,
+                    report: reader.scrub(*step).unwrap(),
+                })
+            }
             StoreEffect::Reads(ReadEffect::Lookup(mut request)) => StoreDone::LookedUp(
-                LookedUp { result: reader.look_up(&mut request).unwrap(), request: *request }.into(),
+                LookedUp { result: reader.look_up(&mut request).unwrap(), request: *request }
+                    .into(),
             ),
-            StoreEffect::Wal(_) | StoreEffect::Rows(_) | StoreEffect::Reads(_) | StoreEffect::Reopen => return None,
+            StoreEffect::Wal(_)
+            | StoreEffect::Rows(_)
+            | StoreEffect::Reads(_)
+            | StoreEffect::Reopen => return None,
         })
     }
 
@@ -119,8 +150,12 @@ impl IndexedStore {
         let n = self.world.dots;
         let total = operation.counter_path().map(|_| Totals::default().plus(3).unwrap());
         let object = self.world.model.entry(key(name)).or_default();
-        let delta = bind(operation, &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total }, object)
-            .unwrap();
+        let delta = bind(
+            operation,
+            &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total },
+            object,
+        )
+        .unwrap();
         object.merge_into(&delta);
         delta
     }
@@ -149,9 +184,9 @@ impl IndexedStore {
     }
 
     fn take_page(&mut self) -> Option<Result<IndexPage, Refusal>> {
-        self.events
-            .drain(..)
-            .find_map(|event| if let StoreEvent::LookedUp { page, .. } = event { Some(page) } else { None })
+        self.events.drain(..).find_map(|event| {
+            if let StoreEvent::LookedUp { page, .. } = event { Some(page) } else { None }
+        })
     }
 
     pub(super) fn page(&mut self, lookup: &PeerLookup) -> Result<IndexPage, Refusal> {
@@ -162,11 +197,19 @@ impl IndexedStore {
 
     /// Returns the keys that the index of `c` names, one after the other.
     fn named(&mut self) -> Result<String, Refusal> {
-        Ok(self.page(&lookup(false))?.entries.iter().map(|entry| String::from_utf8_lossy(&entry.key)).collect())
+        Ok(self
+            .page(&lookup(false))?
+            .entries
+            .iter()
+            .map(|entry| String::from_utf8_lossy(&entry.key))
+            .collect())
     }
 
     fn wild_count(&mut self) -> Option<usize> {
-        self.page(&PeerLookup { ranges: Vec::new(), ..lookup(false) }).unwrap().wild.map(|keys| keys.len())
+        self.page(&PeerLookup { ranges: Vec::new(), ..lookup(false) })
+            .unwrap()
+            .wild
+            .map(|keys| keys.len())
     }
 
     fn percent(&self) -> u8 {
@@ -185,8 +228,11 @@ fn document(field: impl std::fmt::Debug) -> Value {
 
 fn key(name: &str) -> RowKey {
     let (collection, key) = name.split_once('/').unwrap();
-    let place =
-        Place { keyspace: keyspace(false), collection: collection.to_owned().into(), key: key.to_owned().into() };
+    let place = Place {
+        keyspace: keyspace(false),
+        collection: collection.to_owned().into(),
+        key: key.to_owned().into(),
+    };
     RowKey::new(partition(0), &place)
 }
 
@@ -217,12 +263,26 @@ fn ranges_are_merged_without_their_prefixes() {
             rig.flush();
         }
     }
-    let ranges = [0, 3].map(|term: i32| LookupRange { prefix: Term::from(term).key().0, ..LookupRange::default() });
-    for (across, reverse, expected) in [(false, false, "0346"), (true, false, "0346"), (true, true, "8764")] {
-        let page =
-            rig.page(&PeerLookup { ranges: ranges.to_vec(), reverse, entries_max: 4, ..lookup(across) }).unwrap();
+    let ranges = [0, 3].map(|term: i32| LookupRange {
+        prefix: Term::from(term).key().0,
+        ..LookupRange::default()
+    });
+    for (across, reverse, expected) in
+        [(false, false, "0346"), (true, false, "0346"), (true, true, "8764")]
+    {
+        let page = rig
+            .page(&PeerLookup {
+                ranges: ranges.to_vec(),
+                reverse,
+                entries_max: 4,
+                ..lookup(across)
+            })
+            .unwrap();
         assert!(!page.finished && page.entries.iter().all(|entry| entry.term.is_empty()));
-        assert_eq!(page.entries.iter().map(|entry| char::from(entry.key[0])).collect::<String>(), expected);
+        assert_eq!(
+            page.entries.iter().map(|entry| char::from(entry.key[0])).collect::<String>(),
+            expected
+        );
     }
 }
 
@@ -233,11 +293,19 @@ fn a_gap_between_entries_hides_no_range_before_or_behind_it() {
         rig.put(&format!("c/{number}"), 3 * number);
     }
     rig.flush();
-    let ranges = [1, 3, 10, 11, 12, 6, 20]
-        .map(|term: i32| LookupRange { prefix: Term::from(term).key().0, ..LookupRange::default() });
-    for (across, reverse, expected) in [(false, false, "124"), (true, false, "124"), (true, true, "421")] {
-        let page = rig.page(&PeerLookup { ranges: ranges.to_vec(), reverse, ..lookup(across) }).unwrap();
-        assert_eq!(page.entries.iter().map(|entry| char::from(entry.key[0])).collect::<String>(), expected);
+    let ranges = [1, 3, 10, 11, 12, 6, 20].map(|term: i32| LookupRange {
+        prefix: Term::from(term).key().0,
+        ..LookupRange::default()
+    });
+    for (across, reverse, expected) in
+        [(false, false, "124"), (true, false, "124"), (true, true, "421")]
+    {
+        let page =
+            rig.page(&PeerLookup { ranges: ranges.to_vec(), reverse, ..lookup(across) }).unwrap();
+        assert_eq!(
+            page.entries.iter().map(|entry| char::from(entry.key[0])).collect::<String>(),
+            expected
+        );
     }
 }
 
@@ -260,28 +328,42 @@ fn pages_have_the_entries_of_rows_and_memtables_between_any_bounds_in_both_direc
 
     let bounds: Vec<_> = all.iter().step_by(7).cloned().chain([IndexEntry::default()]).collect();
     for (from, to) in bounds.iter().flat_map(|from| bounds.iter().map(move |to| (from, to))) {
-        for (collection, reverse) in ["", "c", "c:\0"].into_iter().flat_map(|name| [(name, false), (name, true)]) {
-            let mut rest =
-                PeerLookup { collection: collection.into(), reverse, entries_max: 3, ..lookup(collection.is_empty()) };
-            rest.ranges[0] = LookupRange { from: from.clone(), to: Some(to.clone()), ..LookupRange::default() };
+        for (collection, reverse) in
+            ["", "c", "c:\0"].into_iter().flat_map(|name| [(name, false), (name, true)])
+        {
+            let mut rest = PeerLookup {
+                collection: collection.into(),
+                reverse,
+                entries_max: 3,
+                ..lookup(collection.is_empty())
+            };
+            rest.ranges[0] =
+                LookupRange { from: from.clone(), to: Some(to.clone()), ..LookupRange::default() };
             let mut found = Vec::new();
             loop {
                 let page = rig.page(&rest).unwrap();
                 assert!(page.finished || page.entries.len() == 3);
                 found.extend(page.entries);
                 let Some(last) = found.last().filter(|_| !page.finished) else { break };
-                if reverse { rest.ranges[0].to = Some(last.clone()) } else { rest.ranges[0].from = last.successor() }
+                if reverse {
+                    rest.ranges[0].to = Some(last.clone())
+                } else {
+                    rest.ranges[0].from = last.successor()
+                }
             }
             if reverse {
                 found.reverse();
             }
-            let within = all
-                .iter()
-                .filter(|one| (from..to).contains(one) && (collection.is_empty() || one.collection == collection));
+            let within = all.iter().filter(|one| {
+                (from..to).contains(one) && (collection.is_empty() || one.collection == collection)
+            });
             assert_eq!(found, within.cloned().collect::<Vec<_>>());
         }
     }
-    assert_eq!(rig.page(&PeerLookup { collection: "cc".into(), ..lookup(false) }), Err(Refusal::NotIndexed));
+    assert_eq!(
+        rig.page(&PeerLookup { collection: "cc".into(), ..lookup(false) }),
+        Err(Refusal::NotIndexed)
+    );
 }
 
 #[test]
@@ -344,7 +426,9 @@ fn entries_count_for_memory_flush_debt_disk_and_chunks_only_in_their_own_keyspac
         for name in ["c/k", "c/l"] {
             rig.put(name, Vec::from_iter(0..100));
         }
-        let Some(StoreEffect::Wal(WalEffect::Append(record))) = rig.out.last() else { panic!("no record") };
+        let Some(StoreEffect::Wal(WalEffect::Append(record))) = rig.out.last() else {
+            panic!("no record")
+        };
         let memory = rig.store.memory().memtables_bytes;
         let disk = record.index_bytes.into();
         rig.flush();
@@ -355,7 +439,10 @@ fn entries_count_for_memory_flush_debt_disk_and_chunks_only_in_their_own_keyspac
     let elsewhere = costs_with(4);
     let indexed = costs_with(1);
     assert_eq!(none, elsewhere);
-    assert!(none.iter().zip(indexed).all(|(none, indexed)| *none < indexed), "{none:?} {indexed:?}");
+    assert!(
+        none.iter().zip(indexed).all(|(none, indexed)| *none < indexed),
+        "{none:?} {indexed:?}"
+    );
 }
 
 #[test]
@@ -367,7 +454,10 @@ fn only_sums_from_before_the_fence_are_wild_during_the_repair() {
         rig.apply("c/early", &increment());
         rig.flush();
         rig.sweep(sweeps_count);
-        rig.store.set_index_stages(&BTreeMap::from([((keyspace(false), spec(false).id()), IndexStage::Repairing)]));
+        rig.store.set_index_stages(&BTreeMap::from([(
+            (keyspace(false), spec(false).id()),
+            IndexStage::Repairing,
+        )]));
         for number in 0..=WILD_COUNT_MAX {
             rig.apply(&format!("c/late{number}"), &increment());
         }

@@ -16,8 +16,10 @@ impl World {
     /// Returns a world that got the same rows at once.
     fn rewritten(&self) -> Self {
         let mut other = Self::shaped(self.writer.bounds.fanout);
-        let pages =
-            self.partitions().into_iter().map(|of| self.reader().list_rows(of, &KeySpan::ALL, usize::MAX).unwrap());
+        let pages = self
+            .partitions()
+            .into_iter()
+            .map(|of| self.reader().list_rows(of, &KeySpan::ALL, usize::MAX).unwrap());
         let rows = pages.flat_map(|page| page.rows).map(|row| IngestRow {
             key: row.key,
             object: row.object,
@@ -43,7 +45,11 @@ impl World {
     /// Removes rows of the first partition, which has the even numbers.
     fn remove_rows(&mut self, rows: impl IntoIterator<Item = usize>) {
         let keys: Vec<_> = rows.into_iter().map(row_key).collect();
-        self.writer.change_rows(|_, tables| remove_ended(tables, &keys, BOUNDS, &mut WriteVolume::default())).unwrap();
+        self.writer
+            .change_rows(|_, tables| {
+                remove_ended(tables, &keys, BOUNDS, &mut WriteVolume::default())
+            })
+            .unwrap();
     }
 }
 
@@ -93,16 +99,24 @@ proptest! {
 #[test]
 fn a_client_that_removes_all_bounds_leaves_bounded_ranges_and_equal_roots() {
     let mut world = World::shaped(TIGHT);
-    let (bounds, others): (Vec<_>, Vec<_>) = (0..400).step_by(2).partition(|row| world.rank(*row) > 0);
+    let (bounds, others): (Vec<_>, Vec<_>) =
+        (0..400).step_by(2).partition(|row| world.rank(*row) > 0);
     world.add_rows((0..400).step_by(2));
     world.remove_rows(bounds);
     assert!(world.level(1, &KeySpan::ALL).iter().all(|range| range.rows_count <= 4));
-    assert_eq!(world.level(ROOT_LEVEL, &KeySpan::ALL), world.rewritten().level(ROOT_LEVEL, &KeySpan::ALL));
+    assert_eq!(
+        world.level(ROOT_LEVEL, &KeySpan::ALL),
+        world.rewritten().level(ROOT_LEVEL, &KeySpan::ALL)
+    );
 
     for row in &others[3..] {
         world.remove_rows([*row]);
     }
-    assert_eq!(world.pairs(RANGES).len(), 1, "a small partition has one range, and no higher levels");
+    assert_eq!(
+        world.pairs(RANGES).len(),
+        1,
+        "a small partition has one range, and no higher levels"
+    );
 }
 
 #[test]
@@ -110,19 +124,31 @@ fn a_large_row_begins_a_range_and_a_chunk_ends_after_few_large_splits() {
     let mut world = World::shaped(Fanout::default());
     let fanout = world.writer.bounds.fanout;
     let large = |key: RowKey| {
-        let after = fanout.ranked(&DIGEST_KEY, &key, Totals { rows: 1, bytes: 4 << 20, ..Totals::default() });
+        let after = fanout.ranked(
+            &DIGEST_KEY,
+            &key,
+            Totals { rows: 1, bytes: 4 << 20, ..Totals::default() },
+        );
         assert!(after.rank > 0);
         TreeChange { key, before: Totals::default(), after }
     };
     // Each of these partitions has one row, which counts as large.
     let key = |index, row| RowKey::new(partition(index), &row_key(row).place());
     let rows: Vec<_> = (0..9)
-        .map(|index| IngestRow { key: key(index, 1), object: Object::default().encode(), lsn: world.next_lsn() })
+        .map(|index| IngestRow {
+            key: key(index, 1),
+            object: Object::default().encode(),
+            lsn: world.next_lsn(),
+        })
         .collect();
     world.ingest(&rows);
     let grown = rows.into_iter().map(|row| {
         let totals = Totals { bytes: 4 << 20, ..Totals::default() };
-        TreeChange { key: row.key, before: Totals::default(), after: Summary { totals, ..Summary::default() } }
+        TreeChange {
+            key: row.key,
+            before: Totals::default(),
+            after: Summary { totals, ..Summary::default() },
+        }
     });
     let grow = world.writer.change_rows(|_, tables| {
         tables.tree.changes.extend(grown);
@@ -131,7 +157,8 @@ fn a_large_row_begins_a_range_and_a_chunk_ends_after_few_large_splits() {
     grow.unwrap();
 
     let mut cost = SplitCost::default();
-    let last = (0..9).find(|index| cost.add(&world.reader().ranges, fanout, &large(key(*index, 2))).unwrap());
+    let last = (0..9)
+        .find(|index| cost.add(&world.reader().ranges, fanout, &large(key(*index, 2))).unwrap());
     assert_eq!(last, Some(7));
 }
 
@@ -144,7 +171,8 @@ fn pages_of_rows_end_with_a_range_and_list_only_their_span() {
     let to = Some(Bytes::copy_from_slice(keys[33].position()));
     let mut pages = Vec::new();
     while let Some(from) = next {
-        let page = world.reader().list_rows(partition(0), &KeySpan { from, to: to.clone() }, 0).unwrap();
+        let page =
+            world.reader().list_rows(partition(0), &KeySpan { from, to: to.clone() }, 0).unwrap();
         pages.push(Vec::from_iter(page.rows.into_iter().map(|row| row.key)));
         next = page.next;
     }

@@ -5,10 +5,18 @@ use super::*;
 impl World {
     /// Flushes one operation on a key that the model does not know. Returns the key.
     fn flush_one(&mut self, name: String, operation: &Operation) -> RowKey {
-        let key = RowKey::new(partition(0), &Place { keyspace: LWW, collection: Bytes::new(), key: name.into() });
+        let key = RowKey::new(
+            partition(0),
+            &Place { keyspace: LWW, collection: Bytes::new(), key: name.into() },
+        );
         let mut frozen = Memtable::default();
         let lsn = self.next_lsn();
-        let mint = Mint { dot: Dot { actor: Actor(1), n: lsn.0 }, prev: lsn.0 - 1, hlc: Hlc(lsn.0), total: None };
+        let mint = Mint {
+            dot: Dot { actor: Actor(1), n: lsn.0 },
+            prev: lsn.0 - 1,
+            hlc: Hlc(lsn.0),
+            total: None,
+        };
         let delta = bind(operation, &mint, &Object::default()).unwrap();
         frozen.join(&key, Delta { object: &delta, bytes: &delta.encode(), lsn, heals: false });
         let work = self.frozen(frozen);
@@ -32,9 +40,14 @@ fn while_space_is_scarce_changed_rows_do_not_make_the_feed_larger() {
         let before = world.feed_bytes();
 
         world.free_space = free_space;
-        let changed: Vec<_> = (0..100).map(|row| world.flush_one(row.to_string(), &Operation::Delete)).collect();
+        let changed: Vec<_> =
+            (0..100).map(|row| world.flush_one(row.to_string(), &Operation::Delete)).collect();
         let page = world.feed(partition(0), 1_000);
-        assert_eq!(page.rows.last().map(|row| &row.key), changed.last(), "the latest changes are listed");
+        assert_eq!(
+            page.rows.last().map(|row| &row.key),
+            changed.last(),
+            "the latest changes are listed"
+        );
         assert_eq!(world.verified().first_damage, None);
         world.feed_bytes().cmp(&before)
     };
@@ -47,7 +60,10 @@ fn while_space_is_scarce_a_row_that_is_due_again_keeps_a_small_expired_value() {
     let mut world = World::new();
     let mut put = |name: &str, field: &str, bytes, at| {
         let value = Value { expires_at: Some(WallTime(at)), ..Value::json("1".repeat(bytes)) };
-        let update = Operation::MapUpdate { field: field.into(), operation: Box::new(Operation::Put { value }) };
+        let update = Operation::MapUpdate {
+            field: field.into(),
+            operation: Box::new(Operation::Put { value }),
+        };
         world.flush_one(name.into(), &update)
     };
     let postponed_count = 20;

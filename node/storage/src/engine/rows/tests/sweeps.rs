@@ -6,8 +6,11 @@ impl World {
     /// Sweeps until no work is left, as a store does. Values expire by `by`, and the keyspace `dropped` is removed.
     pub(super) fn sweep(&mut self, by: u64, dropped: Option<KeyspaceId>) -> RowStats {
         let by = WallTime(by);
-        let work =
-            Sweep { dropped: Arc::new(dropped.into_iter().collect()), expired_by: Some(by), ..self.idle_sweep() };
+        let work = Sweep {
+            dropped: Arc::new(dropped.into_iter().collect()),
+            expired_by: Some(by),
+            ..self.idle_sweep()
+        };
         for _ in 0..SWEEPS_MAX {
             let swept = self.writer.sweep(&work, &mut |_| ()).unwrap();
             self.model.retain(|key, _| !swept.ended.contains(key));
@@ -37,7 +40,15 @@ impl World {
         let dropped = Arc::default();
         let lww = Arc::clone(&self.lww);
         let indexes = Arc::clone(&self.indexes);
-        Sweep { dropped, expired_by: None, lww, indexes, may_compact: false, pass: None, free_space: DiskSpace::Enough }
+        Sweep {
+            dropped,
+            expired_by: None,
+            lww,
+            indexes,
+            may_compact: false,
+            pass: None,
+            free_space: DiskSpace::Enough,
+        }
     }
 
     /// Compares the result of `sweep` with the model.
@@ -99,7 +110,9 @@ fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
     // Nothing is ingested, so the first rows stay due. The last row is written again during the lap.
     let mut found = Vec::new();
     while found.is_empty() || (world.writer.lap.is_some() && found.len() <= KEYS_COUNT) {
-        found.extend(world.writer.sweep(&work, &mut |_| ()).unwrap().expired.into_iter().map(|(key, _)| key));
+        found.extend(
+            world.writer.sweep(&work, &mut |_| ()).unwrap().expired.into_iter().map(|(key, _)| key),
+        );
         world.step(Step::Flush(vec![(last, 204)]));
     }
     let others: BTreeSet<_> = (0..KEYS_COUNT).filter(|row| *row != last).map(row_key).collect();
@@ -122,7 +135,10 @@ fn rows_that_a_lap_leaves_out_count_against_the_chunk_of_a_sweep() {
     };
     world.writer.sweep(&work, &mut |_| ()).unwrap();
     world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 204)).collect()));
-    assert!(world.writer.sweep(&work, &mut |_| ()).unwrap().expired.is_empty() && world.writer.lap.is_some());
+    assert!(
+        world.writer.sweep(&work, &mut |_| ()).unwrap().expired.is_empty()
+            && world.writer.lap.is_some()
+    );
 }
 
 #[test]
@@ -142,7 +158,11 @@ fn a_row_of_an_expiring_keyspace_ends_and_leaves_only_its_feed_entries() {
     for table in [ROWS, RANGES, ROW_COUNTS, EXPIRIES] {
         assert_eq!(world.pairs(table), [], "{table}");
     }
-    assert_eq!(world.feed(partition(0), 100).floor, Lsn(0), "watches and handoff must be able to go on");
+    assert_eq!(
+        world.feed(partition(0), 100).floor,
+        Lsn(0),
+        "watches and handoff must be able to go on"
+    );
 }
 
 #[test]
@@ -158,11 +178,15 @@ fn a_row_that_replaced_an_unreadable_one_does_not_end() {
 #[test]
 fn rows_that_are_missing_from_the_derived_tables_are_counted_and_expire() {
     let mut world = expiring();
-    let RowsWriter { current, database, .. } = std::mem::replace(&mut world.writer, World::new().writer);
+    let RowsWriter { current, database, .. } =
+        std::mem::replace(&mut world.writer, World::new().writer);
     drop(current);
     let database = Arc::into_inner(database).unwrap();
     let transaction = database.begin_write().unwrap();
-    assert!(transaction.delete_table(ROW_COUNTS).unwrap() && transaction.delete_table(EXPIRIES).unwrap());
+    assert!(
+        transaction.delete_table(ROW_COUNTS).unwrap()
+            && transaction.delete_table(EXPIRIES).unwrap()
+    );
     for table in [ROW_COUNTS, EXPIRIES] {
         transaction.open_table(table).unwrap();
     }
@@ -204,7 +228,9 @@ fn removing_a_keyspace_keeps_the_feed_of_the_others() {
     }
 
     world.step(Step::Sweep(0, Some(false)));
-    assert!([ROWS, RANGES, ROW_COUNTS, EXPIRIES].into_iter().all(|table| world.pairs(table).is_empty()));
+    assert!(
+        [ROWS, RANGES, ROW_COUNTS, EXPIRIES].into_iter().all(|table| world.pairs(table).is_empty())
+    );
 }
 
 #[test]
@@ -212,7 +238,10 @@ fn a_large_map_is_not_written_again_for_each_field_that_expires() {
     let mut map = Object::default();
     for n in 1..=800 {
         let value = Value { expires_at: Some(WallTime(n * 1_000)), ..Value::json("1") };
-        let operation = Operation::MapUpdate { field: n.to_string(), operation: Box::new(Operation::Put { value }) };
+        let operation = Operation::MapUpdate {
+            field: n.to_string(),
+            operation: Box::new(Operation::Put { value }),
+        };
         let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total: None };
         map.merge_into(&bind(&operation, &mint, &map).unwrap());
     }
@@ -249,10 +278,12 @@ fn sweeps_list_all_held_locks_in_chunks_and_no_other_rows() {
         for row in 0..KEYS_COUNT {
             let mut state = Versioned { ballot: Ballot(ballot), ..Versioned::default() };
             state.value = Some(Value::json("1"));
-            state.ledger.lease = (row < held_count).then_some(LeaseTerms { fence: Version(1), lease_ms: 100 });
+            state.ledger.lease =
+                (row < held_count).then_some(LeaseTerms { fence: Version(1), lease_ms: 100 });
             let object = &state.object();
             let lsn = world.next_lsn();
-            frozen.join(&row_key(row), Delta { object, bytes: &object.encode(), lsn, heals: false });
+            frozen
+                .join(&row_key(row), Delta { object, bytes: &object.encode(), lsn, heals: false });
         }
         let flush = world.frozen(frozen);
         world.flush(flush);

@@ -4,7 +4,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
-use quinn::{Connection, Endpoint, EndpointConfig, Incoming, RecvStream, SendStream, ServerConfig, TokioRuntime};
+use quinn::{
+    Connection, Endpoint, EndpointConfig, Incoming, RecvStream, SendStream, ServerConfig,
+    TokioRuntime,
+};
 use shoal_protocol::codec;
 use shoal_protocol::frame::{Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
@@ -36,7 +39,8 @@ pub(super) struct Post {
 
 /// Accepts connections on `socket` until the test ends.
 pub(super) async fn relay(socket: std::net::UdpSocket, post: Post, tape: Tape) {
-    let Issued { chain, key } = ClusterCa::derive(&secret(1)).unwrap().issue(Role::Node(post.node)).unwrap();
+    let Issued { chain, key } =
+        ClusterCa::derive(&secret(1)).unwrap().issue(Role::Node(post.node)).unwrap();
     let builder = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_protocol_versions(&[&version::TLS13]).unwrap();
     let mut tls = builder.with_no_client_auth().with_single_cert(chain, key).unwrap();
@@ -91,14 +95,23 @@ async fn pass(mut from: RecvStream, mut to: SendStream, note: impl Fn(Frame)) ->
 }
 
 /// Carries the streams of a link for bulk and for watches.
-async fn pass_one_way(from: &Connection, to: &Connection, note: impl Fn(Frame) + Copy) -> Result<(), ()> {
-    let one =
-        || async move { pass(from.accept_uni().await.map_err(drop)?, to.open_uni().await.map_err(drop)?, note).await };
+async fn pass_one_way(
+    from: &Connection,
+    to: &Connection,
+    note: impl Fn(Frame) + Copy,
+) -> Result<(), ()> {
+    let one = || async move {
+        pass(from.accept_uni().await.map_err(drop)?, to.open_uni().await.map_err(drop)?, note).await
+    };
     let _ = tokio::join!(one(), one());
     Ok(())
 }
 
-async fn pass_datagrams(from: &Connection, to: &Connection, note: impl Fn(Frame)) -> Result<(), ()> {
+async fn pass_datagrams(
+    from: &Connection,
+    to: &Connection,
+    note: impl Fn(Frame),
+) -> Result<(), ()> {
     loop {
         let body = from.read_datagram().await.map_err(drop)?;
         note(Frame { kind: FrameKind::Gossip, request: RequestId(0), body: body.clone() });

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use futures_util::StreamExt;
 use shoal_client::{
-    Action, Address, Client, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Level, Operation, Patch,
-    ReplicationClass, Value, WatchFrom,
+    Action, Address, Client, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Level,
+    Operation, Patch, ReplicationClass, Value, WatchFrom,
 };
 use shoal_protocol::frame::FrameKind;
 use shoal_protocol::id::RequestId;
@@ -59,8 +59,16 @@ impl Pair {
         if let Some(([to_a, to_b], tape)) = relays {
             let node_a = a.facts().node;
             let node_b = b.facts().node;
-            tokio::spawn(relay(to_a, Post { node: node_a, address: listen[0], other: node_b }, Tape::clone(&tape)));
-            tokio::spawn(relay(to_b, Post { node: node_b, address: listen[1], other: node_a }, tape));
+            tokio::spawn(relay(
+                to_a,
+                Post { node: node_a, address: listen[0], other: node_b },
+                Tape::clone(&tape),
+            ));
+            tokio::spawn(relay(
+                to_b,
+                Post { node: node_b, address: listen[1], other: node_a },
+                tape,
+            ));
         }
         assert!(a.serves().await && b.serves().await);
         Self { a, _b: b, _ports: ports, _data: data }
@@ -89,7 +97,10 @@ async fn play(client: &Client) {
     let class = ReplicationClass::new(2, 0, 0);
     let spec = KeyspaceSpec { class, layout: KeyspaceLayout::Collection, ..USUAL };
     client.create_keyspace("app", spec).await.unwrap();
-    client.set_keyspace("app", KeyspaceChange { ttl_s: Some(None), ..KeyspaceChange::default() }).await.unwrap();
+    client
+        .set_keyspace("app", KeyspaceChange { ttl_s: Some(None), ..KeyspaceChange::default() })
+        .await
+        .unwrap();
     client.show_keyspace("app").await.unwrap();
     client.list_keyspaces().await.unwrap();
     write_and_read(&client.keyspace("app").await.unwrap(), client).await;
@@ -113,7 +124,10 @@ async fn write_and_read(app: &Keyspace, client: &Client) {
     let all = app.collection("all").unwrap();
     let mut watch = all.watch(WatchFrom::Now).await.unwrap();
     let register = all.register("register").unwrap();
-    register.update(|_: Vec<BTreeMap<String, u8>>| BTreeMap::from([("a".to_owned(), 1)])).await.unwrap();
+    register
+        .update(|_: Vec<BTreeMap<String, u8>>| BTreeMap::from([("a".to_owned(), 1)]))
+        .await
+        .unwrap();
     watch.next().await.unwrap().unwrap();
     drop(watch);
     register.add_sibling(&2).await.unwrap();
@@ -136,7 +150,8 @@ async fn write_and_read(app: &Keyspace, client: &Client) {
     for response in batch.send().await.unwrap() {
         drop(response.unwrap());
     }
-    let keys: BTreeSet<_> = all.scan().page().await.unwrap().rows.into_iter().map(|row| row.key).collect();
+    let keys: BTreeSet<_> =
+        all.scan().page().await.unwrap().rows.into_iter().map(|row| row.key).collect();
     assert_eq!(keys.len(), 4);
     assert!(all.register("counter").unwrap().update(|_: Vec<u8>| 1).await.is_err());
 }
@@ -181,7 +196,9 @@ fn samples(nodes: Vec<Heard>) -> Vec<Line> {
         let id = (heard.connection, heard.frame.request);
         let is_kept = match heard.frame.kind {
             FrameKind::Response => kept.contains_key(&id),
-            FrameKind::Request => responded.contains(&id) && seen.insert(variant(&heard.frame.body)),
+            FrameKind::Request => {
+                responded.contains(&id) && seen.insert(variant(&heard.frame.body))
+            }
             // The second byte is the kind.
             FrameKind::Gossip => seen.insert(format!("gossip {}", heard.frame.body[1])),
             // If both nodes connect at once, the first hello and the first welcome can come from the same one.

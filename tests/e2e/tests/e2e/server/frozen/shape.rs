@@ -12,7 +12,8 @@ enum Part<'a> {
 
 fn next<'a>(bytes: &mut &'a [u8]) -> Part<'a> {
     let whole = *bytes;
-    let number = |count: usize| whole[1..=count].iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+    let number =
+        |count: usize| whole[1..=count].iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
     let mut single = |length| {
         let (value, rest) = whole.split_at(length);
         *bytes = rest;
@@ -74,7 +75,9 @@ pub(super) fn variant(mut bytes: &[u8]) -> String {
     while !bytes.is_empty() {
         match next(&mut bytes) {
             Part::Map(1) => {}
-            Part::Single(name @ [0xa0..=0xbf, ..]) => names.push(String::from_utf8_lossy(&name[1..])),
+            Part::Single(name @ [0xa0..=0xbf, ..]) => {
+                names.push(String::from_utf8_lossy(&name[1..]))
+            }
             Part::Single(_) | Part::Array(_) | Part::Map(_) if names.is_empty() => {}
             Part::Single(_) | Part::Array(_) | Part::Map(_) => break,
         }
@@ -98,7 +101,10 @@ impl Learned {
     fn compare(&mut self, old: &mut &[u8], new: &mut &[u8], count: usize) -> bool {
         (0..count).all(|_| match (next(old), next(new)) {
             (Part::Single(old), Part::Single(new)) => {
-                if old != new && old.len() >= LARGE_BYTES && self.0.iter().all(|(known, _)| known != old) {
+                if old != new
+                    && old.len() >= LARGE_BYTES
+                    && self.0.iter().all(|(known, _)| known != old)
+                {
                     self.0.push((old.to_vec(), new.to_vec()));
                 }
                 true

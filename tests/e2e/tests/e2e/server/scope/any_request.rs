@@ -13,8 +13,8 @@ use shoal_protocol::address::Place;
 use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    BatchItem, ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Find, Get, Got, Operate, Scan,
-    ScanScope,
+    BatchItem, ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Find, Get,
+    Got, Operate, Scan, ScanScope,
 };
 use shoal_protocol::codec;
 use shoal_protocol::frame::FrameKind;
@@ -51,22 +51,28 @@ impl Inventory {
             collection: collection.clone(),
             key: key.into(),
         };
-        let partition = |collection: &Bytes| place(keyspaces[0], collection, "k").partition(CLASS).index;
+        let partition =
+            |collection: &Bytes| place(keyspaces[0], collection, "k").partition(CLASS).index;
         // Only a row of the same partition can get into a response by a wrong bound.
         let neighbour = |start: &str| {
             let mut names = (0..).map(|number| Bytes::from(format!("{start}{number}")));
             names.find(|name| partition(name) == partition(&OWN.into())).unwrap()
         };
-        let collections = vec![OWN.into(), "user:ad".into(), neighbour("a"), neighbour(OWN), neighbour("z")];
+        let collections =
+            vec![OWN.into(), "user:ad".into(), neighbour("a"), neighbour(OWN), neighbour("z")];
 
         let mut watches = Vec::new();
         for keyspace in keyspaces {
             let whole = (place(keyspace, &Bytes::new(), ""), Some(partition(&OWN.into())));
-            let parts = collections.iter().flat_map(|name| ["", "k"].map(|key| (place(keyspace, name, key), None)));
+            let parts = collections
+                .iter()
+                .flat_map(|name| ["", "k"].map(|key| (place(keyspace, name, key), None)));
             let subtree = (place(keyspace, &OWN.into(), ""), whole.1);
             for (place, partition) in parts.chain([whole, subtree]) {
                 let watch = Watch { partition, ..Watch::new(place, None) };
-                let response = send_request(operator, ClientRequest::Data(DataRequest::Watch(watch.clone()))).await;
+                let response =
+                    send_request(operator, ClientRequest::Data(DataRequest::Watch(watch.clone())))
+                        .await;
                 let Ok(ClientResponse::Changes(changes)) = response else { panic!("{response:?}") };
                 watches.push(Watch { cursor: changes.cursor, ..watch });
             }
@@ -74,8 +80,11 @@ impl Inventory {
 
         let mut foreign = Vec::new();
         put(operator, place(keyspaces[0], &OWN.into(), "k"), OWN_VALUE).await;
-        let all = keyspaces.iter().flat_map(|keyspace| collections.iter().map(|name| (*keyspace, name)));
-        for (keyspace, name) in all.filter(|(keyspace, name)| *keyspace != keyspaces[0] || *name != OWN) {
+        let all =
+            keyspaces.iter().flat_map(|keyspace| collections.iter().map(|name| (*keyspace, name)));
+        for (keyspace, name) in
+            all.filter(|(keyspace, name)| *keyspace != keyspaces[0] || *name != OWN)
+        {
             for place in ["k", HIDDEN].map(|key| place(keyspace, name, key)) {
                 put(operator, place.clone(), &format!("\"{HIDDEN}\"")).await;
                 foreign.push((place.clone(), get(operator, place).await));
@@ -86,11 +95,15 @@ impl Inventory {
 
     fn places(&self) -> impl Strategy<Value = Place> + use<> {
         let [own, other] = self.keyspaces;
-        let keyspace = prop_oneof![6 => Just(own), 2 => Just(other), 1 => any::<u64>().prop_map(KeyspaceId)];
-        let collection =
-            prop_oneof![4 => Just(OWN.into()), 4 => select(self.collections.clone()), 1 => Just(Bytes::new())];
+        let keyspace =
+            prop_oneof![6 => Just(own), 2 => Just(other), 1 => any::<u64>().prop_map(KeyspaceId)];
+        let collection = prop_oneof![4 => Just(OWN.into()), 4 => select(self.collections.clone()), 1 => Just(Bytes::new())];
         let key = prop_oneof![4 => Just("k".into()), 1 => noise()];
-        (keyspace, collection, key).prop_map(|(keyspace, collection, key)| Place { keyspace, collection, key })
+        (keyspace, collection, key).prop_map(|(keyspace, collection, key)| Place {
+            keyspace,
+            collection,
+            key,
+        })
     }
 
     fn items(&self) -> impl Strategy<Value = BatchItem> + use<> {
@@ -106,14 +119,17 @@ impl Inventory {
     }
 
     fn scans(&self) -> impl Strategy<Value = Scan> + use<> {
-        let position = self.places().prop_map(|place| codec::encode(&(place.collection, place.key)).freeze());
+        let position =
+            self.places().prop_map(|place| codec::encode(&(place.collection, place.key)).freeze());
         let flags = (any::<bool>(), any::<bool>(), prop::bool::weighted(0.2));
-        (self.places(), prop::option::of(tampered(position)), prop::bool::weighted(0.2), flags).prop_map(
-            |(place, cursor, is_whole, (reverse, values, below))| {
+        (self.places(), prop::option::of(tampered(position)), prop::bool::weighted(0.2), flags)
+            .prop_map(|(place, cursor, is_whole, (reverse, values, below))| {
                 let keyspace = place.keyspace;
                 let partition = place.partition(CLASS).index;
                 let scope = match (is_whole, below) {
-                    (true, _) => ScanScope::in_partition(below.then_some(place.collection), partition),
+                    (true, _) => {
+                        ScanScope::in_partition(below.then_some(place.collection), partition)
+                    }
                     (false, true) => ScanScope::Subtree(place.collection),
                     (false, false) => ScanScope::Collection(place.collection),
                 };
@@ -130,22 +146,26 @@ impl Inventory {
                     to: None,
                     level: None,
                 }
-            },
-        )
+            })
     }
 
     fn watches(&self) -> impl Strategy<Value = Watch> + use<> {
         let real = select(self.watches.clone());
         let cursor = tampered(real.clone().prop_map(|watch| watch.cursor.unwrap()));
         let mixed = (self.places(), cursor, real.clone());
-        let mixed = mixed.prop_map(|(place, cursor, other)| Watch { place, cursor: Some(cursor), ..other });
+        let mixed =
+            mixed.prop_map(|(place, cursor, other)| Watch { place, cursor: Some(cursor), ..other });
         prop_oneof![real, mixed]
     }
 
     fn requests(&self) -> impl Strategy<Value = ClientRequest> + use<> {
         let backup = |request| ClientRequest::Data(DataRequest::Backup(Box::new(request)));
         let find = |scan| {
-            ClientRequest::Data(DataRequest::Find(Box::new(Find { scan, query: Query::default(), count: false })))
+            ClientRequest::Data(DataRequest::Find(Box::new(Find {
+                scan,
+                query: Query::default(),
+                count: false,
+            })))
         };
         prop_oneof![
             self.scans().prop_map(find),
@@ -153,10 +173,16 @@ impl Inventory {
             self.items().prop_map(|item| ClientRequest::Data(item.into())),
             prop::collection::vec(self.items(), 1..5).prop_map(ClientRequest::Batch),
             self.scans().prop_map(|scan| ClientRequest::Data(DataRequest::Scan(scan))),
-            self.scans().prop_map(move |scan| backup(BackupRequest::Scan { scan, pinned: Vec::new() })),
-            self.places().prop_map(move |place| backup(BackupRequest::Get { place, r: None, pinned: Vec::new() })),
+            self.scans()
+                .prop_map(move |scan| backup(BackupRequest::Scan { scan, pinned: Vec::new() })),
+            self.places().prop_map(move |place| backup(BackupRequest::Get {
+                place,
+                r: None,
+                pinned: Vec::new()
+            })),
             self.watches().prop_map(|watch| ClientRequest::Data(DataRequest::Watch(watch))),
-            self.places().prop_map(|place| ClientRequest::Cluster(ClusterRequest::Explain { place })),
+            self.places()
+                .prop_map(|place| ClientRequest::Cluster(ClusterRequest::Explain { place })),
         ]
     }
 }
@@ -184,13 +210,17 @@ fn replace(place: Place, json: &str, context: Option<EncodedContext>) -> Operate
 }
 
 async fn put(caller: &mut Caller, place: Place, json: &str) {
-    send_request(caller, ClientRequest::Data(DataRequest::Operate(replace(place, json, None)))).await.unwrap();
+    send_request(caller, ClientRequest::Data(DataRequest::Operate(replace(place, json, None))))
+        .await
+        .unwrap();
 }
 
 async fn get(caller: &mut Caller, place: Place) -> Got {
-    let response =
-        send_request(caller, ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None, level: None })))
-            .await;
+    let response = send_request(
+        caller,
+        ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None, level: None })),
+    )
+    .await;
     let Ok(ClientResponse::Got(got)) = response else { panic!("{response:?}") };
     got
 }
@@ -200,8 +230,12 @@ async fn connect(server: &RunningServer) -> (Caller, Caller) {
     let address = server.facts().local_address;
     let operator_token = secret(1).operator_token();
     let url = format!("shoal://{address}/?ca={}", server.facts().ca_pin);
-    let client = Client::builder().access_token(operator_token.clone()).connect(&url).await.unwrap();
-    let token = client.create_token("ada", vec![format!("write:app/{OWN}").parse().unwrap()], None).await.unwrap();
+    let client =
+        Client::builder().access_token(operator_token.clone()).connect(&url).await.unwrap();
+    let token = client
+        .create_token("ada", vec![format!("write:app/{OWN}").parse().unwrap()], None)
+        .await
+        .unwrap();
     (Caller::with_token(address, operator_token).await, Caller::with_token(address, token).await)
 }
 
@@ -224,7 +258,8 @@ fn no_cursor_context_id_or_batch_shows_or_changes_a_row_of_another_collection() 
 
     let client = RefCell::new(client);
     let own_count = Cell::new(0);
-    let mut runner = TestRunner::new(Config { cases: 2_000, failure_persistence: None, ..Config::default() });
+    let mut runner =
+        TestRunner::new(Config { cases: 2_000, failure_persistence: None, ..Config::default() });
     let outcome = runner.run(&inventory.requests(), |request| {
         let (shows_foreign, shows_own) = runtime.block_on(shows(&mut client.borrow_mut(), request));
         own_count.set(own_count.get() + usize::from(shows_own));
@@ -235,9 +270,14 @@ fn no_cursor_context_id_or_batch_shows_or_changes_a_row_of_another_collection() 
 
     assert!(own_count.get() > 0, "requests for the granted collection are served");
     // The operator's first connection was idle meanwhile, and may have timed out.
-    let mut operator = runtime.block_on(Caller::with_token(server.facts().local_address, secret(1).operator_token()));
+    let mut operator = runtime
+        .block_on(Caller::with_token(server.facts().local_address, secret(1).operator_token()));
     for (place, before) in inventory.foreign {
-        assert_eq!(runtime.block_on(get(&mut operator, place.clone())).object, before.object, "{place:?}");
+        assert_eq!(
+            runtime.block_on(get(&mut operator, place.clone())).object,
+            before.object,
+            "{place:?}"
+        );
     }
     runtime.block_on(server.shutdown()).unwrap();
 }

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use serde_json::json;
 use shoal_client::{Client, Conflict, KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Policy};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, Operate};
+use shoal_protocol::client::{
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, Operate,
+};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::FrameKind;
@@ -37,7 +39,8 @@ impl PublicSite {
         let server = serving(ServerConfig { access, ..config(data.path(), "a") }).await;
         let address = server.facts().local_address;
         let url = format!("shoal://{address}/?ca={}", server.facts().ca_pin);
-        let operator = Client::builder().access_token(secret(1).operator_token()).connect(&url).await.unwrap();
+        let operator =
+            Client::builder().access_token(secret(1).operator_token()).connect(&url).await.unwrap();
         let class = ReplicationClass::new(1, 0, 0);
         let spec = KeyspaceSpec {
             class,
@@ -91,7 +94,10 @@ async fn only_a_caller_without_any_token_is_anonymous_and_it_only_reads() {
     let mut native = Caller::client(address).await;
     let mut pages = [
         Page::welcomed(websocket(address, None).await.unwrap()).await,
-        Page::welcomed(webtransport(address, "/shoal/wt", &format!("http://{address}")).await.unwrap()).await,
+        Page::welcomed(
+            webtransport(address, "/shoal/wt", &format!("http://{address}")).await.unwrap(),
+        )
+        .await,
     ];
     let cases = [
         (site.get("news"), None),
@@ -101,7 +107,10 @@ async fn only_a_caller_without_any_token_is_anonymous_and_it_only_reads() {
     ];
     for (number, (request, code)) in (1..).zip(cases) {
         for page in &mut pages {
-            assert_eq!(page.send_request(request.clone()).await.err().map(|error| error.code()), code);
+            assert_eq!(
+                page.send_request(request.clone()).await.err().map(|error| error.code()),
+                code
+            );
         }
         native.send_request(number, request).await;
         assert_eq!(native.response().await.1.err().map(|error| error.code()), code);
@@ -120,10 +129,26 @@ async fn only_a_caller_without_any_token_is_anonymous_and_it_only_reads() {
     ] {
         let body = if line.starts_with("PUT") { "1" } else { "" };
         let stream = TcpStream::connect(address).await.unwrap();
-        assert_eq!(send_over(stream, line, &[("host", "localhost")], body.as_bytes()).await.status, status, "{line}");
+        assert_eq!(
+            send_over(stream, line, &[("host", "localhost")], body.as_bytes()).await.status,
+            status,
+            "{line}"
+        );
     }
-    for header in ["Bearer shoal_x", "Bearer a.b.c", "Bearer undefined", "Bearer", "Basic YTpi", "Bearer ä", ""] {
-        assert_eq!(fetch(address, "/v1/data/app/news/", &[("authorization", header)]).await.status, 401, "{header}");
+    for header in [
+        "Bearer shoal_x",
+        "Bearer a.b.c",
+        "Bearer undefined",
+        "Bearer",
+        "Basic YTpi",
+        "Bearer ä",
+        "",
+    ] {
+        assert_eq!(
+            fetch(address, "/v1/data/app/news/", &[("authorization", header)]).await.status,
+            401,
+            "{header}"
+        );
     }
     let refused = Client::builder().access_token("a.b.c").connect(&site.url).await.unwrap_err();
     assert_eq!(refused.code(), "unauthenticated");
@@ -135,7 +160,13 @@ async fn a_changed_policy_reaches_open_connections_and_watches() {
     site.publish(&["read:app/news"]).await;
     let app = Client::builder().connect(&site.url).await.unwrap().keyspace("app").await.unwrap();
     let read = async |name: &'static str| {
-        app.collection(name).unwrap().scan().count().await.err().map(|error| error.code().to_owned())
+        app.collection(name)
+            .unwrap()
+            .scan()
+            .count()
+            .await
+            .err()
+            .map(|error| error.code().to_owned())
     };
     assert_eq!([read("news").await, read("blog").await], [None, Some("forbidden".into())]);
     assert_eq!(fetch(site.address, "/v1/data/app/news/", &[]).await.status, 200);
@@ -146,8 +177,16 @@ async fn a_changed_policy_reaches_open_connections_and_watches() {
     // The same policy again ends no connection.
     site.publish(&["read:app/news"]).await;
     watcher.send_request(1, watch(None)).await;
-    let (_, Ok(ClientResponse::Changes(changes))) = watcher.response().await else { panic!("the watch is refused") };
-    watcher.say(FrameKind::Request, 2, &ClientCall { deadline_ms: 120_000, request: watch(changes.cursor) }).await;
+    let (_, Ok(ClientResponse::Changes(changes))) = watcher.response().await else {
+        panic!("the watch is refused")
+    };
+    watcher
+        .say(
+            FrameKind::Request,
+            2,
+            &ClientCall { deadline_ms: 120_000, request: watch(changes.cursor) },
+        )
+        .await;
 
     site.publish(&["read:app/blog"]).await;
     let mut operator = Caller::with_token(site.address, secret(1).operator_token()).await;
@@ -156,7 +195,10 @@ async fn a_changed_policy_reaches_open_connections_and_watches() {
     let mut frame = watcher.frame().await;
     if frame.kind == FrameKind::Response {
         let response: Result<ClientResponse, RequestError> = codec::decode(&frame.body).unwrap();
-        assert!(!matches!(&response, Ok(ClientResponse::Changes(changes)) if !changes.rows.is_empty()), "{response:?}");
+        assert!(
+            !matches!(&response, Ok(ClientResponse::Changes(changes)) if !changes.rows.is_empty()),
+            "{response:?}"
+        );
         frame = watcher.frame().await;
     }
     let goodbye: RequestError = codec::decode(&frame.body).unwrap();

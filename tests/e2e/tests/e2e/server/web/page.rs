@@ -10,8 +10,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceKind, KeyspaceRequest, KeyspaceSpec,
-    PROTOCOL_VERSIONS, Status, Welcome,
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceKind, KeyspaceRequest,
+    KeyspaceSpec, PROTOCOL_VERSIONS, Status, Welcome,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -25,7 +25,9 @@ use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
-use web_transport_proto::{ConnectError, ConnectRequest, ConnectResponse, Frame as HttpFrame, Settings, VarInt};
+use web_transport_proto::{
+    ConnectError, ConnectRequest, ConnectResponse, Frame as HttpFrame, Settings, VarInt,
+};
 
 use super::super::caller::{client_hello, secret};
 
@@ -51,7 +53,10 @@ impl Page {
         let Open(stream, beside) = open;
         let frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
         let mut page = Self { stream, beside, frames, requests_count: 0 };
-        page.stream.write_all(&frame(FrameKind::Hello, 0, &client_hello(PROTOCOL_VERSIONS))).await.unwrap();
+        page.stream
+            .write_all(&frame(FrameKind::Hello, 0, &client_hello(PROTOCOL_VERSIONS)))
+            .await
+            .unwrap();
         let _: Welcome = page.hear(FrameKind::Welcome).await;
         page
     }
@@ -74,10 +79,16 @@ impl Page {
         codec::decode(&frame.body).unwrap()
     }
 
-    pub(super) async fn send_request(&mut self, request: ClientRequest) -> Result<ClientResponse, RequestError> {
+    pub(super) async fn send_request(
+        &mut self,
+        request: ClientRequest,
+    ) -> Result<ClientResponse, RequestError> {
         self.requests_count += 1;
         let call = ClientCall { deadline_ms: 5_000, request };
-        self.stream.write_all(&frame(FrameKind::Request, self.requests_count, &call)).await.unwrap();
+        self.stream
+            .write_all(&frame(FrameKind::Request, self.requests_count, &call))
+            .await
+            .unwrap();
         self.hear(FrameKind::Response).await
     }
 
@@ -91,11 +102,19 @@ impl Page {
 
 /// Creates a keyspace and returns a key in it.
 pub(super) async fn place(page: &mut Page) -> Place {
-    let spec =
-        KeyspaceSpec { class: ReplicationClass::new(1, 0, 0), kind: KeyspaceKind::merging(Conflict::Lww), ..USUAL };
-    let creation =
-        ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec, area: None });
-    let Ok(ClientResponse::Keyspace(keyspace)) = page.send_request(creation).await else { panic!("no keyspace") };
+    let spec = KeyspaceSpec {
+        class: ReplicationClass::new(1, 0, 0),
+        kind: KeyspaceKind::merging(Conflict::Lww),
+        ..USUAL
+    };
+    let creation = ClientRequest::Keyspace(KeyspaceRequest::Create {
+        name: KeyspaceName::new("k").unwrap(),
+        spec,
+        area: None,
+    });
+    let Ok(ClientResponse::Keyspace(keyspace)) = page.send_request(creation).await else {
+        panic!("no keyspace")
+    };
     Place { keyspace: keyspace.id, collection: "".into(), key: "ada".into() }
 }
 
@@ -114,11 +133,23 @@ fn frame<T: Serialize>(kind: FrameKind, request: u64, body: &T) -> BytesMut {
 }
 
 /// Opens a WebSocket from a page of `origin`.
-async fn socket(address: SocketAddr, origin: Option<&str>) -> Result<WebSocketStream<TcpStream>, Error> {
-    socket_over(TcpStream::connect(address).await.unwrap(), &format!("ws://{address}/shoal/ws"), origin).await
+async fn socket(
+    address: SocketAddr,
+    origin: Option<&str>,
+) -> Result<WebSocketStream<TcpStream>, Error> {
+    socket_over(
+        TcpStream::connect(address).await.unwrap(),
+        &format!("ws://{address}/shoal/ws"),
+        origin,
+    )
+    .await
 }
 
-async fn socket_over<S: Stream>(stream: S, url: &str, origin: Option<&str>) -> Result<WebSocketStream<S>, Error> {
+async fn socket_over<S: Stream>(
+    stream: S,
+    url: &str,
+    origin: Option<&str>,
+) -> Result<WebSocketStream<S>, Error> {
     let mut request = url.into_client_request().unwrap();
     if let Some(origin) = origin {
         request.headers_mut().insert("origin", origin.parse().unwrap());
@@ -193,7 +224,11 @@ pub(super) async fn http3(address: SocketAddr) -> (Endpoint, Connection) {
 
 /// Opens a WebTransport session at a path, from a page of `origin`, with its stream. The error is the HTTP
 /// status of a refusal.
-pub(super) async fn webtransport(address: SocketAddr, path: &str, origin: &str) -> Result<Open, u16> {
+pub(super) async fn webtransport(
+    address: SocketAddr,
+    path: &str,
+    origin: &str,
+) -> Result<Open, u16> {
     let (endpoint, connection) = http3(address).await;
     let mut settings = Settings::default();
     settings.enable_webtransport(1);
@@ -201,7 +236,8 @@ pub(super) async fn webtransport(address: SocketAddr, path: &str, origin: &str) 
     settings.write(&mut control).await.unwrap();
 
     let (mut send_stream, mut recv_stream) = connection.open_bi().await.unwrap();
-    let request = ConnectRequest::new(format!("https://{address}{path}").parse::<url::Url>().unwrap());
+    let request =
+        ConnectRequest::new(format!("https://{address}{path}").parse::<url::Url>().unwrap());
     let request = request.with_header("origin".parse().unwrap(), origin.parse().unwrap());
     request.write(&mut send_stream).await.unwrap();
     match ConnectResponse::read(&mut recv_stream).await {
@@ -235,7 +271,11 @@ impl Response {
 }
 
 /// Requests a path exactly as given.
-pub(in crate::server) async fn fetch(address: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Response {
+pub(in crate::server) async fn fetch(
+    address: SocketAddr,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> Response {
     let host = address.to_string();
     let is_named = headers.iter().any(|(name, _)| *name == "host");
     let headers = headers.iter().copied().chain((!is_named).then_some(("host", &*host)));
@@ -243,7 +283,11 @@ pub(in crate::server) async fn fetch(address: SocketAddr, path: &str, headers: &
 }
 
 /// Requests a path over an existing connection.
-pub(in crate::server) async fn fetch_over(stream: impl Stream, path: &str, headers: &[(&str, &str)]) -> Response {
+pub(in crate::server) async fn fetch_over(
+    stream: impl Stream,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> Response {
     send_over(stream, &format!("GET {path}"), headers, b"").await
 }
 
@@ -254,7 +298,8 @@ pub(in crate::server) async fn send_over(
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> Response {
-    let mut request = format!("{line} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
+    let mut request =
+        format!("{line} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
     for (name, value) in headers {
         request += &format!("{name}: {value}\r\n");
     }
@@ -262,12 +307,16 @@ pub(in crate::server) async fn send_over(
     let _ = stream.write_all(&[format!("{request}\r\n").as_bytes(), body].concat()).await;
     let mut response = Vec::new();
     let _ = stream.read_to_end(&mut response).await;
-    let end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("the response has no headers");
+    let end = response
+        .windows(4)
+        .position(|bytes| bytes == b"\r\n\r\n")
+        .expect("the response has no headers");
     let head = String::from_utf8(response[..end].to_vec()).unwrap();
     let mut lines = head.split("\r\n");
     let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
-    let headers =
-        lines.filter_map(|line| line.split_once(": ")).map(|(name, value)| (name.to_lowercase(), value.into()));
+    let headers = lines
+        .filter_map(|line| line.split_once(": "))
+        .map(|(name, value)| (name.to_lowercase(), value.into()));
     Response { status, headers: headers.collect(), body: response[end + 4..].to_vec() }
 }
 

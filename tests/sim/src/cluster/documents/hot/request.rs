@@ -25,7 +25,9 @@ pub(super) fn draw(dice: &mut Dice, fresh: Option<usize>) -> Request {
             5..=29 => Change::Write(draw_value(dice, field)),
             _ if field.ends_with('n') => Change::Add(dice.pick(&[1, 2, 5, -3])),
             30..=64 => Change::Remove(draw_element(dice)),
-            _ => Change::Append(fresh.map_or_else(|| draw_element(dice), |number| number.to_string())),
+            _ => Change::Append(
+                fresh.map_or_else(|| draw_element(dice), |number| number.to_string()),
+            ),
         };
         (path(field), change)
     });
@@ -70,8 +72,12 @@ pub(super) fn operation(request: &Request) -> Operation {
         (field, operation)
     });
     match request {
-        Request::Put(_) => Operation::Patch(Patch::whole(parts.collect()).expect("the fields differ")),
-        Request::Patch(_) => Operation::Patch(Patch::new(parts.collect()).expect("the fields differ")),
+        Request::Put(_) => {
+            Operation::Patch(Patch::whole(parts.collect()).expect("the fields differ"))
+        }
+        Request::Patch(_) => {
+            Operation::Patch(Patch::new(parts.collect()).expect("the fields differ"))
+        }
         Request::Delete => Operation::Delete,
     }
 }

@@ -7,7 +7,9 @@ use super::*;
 #[test]
 fn a_file_is_compacted_when_a_quarter_has_gone() {
     let mut files = Files::filled(&whole());
-    let rows = (0..PARTITIONS_COUNT).map(|index| (key(9, index.into()), files.ledger.delta(8_000).encode())).collect();
+    let rows = (0..PARTITIONS_COUNT)
+        .map(|index| (key(9, index.into()), files.ledger.delta(8_000).encode()))
+        .collect();
     files.rig.store.ingest(rows, &mut files.rig.out);
     files.rig.settle();
 
@@ -17,13 +19,17 @@ fn a_file_is_compacted_when_a_quarter_has_gone() {
     files.drop_partition(1);
     assert!((0..5).any(|_| files.sweep() == Compaction::Wanted));
     files.compact(&[]);
-    assert_eq!((files.names(), files.rig.store.row_stats().reclaimable_bytes), (vec!["rows.redb".into()], 0));
+    assert_eq!(
+        (files.names(), files.rig.store.row_stats().reclaimable_bytes),
+        (vec!["rows.redb".into()], 0)
+    );
 }
 
 #[test]
 fn a_file_is_compacted_when_it_takes_far_more_space_than_its_entries() {
     let Files { disk, ledger, .. } = Files::filled(&whole());
-    let database = redb::Builder::new().create_with_backend(disk.open("rows.redb").unwrap()).unwrap();
+    let database =
+        redb::Builder::new().create_with_backend(disk.open("rows.redb").unwrap()).unwrap();
     let transaction = database.begin_write().unwrap();
     let unused = redb::TableDefinition::<u8, &[u8]>::new("unused");
     transaction.open_table(unused).unwrap().insert(0, &vec![1; 4_000_000][..]).unwrap();
@@ -39,7 +45,9 @@ fn a_file_is_compacted_when_it_takes_far_more_space_than_its_entries() {
 fn a_copy_that_runs_out_of_free_space_ends_and_does_not_begin_again() {
     let mut files = Files::filled(&splitting());
     let leave = |disk: &SimDisk, bytes: u64| {
-        disk.set_space(Space::Reserve(bytes + disk.files().iter().map(|(_, len)| *len as u64).sum::<u64>()));
+        disk.set_space(Space::Reserve(
+            bytes + disk.files().iter().map(|(_, len)| *len as u64).sum::<u64>(),
+        ));
     };
     assert_eq!([files.sweep(), files.sweep()], [Compaction::Wanted, Compaction::Running]);
     leave(&files.disk, 4 << 10);

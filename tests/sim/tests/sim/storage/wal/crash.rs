@@ -33,7 +33,11 @@ fn check(image: &SimDisk, history: &History, what: &str) {
     wal.release(image, next.lsn).unwrap();
     wal.append(image, &[record(history.last + 101, 50)]).unwrap();
     let (_, rest) = open_whole(image, next.lsn.0, what);
-    assert_eq!(rest.iter().map(|record| record.lsn).collect::<Vec<_>>(), [Lsn(history.last + 101)], "{what}");
+    assert_eq!(
+        rest.iter().map(|record| record.lsn).collect::<Vec<_>>(),
+        [Lsn(history.last + 101)],
+        "{what}"
+    );
 }
 
 #[test]
@@ -57,7 +61,10 @@ fn a_crash_at_any_point_loses_nothing_synced_and_is_not_reported_as_damage() {
     }
     tier::coverage(|| {
         assert!(images > 5_000, "{images} images");
-        assert!(2 * eventful > seeds.end, "only {eventful} seeds release segments and reopen the WAL");
+        assert!(
+            2 * eventful > seeds.end,
+            "only {eventful} seeds release segments and reopen the WAL"
+        );
     });
 }
 
@@ -82,7 +89,11 @@ fn a_second_crash_during_or_after_recovery_loses_nothing_synced() {
                 assert!(worked.is_err() && again.is_dead());
                 let survival = Survival::ALL[usize::try_from(second).unwrap() % 4];
                 let image = again.crash(survival, seed + second);
-                check(&image, &history, &format!("seed {seed}, crashes at {point} and {second}, {survival:?}"));
+                check(
+                    &image,
+                    &history,
+                    &format!("seed {seed}, crashes at {point} and {second}, {survival:?}"),
+                );
                 images += 1;
             }
         }

@@ -14,7 +14,8 @@ use shoal_testkit::tier;
 fn sealed(disk: &SimDisk) -> Vec<WalRecord> {
     let options = WalOptions { segment_bytes: 4 * 4096, secret: 0 };
     let (mut wal, _) = Wal::open(disk, STORE_ID, Lsn(0), options, &mut |_| {}).unwrap();
-    let records: Vec<_> = (1..=50).map(|lsn| record(lsn, 20 + usize::try_from(lsn).unwrap())).collect();
+    let records: Vec<_> =
+        (1..=50).map(|lsn| record(lsn, 20 + usize::try_from(lsn).unwrap())).collect();
     for few in records[..40].chunks(2) {
         wal.append(disk, few).unwrap();
         wal.release(disk, Lsn(few[0].lsn.0.saturating_sub(13))).unwrap();
@@ -22,7 +23,8 @@ fn sealed(disk: &SimDisk) -> Vec<WalRecord> {
     wal.release(disk, Lsn(40)).unwrap();
     let (mut wal, _) = Wal::open(disk, STORE_ID, Lsn(40), options, &mut |_| {}).unwrap();
     for lsns in [41..=43, 44..=44, 45..=46, 47..=49, 50..=50] {
-        let few: Vec<_> = records.iter().filter(|record| lsns.contains(&record.lsn.0)).cloned().collect();
+        let few: Vec<_> =
+            records.iter().filter(|record| lsns.contains(&record.lsn.0)).cloned().collect();
         wal.append(disk, &few).unwrap();
     }
     wal.seal(disk).unwrap();
@@ -34,7 +36,8 @@ fn sealed(disk: &SimDisk) -> Vec<WalRecord> {
 /// Checks that every returned record was written, and that every missing one is reported. Returns whether
 /// damage was reported.
 fn check_named(disk: &SimDisk, replay_from: u64, written: &[WalRecord], what: &str) -> bool {
-    let (_, visited, replayed) = open(disk, replay_from).unwrap_or_else(|error| panic!("{what}: {error}"));
+    let (_, visited, replayed) =
+        open(disk, replay_from).unwrap_or_else(|error| panic!("{what}: {error}"));
     let found: BTreeSet<_> = visited.iter().map(|record| record.lsn).collect();
     let lost = |lsn: Lsn| {
         replayed.damage.iter().any(|damage| match damage.what {
@@ -42,7 +45,8 @@ fn check_named(disk: &SimDisk, replay_from: u64, written: &[WalRecord], what: &s
             Damaged::Header | Damaged::Length | Damaged::Closing => false,
         })
     };
-    let expected: Vec<_> = written.iter().filter(|record| found.contains(&record.lsn)).cloned().collect();
+    let expected: Vec<_> =
+        written.iter().filter(|record| found.contains(&record.lsn)).cloned().collect();
     assert!(visited == expected, "{what}: the WAL returned a record that was not written");
     for WalRecord { lsn, .. } in written {
         assert!(
@@ -60,7 +64,9 @@ fn a_record_with_a_flipped_bit_is_reported_and_never_returned() {
     let written = sealed(&whole);
     let mut reported = 0;
     for (name, _) in whole.files() {
-        for (byte, content) in tier::sample("bytes of a segment", 1_000, whole.bytes(&name).into_iter().enumerate()) {
+        for (byte, content) in
+            tier::sample("bytes of a segment", 1_000, whole.bytes(&name).into_iter().enumerate())
+        {
             let bits = if content == 0 { 0..1 } else { 0..8 };
             for bit in bits {
                 whole.flip(&name, byte, bit);
@@ -85,7 +91,10 @@ fn a_flipped_bit_anywhere_in_the_newest_segment_is_reported() {
     // The header, a group of one block and a group of two. The closing group after them contains no records.
     for byte in tier::sample("bytes", 1_000, 0..4 * 4096) {
         disk.flip("wal-000001", byte, (byte % 8) as u8);
-        assert!(check_named(&disk, 0, &written, &format!("byte {byte}")), "byte {byte} is not reported");
+        assert!(
+            check_named(&disk, 0, &written, &format!("byte {byte}")),
+            "byte {byte} is not reported"
+        );
         disk.flip("wal-000001", byte, (byte % 8) as u8);
     }
 }
@@ -135,7 +144,11 @@ fn damage_is_reported_until_its_records_are_in_the_rows() {
     disk.flip("wal-000001", 2 * 4096 + 70, 3);
     for replay_from in [0, 1] {
         let (_, visited, replayed) = open(&disk, replay_from).unwrap();
-        assert_eq!(visited.last().map(|record| record.lsn), Some(Lsn(3)), "records after the damage are returned");
+        assert_eq!(
+            visited.last().map(|record| record.lsn),
+            Some(Lsn(3)),
+            "records after the damage are returned"
+        );
         assert_eq!(replayed.damage.len(), 1);
         assert_eq!(replayed.damage[0].what, Damaged::Records { after: Lsn(1), through: Lsn(2) });
     }
@@ -175,7 +188,10 @@ fn missing_and_truncated_files_are_detected() {
         let disk = whole.copy();
         disk.put("wal-000099", whole.bytes(name));
         let (_, visited, _) = open(&disk, 0).unwrap();
-        assert!(visited.iter().all(|record| written.contains(record)) && visited.len() >= 6, "`{name}` twice");
+        assert!(
+            visited.iter().all(|record| written.contains(record)) && visited.len() >= 6,
+            "`{name}` twice"
+        );
     }
 }
 
@@ -218,7 +234,8 @@ fn groups_from_an_earlier_use_of_a_segment_are_never_read() {
     wal.release(&disk, Lsn(10)).unwrap();
     let (mut wal, _) = open_whole(&disk, 10, "again");
     wal.append(&disk, &[record(11, 10)]).unwrap();
-    let reused = wal.segments().into_iter().find(|segment| segment.state == SegmentState::Active).unwrap();
+    let reused =
+        wal.segments().into_iter().find(|segment| segment.state == SegmentState::Active).unwrap();
     assert_eq!(reused.name, "wal-000001");
 
     // Complete old groups follow the new one, but they do not belong to the WAL, whatever the rows contain.
@@ -233,8 +250,9 @@ fn groups_from_an_earlier_use_of_a_segment_are_never_read() {
 fn a_value_that_looks_like_a_group_is_not_replayed() {
     let replayed = |secret: u64| {
         let options = WalOptions { secret, ..OPTIONS };
-        let start =
-            |disk: &SimDisk, from, options| Wal::open(disk, STORE_ID, Lsn(from), options, &mut |_| {}).unwrap().0;
+        let start = |disk: &SimDisk, from, options| {
+            Wal::open(disk, STORE_ID, Lsn(from), options, &mut |_| {}).unwrap().0
+        };
 
         // The client plays the future on a disk of its own: the first segment is used again, and gets the record 99.
         let imagined = SimDisk::default();

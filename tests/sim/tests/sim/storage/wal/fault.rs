@@ -22,7 +22,8 @@ fn records_returned_after_an_error_survive_a_power_loss() {
             // The failed write can be visible without being on disk.
             let (_, visited) = open_whole(&disk, history.replay_from, &what);
             history.check(&visited, &what);
-            let (_, again) = open_whole(&disk.crash(Survival::Nothing, 0), history.replay_from, &what);
+            let (_, again) =
+                open_whole(&disk.crash(Survival::Nothing, 0), history.replay_from, &what);
             assert_eq!(again, visited, "{what}");
         }
     }
@@ -37,7 +38,11 @@ fn nothing_is_written_after_a_failure() {
     assert!(wal.append(&disk, &[record(2, 10)]).is_err());
     let operations = disk.operations();
     assert!(wal.append(&disk, &[record(3, 10)]).is_err());
-    assert!(wal.seal(&disk).is_err() && wal.prepare(&disk).is_err() && wal.release(&disk, Lsn(1)).is_err());
+    assert!(
+        wal.seal(&disk).is_err()
+            && wal.prepare(&disk).is_err()
+            && wal.release(&disk, Lsn(1)).is_err()
+    );
     assert_eq!(disk.operations(), operations);
 }
 
@@ -60,7 +65,8 @@ fn on_a_full_disk_the_wal_stays_readable_and_removes_its_unfinished_segment() {
         wal.append(&disk, &[record(1, 10)]).unwrap();
         disk.set_space(space);
         wal.prepare(&disk).unwrap();
-        let refused = (2..20).map(|lsn| wal.append(&disk, &[record(lsn, 5_000)])).find_map(Result::err);
+        let refused =
+            (2..20).map(|lsn| wal.append(&disk, &[record(lsn, 5_000)])).find_map(Result::err);
         assert_eq!(refused, Some(StoreFailure::Full), "{space:?}");
         assert_eq!(disk.files().len(), 1, "{space:?}: {:?}", disk.files());
         let (mut wal, visited) = open_whole(&disk, 0, "full");

@@ -46,7 +46,8 @@ fn a_record_larger_than_a_segment_gets_its_own_temporary_segment() {
     let (mut wal, _) = open_whole(&disk, 0, "new");
     let written = [record(1, 10), record(2, 100_000), record(3, 5_000)];
     wal.append(&disk, &written).unwrap();
-    let lengths = |wal: &Wal<_>| wal.segments().iter().map(|segment| segment.bytes).collect::<Vec<u64>>();
+    let lengths =
+        |wal: &Wal<_>| wal.segments().iter().map(|segment| segment.bytes).collect::<Vec<u64>>();
     assert_eq!(lengths(&wal), [OPTIONS.segment_bytes, 26 * 4096, OPTIONS.segment_bytes]);
     assert_eq!(open_whole(&disk, 0, "again").1, written);
     wal.release(&disk, Lsn(2)).unwrap();
@@ -94,7 +95,8 @@ fn a_new_segment_length_applies_as_old_segments_become_free() {
     wal.append(&disk, &[record(1, 30_000)]).unwrap();
     let options = WalOptions { segment_bytes: 16 * 4096, secret: 0 };
     let mut visited = Vec::new();
-    let (mut wal, _) = Wal::open(&disk, STORE_ID, Lsn(0), options, &mut |record| visited.push(record)).unwrap();
+    let (mut wal, _) =
+        Wal::open(&disk, STORE_ID, Lsn(0), options, &mut |record| visited.push(record)).unwrap();
     assert_eq!(visited, [record(1, 30_000)]);
     wal.append(&disk, &[record(2, 10)]).unwrap();
     wal.release(&disk, Lsn(1)).unwrap();
@@ -169,12 +171,17 @@ fn an_inspection_changes_nothing_and_reports_the_same_as_opening() {
     }
     let operations = disk.operations();
     let mut visited = Vec::new();
-    let (segments, replayed) = inspect(&disk, STORE_ID, Lsn(4), &mut |record| visited.push(record.lsn.0)).unwrap();
+    let (segments, replayed) =
+        inspect(&disk, STORE_ID, Lsn(4), &mut |record| visited.push(record.lsn.0)).unwrap();
     assert_eq!(disk.operations(), operations);
     assert_eq!(visited, [5, 6, 7, 8, 9]);
     assert_eq!((replayed.last, replayed.records_count, replayed.damage.len()), (Lsn(9), 5, 0));
     let told: Vec<_> = segments.iter().map(|segment| (segment.state, segment.records)).collect();
     let full = SegmentState::Full;
-    let expected = [(SegmentState::Free, None), (full, Some((Lsn(5), Lsn(6)))), (full, Some((Lsn(7), Lsn(9))))];
+    let expected = [
+        (SegmentState::Free, None),
+        (full, Some((Lsn(5), Lsn(6)))),
+        (full, Some((Lsn(7), Lsn(9)))),
+    ];
     assert_eq!(told, expected);
 }

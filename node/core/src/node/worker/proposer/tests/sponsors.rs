@@ -6,11 +6,13 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{ContextKey, ContextKeys};
 use shoal_protocol::conditional::{
-    Ballot, Change, Condition, ConditionalWrite, Epoch, IdempotencyKey, Proposal, Stamp, Standing, Vote, VoteRequest,
-    Voted,
+    Ballot, Change, Condition, ConditionalWrite, Epoch, IdempotencyKey, Proposal, Stamp, Standing,
+    Vote, VoteRequest, Voted,
 };
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition, RefillCount, ReplicationClass, Tenant, ViewId};
+use shoal_protocol::id::{
+    Actor, KeyspaceId, Lsn, NodeId, Partition, RefillCount, ReplicationClass, Tenant, ViewId,
+};
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{DigestKey, Value, Versioned};
 use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
@@ -19,7 +21,10 @@ use shoal_protocol::transaction::{ActionKind, AttemptId, StepResult, Transaction
 
 use crate::cluster::ring::Rings;
 use crate::coordinator::ClusterView;
-use crate::paxos::{OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput, StoredResultLimits};
+use crate::paxos::{
+    OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput,
+    StoredResultLimits,
+};
 
 const WRITER: Tenant = Tenant::of(1);
 const READER: Tenant = Tenant::of(2);
@@ -54,7 +59,8 @@ impl Scene {
     fn request(&mut self, tenant: Tenant) {
         let change = Change::Put { value: Value::json("1"), condition: Condition::Always };
         let idempotency_key = IdempotencyKey { slot: 1, stamp: self.stamp };
-        let write = (tenant == WRITER).then(|| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
+        let write = (tenant == WRITER)
+            .then(|| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
         let place = Place { keyspace: KeyspaceId(7), collection: "c".into(), key: "k".into() };
         self.propose(tenant, Proposal { place, write, is_failover: false });
     }
@@ -81,7 +87,8 @@ impl Scene {
 
     fn handle(&mut self, input: ProposerInput<Tenant>) {
         let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
-        let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
+        let stores =
+            (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
         let cluster = ClusterView {
             now: Now { instant: self.now, wall: WALL },
             clock_ahead_ms: 0,
@@ -113,7 +120,10 @@ impl Scene {
             if let ProposerEffect::Respond { to, response } = effect {
                 self.responses.insert(to, response);
             } else if let ProposerEffect::Request(outgoing) = effect {
-                if matches!(outgoing.request, ReplicaRequest::Vote { request: VoteRequest::Accept { .. }, .. }) {
+                if matches!(
+                    outgoing.request,
+                    ReplicaRequest::Vote { request: VoteRequest::Accept { .. }, .. }
+                ) {
                     self.accepts.push(outgoing.tenant);
                 }
                 if let Some(response) = (self.vote)(&outgoing) {
@@ -137,7 +147,11 @@ fn granted(promised: Epoch) -> PeerResponse {
     let state = Versioned { ballot: Ballot(Epoch(1).start().0 + 1), ..Versioned::default() };
     let standing = Standing { accepted: state.ballot, promised };
     let vote = Vote { is_granted: true, standing, object: Some(state.object().encode()) };
-    let store = StoreGeneration { generation: 0, incarnation: Actor::incarnation(1), refill: RefillCount::default() };
+    let store = StoreGeneration {
+        generation: 0,
+        incarnation: Actor::incarnation(1),
+        refill: RefillCount::default(),
+    };
     let applied = Applied { store, cell: 0, lsn: Lsn(1), known: Vec::new() };
     PeerResponse::Voted(Box::new(Voted { vote, applied }))
 }
@@ -162,7 +176,10 @@ fn a_round_counts_for_a_writer_whose_idempotency_key_was_refused() {
     scene.request(WRITER);
     let refusal = &scene.responses[&WRITER];
     assert!(
-        matches!(refusal, PeerResponse::Refused(Refusal::Request(RequestError::IdempotencyKeyRefused { .. }))),
+        matches!(
+            refusal,
+            PeerResponse::Refused(Refusal::Request(RequestError::IdempotencyKeyRefused { .. }))
+        ),
         "{refusal:?}"
     );
     assert_eq!(scene.accepts, [WRITER; 3]);
@@ -171,7 +188,8 @@ fn a_round_counts_for_a_writer_whose_idempotency_key_was_refused() {
 #[test]
 fn a_writer_whose_votes_wait_delays_a_reader_by_one_poll_at_most() {
     for reader_after_ms in shoal_testkit::tier::sample("delays", 30, (0..20_000).step_by(130)) {
-        let mut scene = Scene::new(|outgoing| (outgoing.tenant != WRITER).then(|| granted(Epoch(1))));
+        let mut scene =
+            Scene::new(|outgoing| (outgoing.tenant != WRITER).then(|| granted(Epoch(1))));
         scene.request(WRITER);
         scene.pass(Duration::from_millis(reader_after_ms));
         scene.request(READER);
@@ -180,7 +198,11 @@ fn a_writer_whose_votes_wait_delays_a_reader_by_one_poll_at_most() {
 
         scene.vote = |_| Some(granted(Epoch(1)));
         scene.pass(Duration::from_secs(10));
-        assert!(matches!(scene.responses[&WRITER], PeerResponse::Decided(Ok(_))), "{:?}", scene.responses);
+        assert!(
+            matches!(scene.responses[&WRITER], PeerResponse::Decided(Ok(_))),
+            "{:?}",
+            scene.responses
+        );
     }
 }
 
@@ -190,11 +212,19 @@ fn a_writer_that_is_refused_for_space_does_not_fail_a_reader() {
     scene.request(READER);
     scene.request(WRITER);
     scene.request(READER);
-    scene.vote =
-        |outgoing| Some(if is_read(outgoing) { granted(Epoch(1)) } else { PeerResponse::Refused(Refusal::Full) });
+    scene.vote = |outgoing| {
+        Some(if is_read(outgoing) {
+            granted(Epoch(1))
+        } else {
+            PeerResponse::Refused(Refusal::Full)
+        })
+    };
     scene.pass(Duration::from_secs(1));
     assert!(scene.has_read(), "{:?}", scene.responses);
-    assert_eq!(scene.responses[&WRITER], PeerResponse::Refused(Refusal::Request(RequestError::DiskFull)));
+    assert_eq!(
+        scene.responses[&WRITER],
+        PeerResponse::Refused(Refusal::Request(RequestError::DiskFull))
+    );
 }
 
 #[test]
@@ -207,7 +237,9 @@ fn one_round_hands_a_key_to_the_oldest_transaction_that_waits() {
         assert_eq!(scene.proposer.check_invariants(), Ok(()));
     };
     let result = |scene: &Scene, slot| {
-        let PeerResponse::Stepped(result) = scene.responses.get(&Tenant::of(slot))? else { panic!() };
+        let PeerResponse::Stepped(result) = scene.responses.get(&Tenant::of(slot))? else {
+            panic!()
+        };
         Some((**result).clone())
     };
     for slot in [1, 3, 2] {
@@ -217,16 +249,27 @@ fn one_round_hands_a_key_to_the_oldest_transaction_that_waits() {
         send(
             &mut scene,
             slot,
-            TransactionStep::Prepare { anchor, attempt, arrived, kind: ActionKind::Get, fence: None },
+            TransactionStep::Prepare {
+                anchor,
+                attempt,
+                arrived,
+                kind: ActionKind::Get,
+                fence: None,
+            },
         );
     }
 
     let Some(StepResult::Prepared { intent, .. }) = result(&scene, 1) else { panic!() };
     scene.accepts.clear();
     send(&mut scene, 1, TransactionStep::Resolve { intent, commits: true });
-    assert!(matches!((result(&scene, 2), result(&scene, 3)), (Some(StepResult::Prepared { .. }), None)));
+    assert!(matches!(
+        (result(&scene, 2), result(&scene, 3)),
+        (Some(StepResult::Prepared { .. }), None)
+    ));
 
     scene.pass(Duration::from_millis(20));
-    assert!(matches!(result(&scene, 3), Some(StepResult::Blocked { by, .. }) if by.idempotency_key.slot == 2));
+    assert!(
+        matches!(result(&scene, 3), Some(StepResult::Blocked { by, .. }) if by.idempotency_key.slot == 2)
+    );
     assert_eq!(scene.accepts.len(), 3);
 }

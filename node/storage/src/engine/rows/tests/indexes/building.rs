@@ -30,7 +30,10 @@ fn a_new_index_gets_the_postings_of_a_large_memtable_in_steps() {
     rig.store.set_indexes(&chosen(1));
     assert_eq!(rig.named(), Err(Refusal::NotIndexed));
     rig.sweep(3);
-    assert_eq!(rig.page(&PeerLookup { entries_max: 2_000, ..lookup(false) }).unwrap().entries.len(), 2_000);
+    assert_eq!(
+        rig.page(&PeerLookup { entries_max: 2_000, ..lookup(false) }).unwrap().entries.len(),
+        2_000
+    );
 }
 
 #[test]

@@ -13,7 +13,9 @@ fn pages_merge_the_collections_of_a_subtree_by_their_terms() {
     let mut rig = IndexedStore::new(1);
     let mut expected = BTreeSet::new();
     let inside = ["c:1", "c:1:a", "c:1:a\0", "c:1:a:b"];
-    for (number, collection) in (0..32_i32).zip(inside.into_iter().chain(["c", "c:1-", "c:10", "c:1;"]).cycle()) {
+    for (number, collection) in
+        (0..32_i32).zip(inside.into_iter().chain(["c", "c:1-", "c:10", "c:1;"]).cycle())
+    {
         let term = Term::from(number % 3).key().0;
         let key = (number / 8).to_string();
         rig.put(&format!("{collection}/{key}"), number % 3);
@@ -31,7 +33,11 @@ fn pages_merge_the_collections_of_a_subtree_by_their_terms() {
         for _ in &expected {
             found.extend(rig.page(&rest).unwrap().entries);
             let last = found.last().unwrap();
-            if reverse { rest.ranges[0].to = Some(last.clone()) } else { rest.ranges[0].from = last.successor() }
+            if reverse {
+                rest.ranges[0].to = Some(last.clone())
+            } else {
+                rest.ranges[0].from = last.successor()
+            }
         }
         if reverse {
             found.reverse();

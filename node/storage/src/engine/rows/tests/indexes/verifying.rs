@@ -33,7 +33,8 @@ fn a_flipped_bit_in_an_entry_or_a_header_hides_no_key_from_lookups_flushes_or_co
     let bytes = file.bytes();
     let id = spec(false).id().0.to_be_bytes();
     let places = bytes.windows(8).enumerate().filter(|(_, window)| *window == id).map(|(at, _)| at);
-    let flips: Vec<_> = places.flat_map(|at| [(at, 0x40), (at + 7, 1), (at + 12, 0x80), (at - 1, 1)]).collect();
+    let flips: Vec<_> =
+        places.flat_map(|at| [(at, 0x40), (at + 7, 1), (at + 12, 0x80), (at - 1, 1)]).collect();
     assert_eq!(flips.len(), 7 * 4);
 
     for (case, (at, bit)) in flips.into_iter().enumerate() {
