@@ -1,6 +1,6 @@
-# Images of Shoal. `docker compose up --build` builds `runtime` from source. `prebuilt` takes the program from
-# dist/shoal instead. It is placed before `build`, because Docker's classic builder runs all stages above the
-# requested one. The program contains the browser client.
+# Images of Shoal. `docker compose up --build` builds `runtime` from source. `prebuilt` takes the
+# program from dist/shoal instead. It is placed before `build`, because Docker's classic builder
+# runs all stages above the requested one. The program contains the browser client.
 ARG RUST_IMAGE=rust:1.95-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
@@ -20,8 +20,8 @@ RUN groupadd -g 10001 shoal && \
     install -d -o shoal -g shoal -m 700 /var/lib/shoal /secret
 USER 10001:10001
 ENV SHOAL_DATA_DIR=/var/lib/shoal SHOAL_SECRET_FILE=/secret/cluster
-# Commands in the container store their sessions outside of the data volume, because that may be restored to an
-# older state.
+# Commands in the container store their sessions outside of the data volume, because that may be
+# restored to an older state.
 ENV XDG_STATE_HOME=/tmp
 VOLUME /var/lib/shoal
 # `shoal dev` keeps its data in the current directory.

@@ -1,13 +1,15 @@
 # Three nodes. Clients and browsers on this machine reach them at 127.0.0.1:7400 to 7402:
 #
-#   docker compose up                      starts them, and prints links, the cluster's URL and a first command
+#   docker compose up                      starts them, and prints links, the cluster's URL and a
+#                                          first command
 #   echo COMPOSE_PROFILES=five >> .env     makes later commands, including `down`, cover five nodes
 #
 # deploy/compose/docker-compose.scale.yml starts any number of nodes, for programs in containers.
 #
-# Nodes talk to each other on the network `ring`, and to clients on `edge`. So clients still reach a node that
-# is disconnected from `ring`, as in a real network partition. Data is in named volumes. The cluster secret is
-# $SHOAL_CLUSTER_SECRET; without that, one is created at the first start and kept in a volume.
+# Nodes talk to each other on the network `ring`, and to clients on `edge`. So clients still reach a
+# node that is disconnected from `ring`, as in a real network partition. Data is in named volumes.
+# The cluster secret is $SHOAL_CLUSTER_SECRET; without that, one is created at the first start and
+# kept in a volume.
 
 x-image: &image
   build: { context: ., target: "${SHOAL_BUILD_TARGET:-runtime}" }
@@ -19,14 +21,15 @@ x-node: &node
   depends_on: { secret: { condition: service_completed_successfully } }
 
 x-environment: &environment
-  # There are two seeds, because a seed that has lost its disk must learn from the other one that the cluster
-  # exists.
+  # There are two seeds, because a seed that has lost its disk must learn from the other one that
+  # the cluster exists.
   SHOAL_SEEDS: n1.ring:7400,n2.ring:7401
   SHOAL_EXPECT: "3"
-  # Ports are published on this machine only. To a node, connections through them seem to come from these
-  # networks.
+  # Ports are published on this machine only. To a node, connections through them seem to come from
+  # these networks.
   SHOAL_TRUSTED_PROXIES: 172.16.0.0/12,192.168.0.0/16,10.0.0.0/8
-  # Allows pages that were loaded from one node to use the others, and pages that you develop on this machine.
+  # Allows pages that were loaded from one node to use the others, and pages that you develop on
+  # this machine.
   SHOAL_WEB_ORIGINS: http://127.0.0.1:*,http://localhost:*,https://127.0.0.1:*,https://localhost:*
 
 services:
@@ -133,7 +136,8 @@ services:
           [ -z "$$name" ] || shoal keyspace show "$$name" >/dev/null 2>&1 || shoal keyspace create "$$name" $$options >/dev/null
         done
 
-        # Logs get copied. So this token expires, ends at the next start, and cannot create other tokens.
+        # Logs get copied. So this token expires, ends at the next start, and cannot create other
+        # tokens.
         tokens=$$(shoal token list)
         for id in $$(echo "$$tokens" | awk '$$2 == "compose-log" { print $$1 }'); do shoal token revoke "$$id"; done
         token=

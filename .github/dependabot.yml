@@ -16,7 +16,8 @@ updates:
       - dependency-name: wasm-bindgen*
       - dependency-name: web-sys
 
-  # Apart from the other npm packages, because an update here can change the client that nodes serve.
+  # Apart from the other npm packages, because an update here can change the client that nodes
+  # serve.
   - package-ecosystem: npm
     directory: /client-wasm/npm
     schedule: { interval: monthly }

@@ -1,4 +1,5 @@
-# Tests and builds a tagged version, pushes its image, and drafts its release (.github/CONTRIBUTING.md#release).
+# Tests and builds a tagged version, pushes its image, and drafts its release
+# (.github/CONTRIBUTING.md#release).
 name: Release
 
 on:

@@ -1,5 +1,5 @@
-//! Registers: a struct stored as JSON, in a keyspace that keeps concurrent values and in one that keeps the
-//! last write.
+//! Registers: a struct stored as JSON, in a keyspace that keeps concurrent values and in one that
+//! keeps the last write.
 //!
 //! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run --example register`
 

@@ -1,10 +1,10 @@
 //! The client: keyspaces, keys and typed handles. Requests fail over between nodes.
 //!
-//! Shape: `Client` -> `Keyspace` -> `Collection` -> `Key` -> `Document`, `Register`, `Counter`, `Set`, `Flag`, `Map`;
-//! in a consistent keyspace, `Versioned` and `Lock`.
-//! Handles are cheap to clone and carry the options of their requests. The client's session binds every write
-//! before it is first sent, so the retries inside a call, and `Client::repeat` after an unknown outcome,
-//! count once.
+//! Shape: `Client` -> `Keyspace` -> `Collection` -> `Key` -> `Document`, `Register`, `Counter`,
+//! `Set`, `Flag`, `Map`; in a consistent keyspace, `Versioned` and `Lock`.
+//! Handles are cheap to clone and carry the options of their requests. The client's session binds
+//! every write before it is first sent, so the retries inside a call, and `Client::repeat` after an
+//! unknown outcome, count once.
 //! Source: docs/design/data-model.md#binding.
 
 mod admin;
@@ -70,8 +70,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the cluster at `shoal://host[:port][,host2]/?ca=sha256:<hex>`. Uses the access token from
-    /// `SHOAL_TOKEN` or `SHOAL_TOKEN_FILE`, if set.
+    /// Connects to the cluster at `shoal://host[:port][,host2]/?ca=sha256:<hex>`. Uses the access
+    /// token from `SHOAL_TOKEN` or `SHOAL_TOKEN_FILE`, if set.
     ///
     /// # Errors
     /// `config`, `connect`, `untrusted`, or the node's refusal.
@@ -85,7 +85,8 @@ impl Client {
         Builder::default()
     }
 
-    /// Returns the keyspace with this name. The client looks it up once, and again after it was dropped.
+    /// Returns the keyspace with this name. The client looks it up once, and again after it was
+    /// dropped.
     ///
     /// # Errors
     /// `unknown_keyspace`, or no node responded.
@@ -107,26 +108,28 @@ impl Client {
         }
     }
 
-    /// Sends a bound operation again, after an unknown outcome. It counts once, however often it is sent.
+    /// Sends a bound operation again, after an unknown outcome. It counts once, however often it is
+    /// sent.
     ///
     /// # Errors
-    /// `unknown` as long as no node confirms the operation. Never a refusal, because an earlier attempt may
-    /// have been stored.
+    /// `unknown` as long as no node confirms the operation. Never a refusal, because an earlier
+    /// attempt may have been stored.
     pub async fn repeat(&self, operation: &BoundOperation) -> Result<Written, Error> {
         self.engine.send_bound(operation, true).await
     }
 
-    /// Like `repeat`, but returns the refusal if a node refuses the operation now. So the caller can tell whether a further
-    /// attempt is of use.
+    /// Like `repeat`, but returns the refusal if a node refuses the operation now. So the caller
+    /// can tell whether a further attempt is of use.
     ///
     /// # Errors
-    /// A refusal says nothing about earlier calls with this operation: it may be stored nevertheless.
+    /// A refusal says nothing about earlier calls with this operation: it may be stored
+    /// nevertheless.
     pub async fn offer(&self, operation: &BoundOperation) -> Result<Written, Error> {
         self.engine.send_bound(operation, false).await
     }
 
-    /// Returns the time of the cluster, as the last node that was connected has told it. Use it to compute an expiry,
-    /// because this machine's clock may be wrong.
+    /// Returns the time of the cluster, as the last node that was connected has told it. Use it to
+    /// compute an expiry, because this machine's clock may be wrong.
     #[must_use]
     pub fn time(&self) -> WallTime {
         self.engine.clock.now().wall
@@ -138,8 +141,9 @@ impl Client {
         Batch::new(self.clone())
     }
 
-    /// Takes the session out of this client, to continue it in another process (see `StoredSession` for the
-    /// rules). This client gets a new session when it needs one. Returns `None` if there is no session.
+    /// Takes the session out of this client, to continue it in another process (see `StoredSession`
+    /// for the rules). This client gets a new session when it needs one. Returns `None` if there is
+    /// no session.
     #[must_use]
     pub fn suspend(&self) -> Option<StoredSession> {
         self.engine.suspend()

@@ -1,8 +1,8 @@
 //! Errors of the client: one enum with stable codes.
 //!
-//! Shape: errors that a node returned (`Request`), and errors that this client found. `docs/reference/errors.md` lists
-//! every code with its meaning, what the caller can do, and the exit code of the command line. A test keeps
-//! that list equal to this file.
+//! Shape: errors that a node returned (`Request`), and errors that this client found.
+//! `docs/reference/errors.md` lists every code with its meaning, what the caller can do, and the
+//! exit code of the command line. A test keeps that list equal to this file.
 //! Invariant: `unknown` is never reported as success or as failure.
 
 use shoal_protocol::address::AddressError;
@@ -16,7 +16,8 @@ use crate::session::BoundOperation;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A node refused the request, and nothing was stored. For meaning and remedy see the inner error.
+    /// A node refused the request, and nothing was stored. For meaning and remedy see the inner
+    /// error.
     #[error(transparent)]
     Request(RequestError),
     /// The condition of a write to a consistent keyspace does not hold. Nothing has changed.
@@ -26,9 +27,10 @@ pub enum Error {
     #[cfg(feature = "quic")]
     #[error("{}", reasons(.0))]
     Refused(Vec<RefusedAction>),
-    /// Some replica may have stored the operation. To retry, pass `operation` to `Client::repeat`; then it
-    /// counts once. Calling the original method again creates a new operation. Without a session, at a
-    /// crowded key and in a consistent keyspace, there is no operation to repeat: read the key, then decide.
+    /// Some replica may have stored the operation. To retry, pass `operation` to `Client::repeat`;
+    /// then it counts once. Calling the original method again creates a new operation. Without a
+    /// session, at a crowded key and in a consistent keyspace, there is no operation to repeat:
+    /// read the key, then decide.
     #[error("unknown outcome: {reason}")]
     Unknown {
         /// The bound operation; `None` for operations that a node must mint.
@@ -36,7 +38,8 @@ pub enum Error {
         /// Result of the last attempt.
         reason: String,
     },
-    /// No response arrived before the deadline, and nothing was stored. Try again, or allow more time.
+    /// No response arrived before the deadline, and nothing was stored. Try again, or allow more
+    /// time.
     #[error("no response before the deadline")]
     Timeout,
     /// No node could be reached, and nothing was sent. Check addresses and network, then try again.
@@ -45,8 +48,8 @@ pub enum Error {
         /// Result of the last attempt.
         reason: String,
     },
-    /// A node responded, but its certificate is not from the CA in the URL. Nothing was sent. Get a new URL
-    /// with `shoal connect-info`.
+    /// A node responded, but its certificate is not from the CA in the URL. Nothing was sent. Get a
+    /// new URL with `shoal connect-info`.
     #[error("the node is not trusted: {reason}")]
     Untrusted {
         /// The problem with the certificate.
@@ -58,15 +61,15 @@ pub enum Error {
         /// Description of the problem.
         reason: String,
     },
-    /// One value was expected, but there are several siblings. Use `siblings`, and write the merged value
-    /// back.
+    /// One value was expected, but there are several siblings. Use `siblings`, and write the merged
+    /// value back.
     #[error("expected one value, found {count} siblings")]
     Siblings {
         /// Number of siblings.
         count: usize,
     },
-    /// After concurrent writes the key has content of several types. Delete the key, or the content of the
-    /// unwanted types.
+    /// After concurrent writes the key has content of several types. Delete the key, or the content
+    /// of the unwanted types.
     #[error("the key has content of several types: {}", names(types))]
     TypeConflict {
         /// The types.
@@ -78,8 +81,8 @@ pub enum Error {
         /// The reason.
         reason: String,
     },
-    /// A node's response cannot be read by this client. A write may have been stored. Use the same version for
-    /// client and nodes.
+    /// A node's response cannot be read by this client. A write may have been stored. Use the same
+    /// version for client and nodes.
     #[error("cannot read the response of a node: {reason}")]
     Protocol {
         /// Description of the problem.
@@ -91,7 +94,8 @@ pub enum Error {
 #[cfg(feature = "quic")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedAction {
-    /// Its position among the actions of `Client::commit`, from 0. After `Client::transaction`, use `address`.
+    /// Its position among the actions of `Client::commit`, from 0. After `Client::transaction`, use
+    /// `address`.
     pub index: usize,
     /// Its key.
     pub address: shoal_protocol::address::Address,
@@ -145,7 +149,8 @@ impl Error {
         }
     }
 
-    /// Creates the error for an operation that may have happened. `last` is the result of its last attempt.
+    /// Creates the error for an operation that may have happened. `last` is the result of its last
+    /// attempt.
     #[cfg(feature = "quic")]
     pub(crate) fn unknown(
         operation: Option<&BoundOperation>,
@@ -155,8 +160,8 @@ impl Error {
         Self::Unknown { operation: operation.cloned().map(Box::new), reason }
     }
 
-    /// Returns how long to wait after `overloaded`, or after `quota_exceeded` for a rate or for connections. The client has
-    /// already retried as far as its deadline and its budget allow.
+    /// Returns how long to wait after `overloaded`, or after `quota_exceeded` for a rate or for
+    /// connections. The client has already retried as far as its deadline and its budget allow.
     #[must_use]
     pub fn retry_after(&self) -> Option<std::time::Duration> {
         let Self::Request(error) = self else { return None };

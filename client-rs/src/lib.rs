@@ -1,12 +1,13 @@
 //! The native client of Shoal.
 //!
-//! What: `session` binds operations and `retry` decides about further attempts. Both have no I/O, clock or
-//! randomness, so the browser client uses them, too. With the feature `quic` (default), `Client` adds
-//! connections over QUIC.
+//! What: `session` binds operations and `retry` decides about further attempts. Both have no I/O,
+//! clock or randomness, so the browser client uses them, too. With the feature `quic` (default),
+//! `Client` adds connections over QUIC.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), shoal_client::Error> {
-//! let client = shoal_client::Client::connect(&std::env::var("SHOAL_URL").unwrap_or_default()).await?;
+//! let url = std::env::var("SHOAL_URL").unwrap_or_default();
+//! let client = shoal_client::Client::connect(&url).await?;
 //! let chat = client.keyspace("app").await?.collection("chat")?;
 //! let topic = chat.register("topic")?;
 //! topic.update(|_siblings: Vec<String>| "fish".to_owned()).await?;
@@ -14,8 +15,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Modules: session, retry, write, watching, listing, nested, value, url, error (no I/O); transport (connections), quic (the
-//! only transport), client (the handles). Invariant: `cargo check --no-default-features` builds for wasm32.
+//! Modules: session, retry, write, watching, listing, nested, value, url, error (no I/O); transport
+//! (connections), quic (the only transport), client (the handles). Invariant:
+//! `cargo check --no-default-features` builds for wasm32.
 
 #![warn(missing_docs)]
 

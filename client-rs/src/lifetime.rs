@@ -1,6 +1,7 @@
 //! The lifetimes that a read has shown, and that a write based on it keeps.
 //!
-//! Shape: a tree that lists only the fields that differ from the place above them. So a document from one write is one date.
+//! Shape: a tree that lists only the fields that differ from the place above them. So a document
+//! from one write is one date.
 //! Source: docs/decisions/0095.
 
 use std::collections::BTreeMap;
@@ -30,7 +31,8 @@ impl Lifetime {
         Self::inside(view, document.and_then(|document| document.expires_at)).unless(None)
     }
 
-    /// Gives each written value without an expiry that of its field. A new field gets that of its document.
+    /// Gives each written value without an expiry that of its field. A new field gets that of its
+    /// document.
     pub fn keep_in(&self, operation: &mut Operation) {
         if let Operation::Patch(patch) = operation {
             patch.expire_by_default(|path| self.at(path));
@@ -74,7 +76,8 @@ impl Lifetime {
     }
 }
 
-/// Checks that fields can live until `wanted` under `delete_wins`, where they end with their document.
+/// Checks that fields can live until `wanted` under `delete_wins`, where they end with their
+/// document.
 ///
 /// # Errors
 /// `BadRequest` if the document ends earlier.

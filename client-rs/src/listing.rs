@@ -1,8 +1,10 @@
-//! Listing the collections of a keyspace with their sizes, without I/O: which scan to send next, and what its page means.
+//! Listing the collections of a keyspace with their sizes, without I/O: which scan to send next,
+//! and what its page means.
 //!
-//! Shape: the partitions are scanned one after the other. A partition is ordered by collection, so a collection has ended
-//! when the next one begins. Until then its sums are part of the position.
-//! Invariant: each collection is returned once, with all its keys, however often the listing is stored and continued.
+//! Shape: the partitions are scanned one after the other. A partition is ordered by collection, so
+//! a collection has ended when the next one begins. Until then its sums are part of the position.
+//! Invariant: each collection is returned once, with all its keys, however often the listing is
+//! stored and continued.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -50,14 +52,16 @@ impl CollectionListing {
         &self.prefix
     }
 
-    /// Returns the partition and the cursor of the next scan, which needs values; `None` at the end.
+    /// Returns the partition and the cursor of the next scan, which needs values; `None` at the
+    /// end.
     #[must_use]
     pub fn next_scan(&self) -> Option<(u16, Bytes)> {
         let cursor = self.cursor.clone().unwrap_or_else(|| Scan::cursor_before(&self.prefix));
         (self.partition < PARTITIONS_COUNT).then_some((self.partition, cursor))
     }
 
-    /// Handles the page of that scan. Returns the collections that have ended, at most `count_max` (1 or more).
+    /// Handles the page of that scan. Returns the collections that have ended, at most `count_max`
+    /// (1 or more).
     pub fn on_response(&mut self, page: Page, count_max: usize) -> Vec<CollectionSize> {
         let mut ended = Vec::new();
         self.cursor = page.cursor;

@@ -9,8 +9,8 @@ use crate::error::Error;
 
 /// Wraps `operation` in an update of each map on `path`.
 ///
-/// If `path` has more than `DEPTH_MAX` fields, only `DEPTH_MAX + 1` levels are created. Binding refuses that
-/// operation anyway, and a deeper one could overflow the stack.
+/// If `path` has more than `DEPTH_MAX` fields, only `DEPTH_MAX + 1` levels are created. Binding
+/// refuses that operation anyway, and a deeper one could overflow the stack.
 #[must_use]
 pub fn wrap(path: &[String], operation: Operation) -> Operation {
     path.iter().take(DEPTH_MAX + 1).rev().fold(operation, |operation, field| Operation::MapUpdate {
@@ -19,7 +19,8 @@ pub fn wrap(path: &[String], operation: Operation) -> Operation {
     })
 }
 
-/// Returns the content at the end of `path`: several views if concurrent writes used different types.
+/// Returns the content at the end of `path`: several views if concurrent writes used different
+/// types.
 ///
 /// # Errors
 /// `wrong_type` or `type_conflict` if a place on the path is not a map.
@@ -49,8 +50,9 @@ pub fn only(mut views: Vec<View>, wanted: TypeTag) -> Result<Option<View>, Error
     }
 }
 
-/// Returns the content at the end of `path`, which must have the type `wanted`. In a field, a written integer is also a counter, and
-/// an array of texts and integers also a set. Of siblings, the latest one counts.
+/// Returns the content at the end of `path`, which must have the type `wanted`. In a field, a
+/// written integer is also a counter, and an array of texts and integers also a set. Of siblings,
+/// the latest one counts.
 ///
 /// # Errors
 /// As for `only`.

@@ -1,9 +1,10 @@
 //! QUIC: byte streams to nodes over UDP, with a pinned cluster CA.
 //!
-//! Shape: one endpoint for each address family, created at first use. Each connection attempt resolves the
-//! name again, tries all its addresses, each a little after the one before (RFC 8305 §5), and keeps the first
-//! that responds. One bidirectional stream per connection carries all messages (docs/design/wire.md#frames).
-//! Source of the transport settings: docs/design/wire.md#quic-settings.
+//! Shape: one endpoint for each address family, created at first use. Each connection attempt
+//! resolves the name again, tries all its addresses, each a little after the one before (RFC 8305
+//! §5), and keeps the first that responds. One bidirectional stream per connection carries all
+//! messages (docs/design/wire.md#frames). Source of the transport settings:
+//! docs/design/wire.md#quic-settings.
 
 mod path;
 mod pin;
@@ -132,8 +133,9 @@ impl QuicDial {
     }
 }
 
-/// Closes the connections of all clients of this process, which must not be used afterwards. Call it before the process
-/// exits, or nodes count the connections for ten more seconds. It waits for no response.
+/// Closes the connections of all clients of this process, which must not be used afterwards. Call
+/// it before the process exits, or nodes count the connections for ten more seconds. It waits for
+/// no response.
 pub async fn close_all_connections() {
     let all = std::mem::take(&mut *locked(&ALL_ENDPOINTS));
     if all.is_empty() {
@@ -146,13 +148,14 @@ pub async fn close_all_connections() {
         }
     }
 
-    // Other tasks send the packets, also for dropped clients. `Endpoint::wait_idle` would take about 100 ms.
+    // Other tasks send the packets, also for dropped clients. `Endpoint::wait_idle` would take
+    // about 100 ms.
     sleep(CLOSE_PAUSE).await;
     tokio::task::yield_now().await;
 }
 
-/// Completes when the machine at `to` reports that no process listens on the port. QUIC's own socket does not
-/// get that report, because it is not connected.
+/// Completes when the machine at `to` reports that no process listens on the port. QUIC's own
+/// socket does not get that report, because it is not connected.
 async fn refusal(to: SocketAddr) {
     let any: SocketAddr = if to.is_ipv4() {
         (Ipv4Addr::UNSPECIFIED, 0).into()
@@ -177,8 +180,8 @@ impl Dial for QuicDial {
     }
 }
 
-/// Returns whether the handshake failed because of the certificate. The verifier's message is part of the
-/// connection's error.
+/// Returns whether the handshake failed because of the certificate. The verifier's message is part
+/// of the connection's error.
 fn is_untrusted(reason: &str) -> bool {
     reason.contains(pin::UNTRUSTED) || reason.contains("invalid peer certificate")
 }
@@ -220,8 +223,8 @@ const CLOSE_PAUSE: Duration = Duration::from_millis(1);
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// What native clients speak (docs/design/wire.md#one-port).
 const ALPN: &[u8] = b"shoal/1";
-/// Initial congestion window. A probe of `MTU_MAX` almost fills quinn's default of 12 kB, and a close frame
-/// queued after it was seen to be lost.
+/// Initial congestion window. A probe of `MTU_MAX` almost fills quinn's default of 12 kB, and a
+/// close frame queued after it was seen to be lost.
 const INITIAL_WINDOW_BYTES: u64 = 65_000;
 /// Assumed round trip. A lost handshake packet is repeated after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);

@@ -1,11 +1,11 @@
 //! Retries: when to try again and when to stop. Decisions only, no I/O.
 //!
-//! Shape: `Attempts` manages the attempts of one request: `step` returns the next action, `ended` reports the
-//! result of an attempt. `RetryBudget` limits the load from retries, `Breaker` avoids failing nodes,
-//! `backoff` draws pauses. The caller has the sockets and timers, so the same code runs natively and in a
-//! browser.
-//! Source: docs/design/requests.md#retries; Brooker, "Exponential Backoff And Jitter" (2015); Finagle's
-//! `RetryBudget`.
+//! Shape: `Attempts` manages the attempts of one request: `step` returns the next action, `ended`
+//! reports the result of an attempt. `RetryBudget` limits the load from retries, `Breaker` avoids
+//! failing nodes, `backoff` draws pauses. The caller has the sockets and timers, so the same code
+//! runs natively and in a browser.
+//! Source: docs/design/requests.md#retries; Brooker, "Exponential Backoff And Jitter" (2015);
+//! Finagle's `RetryBudget`.
 //! Invariant: a request is never reported as refused if an attempt may have been stored.
 
 mod attempts;
@@ -20,7 +20,8 @@ pub use attempts::{Attempts, End, GiveUp, Repeat, Step};
 pub use breaker::Breaker;
 pub use budget::RetryBudget;
 
-/// Returns the pause after the `failures`-th failure in a row (from 1). Half of it is fixed, the rest random.
+/// Returns the pause after the `failures`-th failure in a row (from 1). Half of it is fixed, the
+/// rest random.
 #[must_use]
 pub fn backoff(failures: u32, rng: &mut impl Rng) -> Duration {
     let doubled = BACKOFF_BASE * 2u32.saturating_pow(failures.saturating_sub(1).min(16));

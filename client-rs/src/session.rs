@@ -1,15 +1,17 @@
 //! A session: a client's identity as an actor. It binds the client's operations.
 //!
-//! What: a session has the counter of dots, the hlc, the previous dot on each key, and the running totals of
-//! its counters. `bind` fixes everything about an operation before it is first sent: dot, value, hlc, expiry,
-//! total, and the state it is based on. So every retry sends the same bytes. `verdict` closes the operation.
-//! No clock, no randomness, no I/O: the native and the browser client share this code.
-//! Source: docs/design/data-model.md#binding; tests/sim/src/oracle.rs breaks these rules one by one.
-//! Invariants: a dot is used once. A counter operation is bound only after all earlier ones of this session
-//! on the same key have a verdict. A refused operation is taken out of the totals, and the next `prev` skips
-//! its dot. An operation that may be stored is never reported as refused, and stays in the totals and in the
-//! chain of `prev`. If it is a patch, its counters take no further addition until it is known to be stored,
-//! and none for another region.
+//! What: a session has the counter of dots, the hlc, the previous dot on each key, and the running
+//! totals of its counters. `bind` fixes everything about an operation before it is first sent: dot,
+//! value, hlc, expiry, total, and the state it is based on. So every retry sends the same bytes.
+//! `verdict` closes the operation. No clock, no randomness, no I/O: the native and the browser
+//! client share this code.
+//! Source: docs/design/data-model.md#binding; tests/sim/src/oracle.rs breaks these rules one by
+//! one.
+//! Invariants: a dot is used once. A counter operation is bound only after all earlier ones of this
+//! session on the same key have a verdict. A refused operation is taken out of the totals, and the
+//! next `prev` skips its dot. An operation that may be stored is never reported as refused, and
+//! stays in the totals and in the chain of `prev`. If it is a patch, its counters take no further
+//! addition until it is known to be stored, and none for another region.
 
 mod ahead;
 mod chain;
@@ -37,7 +39,8 @@ use totals::{Running, TotalsTable};
 pub struct Session {
     grant: SessionGrant,
     last_dot: u64,
-    /// The session's own clock: never behind the wall clock, and never raised by the dates of others.
+    /// The session's own clock: never behind the wall clock, and never raised by the dates of
+    /// others.
     hlc: Hlc,
     /// Later dates that were read or written at single places.
     ahead: Ahead,
@@ -63,8 +66,8 @@ struct Open {
     added: Vec<(Path, i64)>,
 }
 
-/// The state that an operation is based on: the object as read, and the contexts that prove the read to the
-/// node.
+/// The state that an operation is based on: the object as read, and the contexts that prove the
+/// read to the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// The object as read. Vacant if the operation did not read first.
@@ -117,7 +120,8 @@ pub struct BoundOperation {
 }
 
 impl BoundOperation {
-    /// Returns the request for a client that sends the operation without a session if its key is crowded. `must_win` is as in `Write`.
+    /// Returns the request for a client that sends the operation without a session if its key is
+    /// crowded. `must_win` is as in `Write`.
     #[must_use]
     pub fn request_with_fallback(&self, must_win: bool) -> Write {
         Write { can_fall_back: true, must_win, ..self.request() }
@@ -156,11 +160,12 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
-    /// An earlier counter operation on this key has no verdict yet. Bind this one again after that verdict.
+    /// An earlier counter operation on this key has no verdict yet. Bind this one again after that
+    /// verdict.
     #[error("an earlier counter operation on this key is in flight; wait for it")]
     EarlierOpen,
-    /// The session has expired, has too many running totals, or has added to this counter in a patch with an unknown outcome
-    /// or in another region. Use a new session.
+    /// The session has expired, has too many running totals, or has added to this counter in a
+    /// patch with an unknown outcome or in another region. Use a new session.
     #[error("the session has ended; open a new one")]
     SessionOver,
     /// The operation is invalid: it cannot be encoded, or overflows the running total.
@@ -214,7 +219,8 @@ impl Session {
         wall >= self.grant.expires_at()
     }
 
-    /// Names the region to which the next operations will be sent. A stored session does not keep it.
+    /// Names the region to which the next operations will be sent. A stored session does not keep
+    /// it.
     pub fn set_region(&mut self, name: &str) {
         // FNV-1a from 0, which is thus the hash of the empty name. Stored totals contain it.
         self.region = name
@@ -222,12 +228,14 @@ impl Session {
             .fold(0_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     }
 
-    /// Notes that an object was read: later operations on its place get a higher hlc than everything in it.
+    /// Notes that an object was read: later operations on its place get a higher hlc than
+    /// everything in it.
     pub fn observe(&mut self, now: Now, place: &Place, object: &Object) {
         self.date_after(now, place, object.hlc_max());
     }
 
-    /// Gives later operations on a place a date after `hlc`. Returns false if it cannot, as for an implausible date.
+    /// Gives later operations on a place a date after `hlc`. Returns false if it cannot, as for an
+    /// implausible date.
     pub fn date_after(&mut self, now: Now, place: &Place, hlc: Hlc) -> bool {
         self.hlc = self.hlc.next_write(now.wall);
         if hlc > self.hlc && !hlc.is_implausible(now.wall) {
@@ -252,8 +260,8 @@ impl Session {
         Ok(bound)
     }
 
-    /// Binds an operation that was written at `wall`. The caller gives the hlc, which must be higher than that of
-    /// everything that the writer had read or written at the place.
+    /// Binds an operation that was written at `wall`. The caller gives the hlc, which must be
+    /// higher than that of everything that the writer had read or written at the place.
     ///
     /// # Errors
     /// See `BindError`. No dot was used.
@@ -318,8 +326,8 @@ impl Session {
         })
     }
 
-    /// Closes a bound operation, and returns the verdict to report. An operation that was already closed is
-    /// never reported as refused.
+    /// Closes a bound operation, and returns the verdict to report. An operation that was already
+    /// closed is never reported as refused.
     pub fn verdict(&mut self, dot: Dot, verdict: Verdict) -> Verdict {
         let open = if dot.actor == self.grant.actor { self.open.remove(&dot.n) } else { None };
         let Some(open) = open else {

@@ -1,8 +1,8 @@
 //! Connections to nodes, independent of the transport protocol.
 //!
-//! Shape: `Dial` creates a byte stream, `Connection` sends many requests over it, `Pool` keeps connections to
-//! several nodes and knows which of them respond, `RouteTable` knows which nodes hold a key. QUIC is one
-//! implementation of `Dial`; the tests have another.
+//! Shape: `Dial` creates a byte stream, `Connection` sends many requests over it, `Pool` keeps
+//! connections to several nodes and knows which of them respond, `RouteTable` knows which nodes
+//! hold a key. QUIC is one implementation of `Dial`; the tests have another.
 
 mod clock;
 mod connection;
@@ -22,7 +22,8 @@ pub(crate) use regions::RegionOrder;
 pub(crate) use routes::{Candidates, RouteTable};
 pub(crate) use tokens::{Fetching, TokenSource, Tokens};
 
-/// Locks a mutex, also after a panic of another thread. Its state is consistent after every statement.
+/// Locks a mutex, also after a panic of another thread. Its state is consistent after every
+/// statement.
 pub(crate) fn locked<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,8 @@
 //! The URL of a cluster: `shoal://host[:port][,host2[:port]]/?ca=sha256:<hex>`.
 //!
-//! The `ca` is the SHA-256 of the cluster CA's certificate. The client trusts a node only because of this hash,
-//! whatever its host name, and asks no public authority. Access tokens are never part of a URL.
+//! The `ca` is the SHA-256 of the cluster CA's certificate. The client trusts a node only because
+//! of this hash, whatever its host name, and asks no public authority. Access tokens are never part
+//! of a URL.
 //! Source: docs/design/security.md#certificates.
 
 use std::fmt;
@@ -90,7 +91,8 @@ impl fmt::Display for CaPin {
     }
 }
 
-/// Returns `host:port`, with the default port if there is none. An IPv6 address must be in brackets.
+/// Returns `host:port`, with the default port if there is none. An IPv6 address must be in
+/// brackets.
 fn address(host: &str) -> Option<String> {
     let (name, port) = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => {

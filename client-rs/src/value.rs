@@ -1,7 +1,8 @@
 //! Conversion between an application's types and stored values.
 //!
-//! The default is JSON; bytes, text and MessagePack are available. A value is read by its stored content
-//! type. So a value that one client wrote as MessagePack can be read into the same type as JSON.
+//! The default is JSON; bytes, text and MessagePack are available. A value is read by its stored
+//! content type. So a value that one client wrote as MessagePack can be read into the same type as
+//! JSON.
 
 mod finite;
 
@@ -14,8 +15,8 @@ use shoal_protocol::time::WallTime;
 
 use crate::error::Error;
 
-/// Returns when the last of a register's values expires; `None` if one of them never does, or if there is none. A
-/// value that is computed from them keeps this expiry.
+/// Returns when the last of a register's values expires; `None` if one of them never does, or if
+/// there is none. A value that is computed from them keeps this expiry.
 #[must_use]
 pub fn latest_expiry(values: &[Value]) -> Option<WallTime> {
     values.iter().map(|value| value.expires_at).reduce(|one, other| Some(one?.max(other?)))?
@@ -61,8 +62,8 @@ pub fn text(value: impl Into<String>) -> Result<Value, Error> {
     Ok(Value { content_type, bytes: value.into().into(), expires_at: None })
 }
 
-/// Reads a value into a Rust type by its content type: JSON, MessagePack, or text as a string. For other
-/// content types use `Value::bytes`.
+/// Reads a value into a Rust type by its content type: JSON, MessagePack, or text as a string. For
+/// other content types use `Value::bytes`.
 ///
 /// # Errors
 /// `Error::Value` if the value cannot be read as `T`.
@@ -91,8 +92,8 @@ pub fn decode_document<T: DeserializeOwned>(view: &View) -> Result<Option<T>, Er
     plain(view).map(|document| serde_json::from_str(&document.json).map_err(wrong)).transpose()
 }
 
-/// Returns any content as JSON text, with the siblings of each field that has some; `None` if it is absent. Values in
-/// MessagePack or text are converted where JSON can express them.
+/// Returns any content as JSON text, with the siblings of each field that has some; `None` if it is
+/// absent. Values in MessagePack or text are converted where JSON can express them.
 #[must_use]
 pub fn plain(view: &View) -> Option<Document> {
     Document::of(&in_json(view))

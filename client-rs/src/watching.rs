@@ -1,10 +1,12 @@
-//! Watching a key or a collection, without I/O: which request to send next, and what a response means.
+//! Watching a key or a collection, without I/O: which request to send next, and what a response
+//! means.
 //!
-//! Shape: first a request for a cursor that marks the present; then, if wanted, the current content, page by
-//! page, and `CaughtUp`; then requests for changes, one after the other. Each request can go to any node and
-//! can be repeated after a failure. If a cursor has become too old, the watch starts again by itself:
-//! `Restarted`, all content, `CaughtUp`.
-//! Invariant: the watch may skip intermediate states of a key, but never the last one. Source: docs/decisions/0022.
+//! Shape: first a request for a cursor that marks the present; then, if wanted, the current
+//! content, page by page, and `CaughtUp`; then requests for changes, one after the other. Each
+//! request can go to any node and can be repeated after a failure. If a cursor has become too old,
+//! the watch starts again by itself: `Restarted`, all content, `CaughtUp`.
+//! Invariant: the watch may skip intermediate states of a key, but never the last one. Source:
+//! docs/decisions/0022.
 
 #[cfg(feature = "quic")]
 pub mod position;
@@ -25,8 +27,8 @@ pub enum WatchEvent<T = Row> {
     Changed(T),
     /// All content from the start or restart of the watch was reported.
     CaughtUp,
-    /// Changes may have been missed. All content follows, up to `CaughtUp`. Keys that are not reported by
-    /// then do not exist any more.
+    /// Changes may have been missed. All content follows, up to `CaughtUp`. Keys that are not
+    /// reported by then do not exist any more.
     Restarted,
 }
 
@@ -54,8 +56,8 @@ enum Stage {
 }
 
 impl Watching {
-    /// Watches `place`: a key, or a whole collection if the key is empty. With `wants_rows`, reports the
-    /// current content first.
+    /// Watches `place`: a key, or a whole collection if the key is empty. With `wants_rows`,
+    /// reports the current content first.
     #[must_use]
     pub const fn new(place: Place, wants_rows: bool) -> Self {
         Self { place, stage: Stage::Beginning { wants_rows } }
@@ -79,8 +81,8 @@ impl Watching {
         self.request_within(None, None)
     }
 
-    /// Returns the next request for the keys of a collection from `from` on, and before `to`. The range may narrow from one
-    /// request to the next. A wider one needs a new `Watching`.
+    /// Returns the next request for the keys of a collection from `from` on, and before `to`. The
+    /// range may narrow from one request to the next. A wider one needs a new `Watching`.
     #[must_use]
     pub fn request_within(&self, from: Option<Bytes>, to: Option<Bytes>) -> DataRequest {
         let place = self.place.clone();
@@ -108,8 +110,8 @@ impl Watching {
         }
     }
 
-    /// Handles the response to `request`. Returns `None` if the response is not usable (for example because rows
-    /// may be missing); then repeat the request after a pause.
+    /// Handles the response to `request`. Returns `None` if the response is not usable (for example
+    /// because rows may be missing); then repeat the request after a pause.
     pub fn on_response(&mut self, response: ClientResponse) -> Option<Vec<WatchEvent>> {
         let mut events = Vec::new();
         let stage = match (&self.stage, response) {

@@ -1,7 +1,8 @@
-//! The forms of one write, without I/O: bound by a session, bound again with a later date, or left to a node.
+//! The forms of one write, without I/O: bound by a session, bound again with a later date, or left
+//! to a node.
 //!
-//! Shape: `Session::bind` makes the first form, and `retry` decides about its attempts. If they fail, `next_form` says what
-//! to send instead. The native client and the simulator both follow it.
+//! Shape: `Session::bind` makes the first form, and `retry` decides about its attempts. If they
+//! fail, `next_form` says what to send instead. The native client and the simulator both follow it.
 //! Source: `shoal_protocol::client::Fallback`, which has the rules.
 
 use shoal_protocol::client::{Fallback, Operate};
@@ -13,7 +14,8 @@ use crate::session::Intent;
 /// What to send after a bound write has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextForm {
-    /// Bind the operation again, and send it without `must_win`. Only a concurrent value can have a still later date.
+    /// Bind the operation again, and send it without `must_win`. Only a concurrent value can have a
+    /// still later date.
     Rebound,
     /// Send `BoundOperation::request`, which has the same delta.
     Repeated,
@@ -21,8 +23,9 @@ pub enum NextForm {
     WithoutSession(Box<Operate>),
 }
 
-/// Returns the next form of a write whose attempts have ended with `why`; `None` if that is its result.
-/// `date_after` is `Session::date_after`. It must return false for a write that is `Rebound` already.
+/// Returns the next form of a write whose attempts have ended with `why`; `None` if that is its
+/// result. `date_after` is `Session::date_after`. It must return false for a write that is
+/// `Rebound` already.
 pub fn next_form(
     intent: &Intent<'_>,
     why: &GiveUp,

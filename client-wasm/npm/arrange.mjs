@@ -9,7 +9,8 @@
 // 1. `renumberLocals` gives equal code equal bytes in all functions. It saves 3 KB.
 // 2. `orderBySimilarity` puts similar functions next to each other. It saves 7 KB.
 //
-// Anything that this script does not know is an error. Source: the binary format of WebAssembly 2.0.
+// Anything that this script does not know is an error. Source: the binary format of WebAssembly
+// 2.0.
 
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
@@ -26,7 +27,8 @@ const OPCODE = { end: 0x0b, call: 0x10, localGet: 0x20, localTee: 0x22, globalGe
 // The number of immediates of each instruction with the prefix 0xfc, by its second opcode.
 const PREFIXED_IMMEDIATES = [0, 0, 0, 0, 0, 0, 0, 0, 2, 1, 2, 1, 2, 1, 2, 1, 1, 1];
 
-// The index of the first local of each type. Few functions have more parameters or locals before it.
+// The index of the first local of each type. Few functions have more parameters or locals before
+// it.
 const FIRST_LOCAL = { [TYPE.i32]: 6, [TYPE.i64]: 20 };
 // Functions are similar if they share sequences of this many bytes (n-grams).
 const GRAM_BYTES = 6;
@@ -293,7 +295,8 @@ function rewriteElement(reader, newIndexOf) {
   const form = reader.number();
   assert.ok(form === 0 || form === 2, 'an active segment with indexes of functions');
 
-  // The head stays: the offset in the table, and in form 2 also the table and the kind of its items.
+  // The head stays: the offset in the table, and in form 2 also the table and the kind of its
+  // items.
   if (form === 2) reader.number();
   let instruction;
   do {

@@ -1,7 +1,8 @@
-//! The protocol of one connection to a node: turns received bytes into the node's responses, and requests into bytes.
+//! The protocol of one connection to a node: turns received bytes into the node's responses, and
+//! requests into bytes.
 //!
-//! Shape: frames as in the native client (`protocol::frame`), which may arrive in pieces. The host opens the
-//! connection, carries the bytes, and closes it after an error. No I/O.
+//! Shape: frames as in the native client (`protocol::frame`), which may arrive in pieces. The host
+//! opens the connection, carries the bytes, and closes it after an error. No I/O.
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -109,8 +110,8 @@ struct Call {
     request: BrowserRequest,
 }
 
-/// The requests that a browser sends, encoded like the `ClientRequest` of this name. The code for all others would
-/// make the module larger.
+/// The requests that a browser sends, encoded like the `ClientRequest` of this name. The code for
+/// all others would make the module larger.
 #[derive(Debug, Serialize)]
 pub enum BrowserRequest {
     /// Read or write data.
@@ -130,8 +131,8 @@ pub enum KeyspaceQuery {
     Show { name: KeyspaceName },
 }
 
-/// The responses to these requests, with the names of `ClientResponse`. Decoding all its variants would take two
-/// thirds of the module.
+/// The responses to these requests, with the names of `ClientResponse`. Decoding all its variants
+/// would take two thirds of the module.
 #[derive(Debug, Deserialize)]
 enum Reply {
     Got(Got),

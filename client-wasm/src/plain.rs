@@ -1,9 +1,11 @@
-//! Writes operations as JSON text and bytes, for JavaScript. That is cheaper than a tree of JavaScript objects.
+//! Writes operations as JSON text and bytes, for JavaScript. That is cheaper than a tree of
+//! JavaScript objects.
 //!
-//! Shape: a value is `{"json": text}`, or `{"bytes": index, "type": media type}`. An element is a string,
-//! `{"int": digits}` or `{"bytes": index}`. The index refers to the list of bytes next to the text.
-//! Whole numbers are strings, because JavaScript's numbers are exact only up to 2^53. JSON values stay text;
-//! JavaScript parses them.
+//! Shape: a value is `{"json": text}`, or `{"bytes": index, "type": media type}`. An element is a
+//! string, `{"int": digits}` or `{"bytes": index}`. The index refers to the list of bytes next to
+//! the text.
+//! Whole numbers are strings, because JavaScript's numbers are exact only up to 2^53. JSON values
+//! stay text; JavaScript parses them.
 
 use bytes::Bytes;
 use shoal_protocol::object::{ContentType, Element, Operation, Value};
@@ -26,8 +28,9 @@ impl Plain {
     }
 }
 
-/// Writes an operation as an array: its name, its argument, and the fields that lead to its place. The argument is a value or an
-/// element, or `null`. That of `insert` and `update` is a list of such arrays.
+/// Writes an operation as an array: its name, its argument, and the fields that lead to its place.
+/// The argument is a value or an element, or `null`. That of `insert` and `update` is a list of
+/// such arrays.
 pub fn operation(mut operation: &Operation, mut path: Vec<String>, out: &mut Plain) {
     while let Operation::MapUpdate { field, operation: inner } = operation {
         path.push(field.clone());

@@ -1,15 +1,18 @@
-//! The offline replica of a browser: the collections that it holds, and the outbox of local writes. No I/O.
+//! The offline replica of a browser: the collections that it holds, and the outbox of local writes.
+//! No I/O.
 //!
-//! Shape: `handle` takes one input and appends effects. The host performs them in order and reports the results
-//! as new inputs. A read shows the server's state merged with the effects of the open writes.
-//! A local write shows at once, and is durable after the next commit. When the replica is connected, it *binds*
-//! the write (fixes its bytes), and sends it after the commit that stores these bytes. Every retry sends the
-//! same bytes, so the write counts once. Without a connection no write is bound, because the session that will
-//! send it is not known yet. A write to a `crowded` key is sent without the session, and may count more than once.
-//! Invariants: the commit that removes an acknowledged write from the outbox also merges it into the stored
-//! server state, so a view never loses a write for a moment. If a session is lost, its writes that may have
-//! been sent become `Uncertain` and are never sent again. The replica reports a key as absent only if a node
-//! has said so. Source: docs/decisions/0024.
+//! Shape: `handle` takes one input and appends effects. The host performs them in order and reports
+//! the results as new inputs. A read shows the server's state merged with the effects of the open
+//! writes.
+//! A local write shows at once, and is durable after the next commit. When the replica is
+//! connected, it *binds* the write (fixes its bytes), and sends it after the commit that stores
+//! these bytes. Every retry sends the same bytes, so the write counts once. Without a connection no
+//! write is bound, because the session that will send it is not known yet. A write to a `crowded`
+//! key is sent without the session, and may count more than once.
+//! Invariants: the commit that removes an acknowledged write from the outbox also merges it into
+//! the stored server state, so a view never loses a write for a moment. If a session is lost, its
+//! writes that may have been sent become `Uncertain` and are never sent again. The replica reports
+//! a key as absent only if a node has said so. Source: docs/decisions/0024.
 
 mod combined;
 mod crowded;
@@ -68,8 +71,8 @@ pub struct Replica {
     loaded: EntryId,
 }
 
-/// Identifies one local write among those of all tabs. The store keeps it with the write, so that any tab that
-/// leads later can report the outcome.
+/// Identifies one local write among those of all tabs. The store keeps it with the write, so that
+/// any tab that leads later can report the outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct WriteId(pub u64);
@@ -79,7 +82,8 @@ pub struct WriteId(pub u64);
 pub enum Input {
     /// The application writes. Response: `Effect::Resolved`.
     Write(LocalWrite),
-    /// A node sent a keyspace's settings, which writes need. An older keyspace of the same name was dropped.
+    /// A node sent a keyspace's settings, which writes need. An older keyspace of the same name was
+    /// dropped.
     Keyspace(KeyspaceInfo),
     /// A keyspace was dropped, and no other one has its name.
     Dropped(KeyspaceId),
@@ -89,7 +93,8 @@ pub enum Input {
     Release(Collection),
     /// Forget a write that was given up.
     Discard(EntryId),
-    /// Make a write that was given up again, on the current state, and forget it in the same commit. Response: `Effect::Resolved`.
+    /// Make a write that was given up again, on the current state, and forget it in the same
+    /// commit. Response: `Effect::Resolved`.
     Retry(EntryId, WriteId),
     /// The commit is durable.
     Committed,
@@ -99,7 +104,8 @@ pub enum Input {
     NotKept,
     /// A node accepted the connection and granted this session.
     Connected(SessionGrant),
-    /// A node has told its time. The replica corrects the browser's clock by it, also while it is offline later.
+    /// A node has told its time. The replica corrects the browser's clock by it, also while it is
+    /// offline later.
     Time(WallTime),
     /// The node does not know the presented session. The host connects again with the session that
     /// `Replica::session` returns after this input.
@@ -124,9 +130,11 @@ pub enum Input {
     },
     /// A subscription ended, but the connection did not.
     WatchEnded(Collection),
-    /// The user may not read this collection. Its rows are deleted. It stays held, in case access is granted again.
+    /// The user may not read this collection. Its rows are deleted. It stays held, in case access
+    /// is granted again.
     WatchForbidden(Collection),
-    /// The node refused a request for its access token, and the connection is about to end. The next one repeats it.
+    /// The node refused a request for its access token, and the connection is about to end. The
+    /// next one repeats it.
     Deferred(RequestId),
     /// The time of `next_deadline` has come.
     Tick,
@@ -136,11 +144,11 @@ pub enum Input {
 #[derive(Clone, Debug)]
 #[cfg_attr(test, derive(PartialEq, Eq))]
 pub enum Effect {
-    /// Write all records in one durable transaction. Response: `Committed` or `CommitFailed`; until then
-    /// there is no other commit.
+    /// Write all records in one durable transaction. Response: `Committed` or `CommitFailed`; until
+    /// then there is no other commit.
     Commit(Vec<StoredRecord>),
-    /// Store the witness outside of the database, in place of the last one, before the next effect. Response:
-    /// `NotKept` if that fails.
+    /// Store the witness outside of the database, in place of the last one, before the next effect.
+    /// Response: `NotKept` if that fails.
     Keep(Witness),
     /// Send a request to the node. Response: `Response` or `Disconnected`.
     Send {
@@ -156,7 +164,8 @@ pub enum Effect {
     },
     /// End a subscription.
     Unwatch(Collection),
-    /// Close the connection and open another one, with the session that `Replica::session` returns now.
+    /// Close the connection and open another one, with the session that `Replica::session` returns
+    /// now.
     Reconnect,
     /// A place that has or had open writes may show another state than before.
     Changed(Place),
@@ -184,16 +193,18 @@ pub struct LocalWrite {
     pub level: Option<Level>,
 }
 
-/// The state that the writer of an operation had read. Open writes of this replica always count as read.
+/// The state that the writer of an operation had read. Open writes of this replica always count as
+/// read.
 #[derive(Clone, Debug)]
 pub enum Basis {
-    /// The state that the replica shows now. If it does not hold the place, that is nothing, so the write is
-    /// concurrent to all values on the server.
+    /// The state that the replica shows now. If it does not hold the place, that is nothing, so the
+    /// write is concurrent to all values on the server.
     Now,
     /// An earlier reading, identified by its context.
     Reading(Context),
-    /// For a patch, put or delete of a document: like `Reading` or, without a context, like `Now`. But if the replica does
-    /// not hold the place, is offline, or meets content that it has not seen, the write reads its key first (`documents`).
+    /// For a patch, put or delete of a document: like `Reading` or, without a context, like `Now`.
+    /// But if the replica does not hold the place, is offline, or meets content that it has not
+    /// seen, the write reads its key first (`documents`).
     Document(Option<Context>),
 }
 
@@ -219,14 +230,16 @@ impl Told {
     }
 }
 
-/// Outcome of a local write. `Durable` is followed by an acknowledgement or by `GivenUp`; the other outcomes are final.
+/// Outcome of a local write. `Durable` is followed by an acknowledgement or by `GivenUp`; the other
+/// outcomes are final.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The write is stored in the browser, and will be sent.
     Durable,
     /// A write quorum of nodes has acknowledged the write.
     Acked,
-    /// The same for a write to a crowded key. It counts more than once if an earlier attempt was stored, too.
+    /// The same for a write to a crowded key. It counts more than once if an earlier attempt was
+    /// stored, too.
     AckedAtLeastOnce,
     /// The write was given up. The outbox keeps it until the application discards it.
     GivenUp(Failure),
@@ -255,8 +268,8 @@ pub enum WriteError {
     /// A node would refuse the write, judging by the state that is held here.
     #[error(transparent)]
     Refused(ValidationError),
-    /// The write resets a counter that may have additions which its reading has not shown, or changes fields of a key that
-    /// has no document.
+    /// The write resets a counter that may have additions which its reading has not shown, or
+    /// changes fields of a key that has no document.
     #[error(transparent)]
     Unmet(RequestError),
     /// The operation is invalid and cannot be bound.

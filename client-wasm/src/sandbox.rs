@@ -1,11 +1,12 @@
-//! A single node in memory, for tests of applications. It speaks with clients as a real node does, but does not
-//! replicate.
+//! A single node in memory, for tests of applications. It speaks with clients as a real node does,
+//! but does not replicate.
 //!
-//! Shape: `received` takes the bytes of a connection, and `take` returns the bytes to send on it; there can be
-//! any number of connections. A keyspace is created when a client first asks for it. Writes go through the
-//! checks of a real node: session, contexts and limits. A watch is served at the next change of its
-//! collection.
-//! Invariant: every acknowledged write was applied, and every client that watches its collection hears of it.
+//! Shape: `received` takes the bytes of a connection, and `take` returns the bytes to send on it;
+//! there can be any number of connections. A keyspace is created when a client first asks for it.
+//! Writes go through the checks of a real node: session, contexts and limits. A watch is served at
+//! the next change of its collection.
+//! Invariant: every acknowledged write was applied, and every client that watches its collection
+//! hears of it.
 
 #[cfg(target_arch = "wasm32")]
 pub mod web;
@@ -135,7 +136,8 @@ impl Sandbox {
             .unwrap_or_default()
     }
 
-    /// Responds to every open watch with "no changes", as a node does when the waiting time is over.
+    /// Responds to every open watch with "no changes", as a node does when the waiting time is
+    /// over.
     pub fn lapse(&mut self) {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
             let watches =

@@ -1,9 +1,10 @@
-//! The client of a browser tab, without I/O: the replica, its connection to a node, its subscriptions, and
-//! single reads.
+//! The client of a browser tab, without I/O: the replica, its connection to a node, its
+//! subscriptions, and single reads.
 //!
-//! Shape: the host reports events, and performs the actions that it gets, in order. There is one connection at
-//! a time. A subscription sends one request after the other (`shoal_client::watching`). When a connection ends,
-//! the replica sends its open writes again on the next one; other open requests fail with `ConnectionLost`.
+//! Shape: the host reports events, and performs the actions that it gets, in order. There is one
+//! connection at a time. A subscription sends one request after the other
+//! (`shoal_client::watching`). When a connection ends, the replica sends its open writes again on
+//! the next one; other open requests fail with `ConnectionLost`.
 //! Source: docs/decisions/0022, 0024.
 
 mod residency;
@@ -41,7 +42,8 @@ pub struct Tab {
     subscriptions: Vec<Subscription>,
     in_flight: Vec<(RequestId, RequestPurpose)>,
     queries_count: u64,
-    /// Whether a subscription has failed on this connection, perhaps because its deadline was too short.
+    /// Whether a subscription has failed on this connection, perhaps because its deadline was too
+    /// short.
     has_subscription_failed: bool,
     /// `Forbidden` responses that wait for `confirm_refusal`, each with its number.
     refusals: Vec<(u64, RequestId, RequestError)>,
@@ -52,14 +54,15 @@ pub struct Tab {
 #[derive(Clone, Debug)]
 #[cfg_attr(test, derive(PartialEq, Eq))]
 pub enum Action {
-    /// Write all records in one durable transaction, then report `Input::Committed` or `Input::CommitFailed`.
+    /// Write all records in one durable transaction, then report `Input::Committed` or
+    /// `Input::CommitFailed`.
     Commit(Vec<StoredRecord>),
     /// Store the witness outside of the database before the next action.
     Keep(Witness),
     /// Send these bytes to the node.
     Send(Bytes),
-    /// Close the connection. If the node asked for that, its reason is given. Another connection may be opened
-    /// at once.
+    /// Close the connection. If the node asked for that, its reason is given. Another connection
+    /// may be opened at once.
     HangUp(Option<RequestError>),
     /// This node accepted the connection.
     Welcomed(NodeId),
@@ -71,8 +74,8 @@ pub enum Action {
     CollectionChanged(Collection),
     /// The state of a held collection's subscription.
     Subscription(Collection, SubscriptionState),
-    /// The access token does not allow a request. If a newer token has other grants, connect again with that one.
-    /// Otherwise call `confirm_refusal` with this number.
+    /// The access token does not allow a request. If a newer token has other grants, connect again
+    /// with that one. Otherwise call `confirm_refusal` with this number.
     CheckToken(u64),
     /// The node cannot take a write now. The tab tries again after a pause.
     Delayed(RequestError),
@@ -91,7 +94,8 @@ pub enum Action {
 }
 
 impl Action {
-    /// Returns the regions that the action's error names: the one without a quorum, or those of a confined keyspace.
+    /// Returns the regions that the action's error names: the one without a quorum, or those of a
+    /// confined keyspace.
     #[must_use]
     pub fn regions(&self) -> &[String] {
         if let Self::Delayed(error)
@@ -157,8 +161,8 @@ enum RequestPurpose {
     Ping,
     Keyspace(QueryId),
     Object(QueryId, Place),
-    /// The id of a keyspace that the node does not know any more. The request looks up the keyspace that now
-    /// has its name.
+    /// The id of a keyspace that the node does not know any more. The request looks up the keyspace
+    /// that now has its name.
     Successor(KeyspaceId),
 }
 
@@ -252,7 +256,8 @@ impl Tab {
                     self.enter_region(welcome.region, out);
                     self.handle(now, Input::Connected(welcome.session), out);
                 }
-                // The access token has expired. The next connection uses a new one and sends the request again.
+                // The access token has expired. The next connection uses a new one and sends the
+                // request again.
                 Heard::Response {
                     request,
                     response: Err(error @ RequestError::Unauthenticated { .. }),
@@ -284,7 +289,8 @@ impl Tab {
         }
     }
 
-    /// Accepts the refusal of `Action::CheckToken` as final. Does nothing if its connection has ended.
+    /// Accepts the refusal of `Action::CheckToken` as final. Does nothing if its connection has
+    /// ended.
     pub fn confirm_refusal(&mut self, now: Now, number: u64, out: &mut Vec<Action>) {
         if let Some(at) = self.refusals.iter().position(|(known, ..)| *known == number) {
             let (_, request, error) = self.refusals.swap_remove(at);
@@ -356,8 +362,8 @@ impl Tab {
         );
     }
 
-    /// Looks up the name of a keyspace that the node does not know: the keyspace was dropped, or the node has
-    /// not heard of it yet. Does nothing while such a request is open.
+    /// Looks up the name of a keyspace that the node does not know: the keyspace was dropped, or
+    /// the node has not heard of it yet. Does nothing while such a request is open.
     fn look_for_successor(&mut self, id: KeyspaceId, out: &mut Vec<Action>) {
         let is_requested = self
             .in_flight
@@ -520,7 +526,8 @@ impl Tab {
                 }
                 return;
             }
-            // Any response will do for a ping. A failed look-up is repeated after the next `KeyspaceGone`.
+            // Any response will do for a ping. A failed look-up is repeated after the next
+            // `KeyspaceGone`.
             (
                 RequestPurpose::Subscription(_)
                 | RequestPurpose::Successor(_)
@@ -537,7 +544,8 @@ impl Tab {
 const QUERY_BIT: u64 = 1 << 63;
 /// How long a node may take to respond to a request. Guess.
 pub(crate) const DEADLINE_MS: u32 = 5_000;
-/// Largest jump of the browser's clock after which a connection is kept, in ms. Nodes ignore as much.
+/// Largest jump of the browser's clock after which a connection is kept, in ms. Nodes ignore as
+/// much.
 const CLOCK_STEP_MS_MAX: u64 = 5_000;
 
 #[cfg(test)]

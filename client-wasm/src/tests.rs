@@ -1,6 +1,7 @@
 //! Compares the sources of the JavaScript package with the data types and operations of `protocol`.
 //!
-//! The compiler does not see JavaScript, so these tests name the places that a new type or operation needs there.
+//! The compiler does not see JavaScript, so these tests name the places that a new type or
+//! operation needs there.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,10 @@
-//! Random histories of one object, to check that native code and WebAssembly compute the same bytes.
+//! Random histories of one object, to check that native code and WebAssembly compute the same
+//! bytes.
 //!
-//! Shape: three writers apply operations of every type to their own copies, and sometimes merge another copy. At
-//! the end all copies are merged. The digests of a hundred histories are added up to one number. `traces.txt` lists
-//! these numbers. Tests compare them with the results of native code and of the module.
+//! Shape: three writers apply operations of every type to their own copies, and sometimes merge
+//! another copy. At the end all copies are merged. The digests of a hundred histories are added up
+//! to one number. `traces.txt` lists these numbers. Tests compare them with the results of native
+//! code and of the module.
 //! `sample` has the same purpose for the views that JavaScript reads from these bytes.
 
 use rand_chacha::ChaCha8Rng;
@@ -24,7 +26,8 @@ pub fn group(number: u64) -> u128 {
     seeds.fold(0, |sum: u128, seed| sum.wrapping_add(history(seed).0))
 }
 
-/// Returns a random object with conflicts, edits and expiries, and its view at `SAMPLE_TIME` as JSON.
+/// Returns a random object with conflicts, edits and expiries, and its view at `SAMPLE_TIME` as
+/// JSON.
 #[must_use]
 pub fn sample(seed: u64, conflict: Conflict) -> (Object, String) {
     // With few fields and values, edits often meet their bases.

@@ -1,11 +1,12 @@
 //! The JavaScript interface of a tab's client.
 //!
-//! Shape: JavaScript calls a method for each event, and gets the actions to perform. They are an array of
-//! arrays, each with an action's name, its arguments, and the regions that its error names. Rust never calls JavaScript back.
-//! Bytes are `Uint8Array`s. All other values are JavaScript strings, which need less code on both sides than
-//! `str`. Objects cross in their canonical encoding, which `npm/src/values/object.js` reads. A place is an
-//! array of keyspace, collection and key. Keyspaces are identified by name, so a page continues with the new
-//! one if a keyspace is dropped and created again.
+//! Shape: JavaScript calls a method for each event, and gets the actions to perform. They are an
+//! array of arrays, each with an action's name, its arguments, and the regions that its error
+//! names. Rust never calls JavaScript back. Bytes are `Uint8Array`s. All other values are
+//! JavaScript strings, which need less code on both sides than `str`. Objects cross in their
+//! canonical encoding, which `npm/src/values/object.js` reads. A place is an array of keyspace,
+//! collection and key. Keyspaces are identified by name, so a page continues with the new one if a
+//! keyspace is dropped and created again.
 //! Source: docs/decisions/0024. `npm/src/replica/leader.js` performs the actions.
 
 mod json;
@@ -52,8 +53,8 @@ pub struct Engine {
 
 #[wasm_bindgen]
 impl Engine {
-    /// Continues with a store. `records` are arrays of table, key and value; `witness` is the argument of the
-    /// last `keep` action.
+    /// Continues with a store. `records` are arrays of table, key and value; `witness` is the
+    /// argument of the last `keep` action.
     ///
     /// # Errors
     /// The store is damaged, or has another format. The error code tells which.
@@ -154,7 +155,8 @@ impl Engine {
         Ok(self.act(|tab, _, out| tab.fetch(query as u64, place, level, out)))
     }
 
-    /// Holds the keys of a collection from `from` on and before `to` offline. An empty range releases it.
+    /// Holds the keys of a collection from `from` on and before `to` offline. An empty range
+    /// releases it.
     ///
     /// # Errors
     /// The keyspace was never looked up.
@@ -174,11 +176,12 @@ impl Engine {
         Ok(self.act(|tab, now, out| tab.handle(now, input, out)))
     }
 
-    /// Writes. `path` names the map fields that lead to the changed place. `change` is an array: the operation,
-    /// the form of its argument, the argument, and, if the write is based on a reading, the context of that
-    /// reading, and the expiry that a value keeps. The argument of a patch is an array of parts, each an operation, a form,
-    /// an argument, a path and an expiry. The form `document` makes a patch a whole write, and a delete that of a document.
-    /// `place` is as for `fetch`.
+    /// Writes. `path` names the map fields that lead to the changed place. `change` is an array:
+    /// the operation, the form of its argument, the argument, and, if the write is based on a
+    /// reading, the context of that reading, and the expiry that a value keeps. The argument of a
+    /// patch is an array of parts, each an operation, a form, an argument, a path and an expiry.
+    /// The form `document` makes a patch a whole write, and a delete that of a document. `place` is
+    /// as for `fetch`.
     ///
     /// # Errors
     /// The operation is invalid, or the keyspace was never looked up.
@@ -199,13 +202,14 @@ impl Engine {
         } else {
             single(&change, is_lww)
         }?;
-        // `bind` refuses a path that is too deep by one field. More nesting could overflow the stack, so
-        // further fields are left out.
+        // `bind` refuses a path that is too deep by one field. More nesting could overflow the
+        // stack, so further fields are left out.
         for at in (0..path.length().min(DEPTH_MAX as u32 + 1)).rev() {
             let field = path.get(at).as_string().unwrap_or_default();
             operation = Operation::MapUpdate { field, operation: Box::new(operation) };
         }
-        // A context is the beginning of an object. That of a reading without an object is empty, and has seen nothing.
+        // A context is the beginning of an object. That of a reading without an object is empty,
+        // and has seen nothing.
         let context = Some(change.get(3)).filter(|context| !context.is_undefined());
         let context = context
             .map(|head| Object::context_in(&Uint8Array::new(&head).to_vec()).unwrap_or_default());
@@ -241,8 +245,9 @@ impl Engine {
         read().into()
     }
 
-    /// Describes a collection: the bounds of its listed range if it has one, and the number of its `Conflict`. With `is_whole`, also its pages
-    /// as pairs of start and bytes, and the keys that have open writes. Returns nothing for an unknown keyspace.
+    /// Describes a collection: the bounds of its listed range if it has one, and the number of its
+    /// `Conflict`. With `is_whole`, also its pages as pairs of start and bytes, and the keys that
+    /// have open writes. Returns nothing for an unknown keyspace.
     #[must_use]
     pub fn collection(&self, place: Array, is_whole: bool) -> Option<Array> {
         let replica = self.tab.replica();
@@ -263,7 +268,8 @@ impl Engine {
         Some(array(&[listed.into(), conflict.into(), pages.into(), keys.into()]))
     }
 
-    /// Returns the known keyspaces as JSON, with `name`, `layout`, and `conflict` if that is `delete_wins`.
+    /// Returns the known keyspaces as JSON, with `name`, `layout`, and `conflict` if that is
+    /// `delete_wins`.
     #[must_use]
     pub fn keyspaces(&self) -> JsValue {
         let keyspaces =
@@ -291,9 +297,9 @@ impl Engine {
         self.tab.replica().given_up_count()
     }
 
-    /// Returns the writes that were given up: JSON with `id`, `keyspace`, `collection`, `key`, `code` and
-    /// `message`; and `operation` (`plain::operation`), as JSON in a string. After
-    /// the JSON come the bytes that the values refer to.
+    /// Returns the writes that were given up: JSON with `id`, `keyspace`, `collection`, `key`,
+    /// `code` and `message`; and `operation` (`plain::operation`), as JSON in a string. After the
+    /// JSON come the bytes that the values refer to.
     #[must_use]
     pub fn rejected(&self) -> Array {
         let mut value = Plain::default();
@@ -333,8 +339,8 @@ impl Engine {
         self.keyspace(keyspace).map(|info| info.name.as_str())
     }
 
-    /// Converts a reading: its object, the number of its `Conflict`, the time, its context, whether it is pending, and then
-    /// its last writes.
+    /// Converts a reading: its object, the number of its `Conflict`, the time, its context, whether
+    /// it is pending, and then its last writes.
     fn shown(&self, keyspace: KeyspaceId, reading: &Reading) -> Array {
         let shown = array(&[
             bytes(&reading.object.encode()),
@@ -367,8 +373,8 @@ impl Engine {
         actions.into_iter().filter_map(convert).collect()
     }
 
-    /// Converts an action for JavaScript. `None`: the action concerns a name that is not UTF-8, or a dropped
-    /// keyspace.
+    /// Converts an action for JavaScript. `None`: the action concerns a name that is not UTF-8, or
+    /// a dropped keyspace.
     fn action_array(&self, action: Action) -> Option<Array> {
         let text = |text: &str| JsValue::from_str(text);
         Some(match action {
@@ -484,7 +490,8 @@ fn patch(given: &Array, is_whole: bool) -> Result<Operation, JsValue> {
     patch.map(Operation::Patch).map_err(|error| failed("bad_request", &error.to_string()))
 }
 
-/// Reads an operation from its name, the form of its argument, the argument, and the expiry at index 4.
+/// Reads an operation from its name, the form of its argument, the argument, and the expiry at
+/// index 4.
 fn single(change: &Array, is_lww: bool) -> Result<Operation, JsValue> {
     let [what, form] = texts(change);
     let mut operation = operation(&what, &form, change.get(2), is_lww)
@@ -493,7 +500,8 @@ fn single(change: &Array, is_lww: bool) -> Result<Operation, JsValue> {
     Ok(operation)
 }
 
-/// Returns the operation called `what`; `None` if it is unknown, or if `given` does not have the form `form`.
+/// Returns the operation called `what`; `None` if it is unknown, or if `given` does not have the
+/// form `form`.
 fn operation(what: &str, form: &str, given: JsValue, is_lww: bool) -> Option<Operation> {
     let text = || given.as_string().unwrap_or_default();
     let bytes = || (form == "binary").then(|| Bytes::from(Uint8Array::new(&given).to_vec()));

@@ -1,8 +1,8 @@
-//! Tests of the module's JavaScript interface in a browser: the exchanged values, the records of the store, and the
-//! continued session.
+//! Tests of the module's JavaScript interface in a browser: the exchanged values, the records of
+//! the store, and the continued session.
 //!
-//! `scripts/wasm-test` runs this in headless Chromium. The engine's decisions are tested natively, and whole pages
-//! in `npm/test`.
+//! `scripts/wasm-test` runs this in headless Chromium. The engine's decisions are tested natively,
+//! and whole pages in `npm/test`.
 
 #![cfg(target_arch = "wasm32")]
 

@@ -2,7 +2,8 @@
 #
 #   SHOAL_POLICY=./policy.toml docker compose -f docker-compose.yml -f deploy/compose/docker-compose.login.yml up --build
 #
-# Every program of this machine can then log in as any user. A real provider needs only `shoal policy apply`.
+# Every program of this machine can then log in as any user. A real provider needs only
+# `shoal policy apply`.
 #
 # Compose resolves the paths in this file from the first file of the command, and so from the root.
 

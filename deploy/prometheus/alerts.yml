@@ -1,5 +1,5 @@
-# Alerts for a Shoal cluster. An operator must look at a `page` at once; a `ticket` can wait until the next day.
-# `runbook` names the document that says what to do. Tests: alerts.test.yml.
+# Alerts for a Shoal cluster. An operator must look at a `page` at once; a `ticket` can wait until
+# the next day. `runbook` names the document that says what to do. Tests: alerts.test.yml.
 groups:
   - name: shoal
     rules:
@@ -36,7 +36,8 @@ groups:
           summary: "consistent keys are unavailable until lost disks return or their loss is accepted"
           runbook: docs/runbooks/lost-node.md
 
-      # A node that is down is not a split: this alert counts only nodes that run and do not reach each other.
+      # A node that is down is not a split: this alert counts only nodes that run and do not reach
+      # each other.
       - alert: ShoalNetworkSplit
         expr: shoal_members_reachable < on () group_left () count(up{job="shoal"} == 1)
         for: 5m

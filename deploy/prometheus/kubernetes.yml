@@ -1,5 +1,6 @@
-# Prometheus for the Helm release `shoal` in the namespace `default` (docs/operations/kubernetes.md#monitoring). It needs the right
-# to list and watch pods. tests/kubernetes tests this file.
+# Prometheus for the Helm release `shoal` in the namespace `default`
+# (docs/operations/kubernetes.md#monitoring). It needs the right to list and watch pods.
+# tests/kubernetes tests this file.
 global:
   scrape_interval: 15s
 

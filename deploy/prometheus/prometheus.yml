@@ -2,10 +2,11 @@
 #
 #   shoal token create prometheus --grant 'read:*' > /etc/prometheus/shoal-token
 #
-# Over plain HTTP, nodes accept tokens only from loopback and from the networks in their `trusted_proxies`. From
-# other machines, add `scheme: https` and `tls_config: { ca_file: ca.pem }`. `shoal connect-info --ca` prints that
-# file. A cluster without access control needs no token. Nodes serve requests for IP addresses and for the names that
-# they advertise. If a target has another name, add it to the nodes' `web_origins` ("http://NAME:7400").
+# Over plain HTTP, nodes accept tokens only from loopback and from the networks in their
+# `trusted_proxies`. From other machines, add `scheme: https` and `tls_config: { ca_file: ca.pem }`.
+# `shoal connect-info --ca` prints that file. A cluster without access control needs no token. Nodes
+# serve requests for IP addresses and for the names that they advertise. If a target has another
+# name, add it to the nodes' `web_origins` ("http://NAME:7400").
 global:
   scrape_interval: 15s
 

@@ -1,19 +1,22 @@
-//! News queue: which members have news that other members must still hear, and how often it was sent.
+//! News queue: which members have news that other members must still hear, and how often it was
+//! sent.
 //!
-//! Shape: one entry per member. The claim is read from the roster at the moment it is sent, so outdated news
-//! is never sent. Entries sent least often go first, then the oldest. News is *urgent* (worth packets of its
-//! own) until it was sent `limit` times, the number from the papers. After that it is sent as often again,
-//! but only in packets that leave anyway.
-//! Reason for the second half: with 8 copies to random members of 50, one member in 3,000 gets none of the
-//! copies, and would have to wait until the next push-pull. Source: SWIM §4.1; memberlist `queue.go`.
-//! Invariants: an entry is sent at most `2 * limit` times, unless newer news of the same member arrives;
-//! there are never more entries than members.
+//! Shape: one entry per member. The claim is read from the roster at the moment it is sent, so
+//! outdated news is never sent. Entries sent least often go first, then the oldest. News is
+//! *urgent* (worth packets of its own) until it was sent `limit` times, the number from the papers.
+//! After that it is sent as often again, but only in packets that leave anyway.
+//! Reason for the second half: with 8 copies to random members of 50, one member in 3,000 gets none
+//! of the copies, and would have to wait until the next push-pull. Source: SWIM §4.1; memberlist
+//! `queue.go`.
+//! Invariants: an entry is sent at most `2 * limit` times, unless newer news of the same member
+//! arrives; there are never more entries than members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::id::NodeId;
 
-/// The queue. `queue` has the entries in the order in which they are sent, `by_node` finds the entry of a member.
+/// The queue. `queue` has the entries in the order in which they are sent, `by_node` finds the
+/// entry of a member.
 #[derive(Debug, Default)]
 pub(crate) struct Broadcasts {
     queue: BTreeSet<QueueEntry>,
@@ -34,8 +37,8 @@ struct QueueEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct News {
     pub(crate) node: NodeId,
-    /// Whether the member's description should be sent with the claim: it is new, and was sent fewer than
-    /// `DESCRIBED_COUNT` times.
+    /// Whether the member's description should be sent with the claim: it is new, and was sent
+    /// fewer than `DESCRIBED_COUNT` times.
     pub(crate) is_described: bool,
 }
 
@@ -77,8 +80,8 @@ impl Broadcasts {
         }
     }
 
-    /// Offers the entries in order until `put` reports a full packet. An entry sent `2 * limit` times is
-    /// dropped.
+    /// Offers the entries in order until `put` reports a full packet. An entry sent `2 * limit`
+    /// times is dropped.
     pub(crate) fn offer(&mut self, limit: u32, mut put: impl FnMut(News) -> Fit) {
         let mut sent = Vec::new();
         for entry in &self.queue {
@@ -104,8 +107,8 @@ impl Broadcasts {
     }
 }
 
-/// A description is sent with the first two copies only; a member that missed both asks for it. Otherwise
-/// each member would get eight copies of 200 bytes where one is enough.
+/// A description is sent with the first two copies only; a member that missed both asks for it.
+/// Otherwise each member would get eight copies of 200 bytes where one is enough.
 const DESCRIBED_COUNT: u32 = 2;
 
 #[cfg(test)]

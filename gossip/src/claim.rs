@@ -1,10 +1,10 @@
 //! Claims: what one member says about another, and which of two claims wins.
 //!
-//! Source: SWIM §4.2. The paper's "confirm" is final; here members come back, so every state can be overridden by a
-//! higher incarnation, which only the member itself makes. `Left` is claimed by the member alone and beats the other
-//! states.
-//! Invariant: `overrides` is a strict order on (incarnation, state). So members that heard the same claims
-//! believe the same, whatever the order and however often each claim arrived.
+//! Source: SWIM §4.2. The paper's "confirm" is final; here members come back, so every state can be
+//! overridden by a higher incarnation, which only the member itself makes. `Left` is claimed by the
+//! member alone and beats the other states.
+//! Invariant: `overrides` is a strict order on (incarnation, state). So members that heard the same
+//! claims believe the same, whatever the order and however often each claim arrived.
 
 use shoal_protocol::id::NodeId;
 
@@ -48,7 +48,8 @@ impl Claim {
     }
 }
 
-/// Returns whether a claim of state and incarnation `new` replaces one of state and incarnation `old`.
+/// Returns whether a claim of state and incarnation `new` replaces one of state and incarnation
+/// `old`.
 const fn overrides(old: (Liveness, u64), new: (Liveness, u64)) -> bool {
     use Liveness::{Alive, Down, Left, Suspect};
     match (old.0, new.0) {
@@ -66,8 +67,8 @@ const fn overrides(old: (Liveness, u64), new: (Liveness, u64)) -> bool {
 mod tests {
     use super::*;
 
-    /// Rows: the believed claim. Columns: the heard claim. `<`, `=`, `>`: the heard incarnation is lower,
-    /// equal or higher; a cell lists the cases in which the heard claim wins.
+    /// Rows: the believed claim. Columns: the heard claim. `<`, `=`, `>`: the heard incarnation is
+    /// lower, equal or higher; a cell lists the cases in which the heard claim wins.
     const TABLE: [(Liveness, [&str; 4]); 4] = [
         //                     Alive  Suspect  Down   Left
         (Liveness::Alive, [">", "=>", "=>", "=>"]),

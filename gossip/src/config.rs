@@ -1,7 +1,7 @@
 //! Parameters of the protocol, with a switch for each part of Lifeguard.
 //!
-//! Sources: docs/design/membership.md#gossip; SWIM §4; Lifeguard §IV; memberlist's `DefaultLANConfig` where the papers
-//! leave a number open.
+//! Sources: docs/design/membership.md#gossip; SWIM §4; Lifeguard §IV; memberlist's
+//! `DefaultLANConfig` where the papers leave a number open.
 
 use std::time::Duration;
 
@@ -10,22 +10,25 @@ use std::time::Duration;
 pub struct GossipConfig {
     /// Time between two probes of a node; each probes one member per period.
     pub probe_period: Duration,
-    /// Time to wait for an ack before other members are asked to probe. Shorter than `probe_period`.
+    /// Time to wait for an ack before other members are asked to probe. Shorter than
+    /// `probe_period`.
     pub probe_timeout: Duration,
     /// Number of members asked to probe a member that did not respond (SWIM's k).
     pub indirect_count: usize,
-    /// Factor (SWIM's lambda) in the number of times an update gets packets of its own: `retransmit *
-    /// ceil(log10(members + 1))`. After that the update is sent as often again in packets that leave anyway.
+    /// Factor (SWIM's lambda) in the number of times an update gets packets of its own:
+    /// `retransmit * ceil(log10(members + 1))`. After that the update is sent as often again in
+    /// packets that leave anyway.
     pub retransmit: u32,
     /// How long a suspect may refute before it counts as down.
     pub suspicion: SuspicionConfig,
     /// Sends packets that carry only news. `None`: news travels only on probes.
     pub ticks: Option<GossipTicks>,
-    /// Time between two push-pulls of the member list with a random alive member; longer above 32 members.
-    /// memberlist exchanges whole states every 30 s; a push-pull takes only 35 bytes, so it can run more
-    /// often.
+    /// Time between two push-pulls of the member list with a random alive member; longer above 32
+    /// members. memberlist exchanges whole states every 30 s; a push-pull takes only 35 bytes, so
+    /// it can run more often.
     pub push_pull_period: Duration,
-    /// Average time between two push-pulls with a random member that is down; each wait varies by half.
+    /// Average time between two push-pulls with a random member that is down; each wait varies by
+    /// half.
     pub down_retry_period: Duration,
     /// The parts of Lifeguard in use.
     pub lifeguard: Lifeguard,
@@ -54,8 +57,8 @@ pub struct GossipTicks {
 pub struct Lifeguard {
     /// A node that doubts its own health probes more slowly and waits longer (LHA-Probe).
     pub health: bool,
-    /// A member that was asked to probe sends a nack shortly before the timeout when the target has not
-    /// responded. The nack proves that the asked member itself is reachable.
+    /// A member that was asked to probe sends a nack shortly before the timeout when the target has
+    /// not responded. The nack proves that the asked member itself is reachable.
     pub nack: bool,
     /// A suspicion starts with the longest timeout, and each independent confirmation shortens it
     /// (LHA-Suspicion).

@@ -1,10 +1,11 @@
 //! Membership protocol of one node.
 //!
-//! Shape: `handle` takes one input and appends outputs; only `Tick` makes time-dependent work run. `hearing`
-//! applies claims to the member list, `probing` detects members that do not respond, `push_pull` compares
-//! whole lists and fetches descriptions, `leaving` announces that this node leaves.
-//! Invariants: an event sends at most one packet to each destination; every wait has a deadline; no input,
-//! however malformed, can make the list use unbounded memory.
+//! Shape: `handle` takes one input and appends outputs; only `Tick` makes time-dependent work run.
+//! `hearing` applies claims to the member list, `probing` detects members that do not respond,
+//! `push_pull` compares whole lists and fetches descriptions, `leaving` announces that this node
+//! leaves.
+//! Invariants: an event sends at most one packet to each destination; every wait has a deadline; no
+//! input, however malformed, can make the list use unbounded memory.
 
 mod hearing;
 mod leaving;
@@ -163,7 +164,8 @@ impl Gossip {
         self.roster.liveness(node)
     }
 
-    /// Returns the smoothed time that a member takes to respond to a probe; `None` before its first response.
+    /// Returns the smoothed time that a member takes to respond to a probe; `None` before its first
+    /// response.
     #[must_use]
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.roster.find(node)?.round_trip
@@ -181,7 +183,8 @@ impl Gossip {
         &self.roster.far
     }
 
-    /// Returns Lifeguard's local health score: 0 when this node has no reason to doubt its own health.
+    /// Returns Lifeguard's local health score: 0 when this node has no reason to doubt its own
+    /// health.
     #[must_use]
     pub const fn health(&self) -> u32 {
         self.health.score()
@@ -269,8 +272,8 @@ impl Gossip {
                 }
                 None => (own.claim(), Some(own.description())),
             };
-            // A member needs no news about itself, unless others doubt that it is alive. If `draft` has put the
-            // claim at the beginning, it is not repeated either.
+            // A member needs no news about itself, unless others doubt that it is alive. If `draft`
+            // has put the claim at the beginning, it is not repeated either.
             let is_idle = news.node == to && (is_told_first || claim.state == Liveness::Alive);
             let description =
                 description.filter(|bytes| news.is_described && bytes.len() <= INLINE_BYTES_MAX);
@@ -295,9 +298,9 @@ impl Gossip {
         draft
     }
 
-    /// Returns whether a member must hear the claim about itself. It must if it is believed down or left
-    /// (otherwise it could never come back), if it is suspect (Lifeguard's Buddy System), or if the claim is
-    /// newer than the member's own.
+    /// Returns whether a member must hear the claim about itself. It must if it is believed down or
+    /// left (otherwise it could never come back), if it is suspect (Lifeguard's Buddy System), or
+    /// if the claim is newer than the member's own.
     const fn must_tell(&self, record: &Record) -> bool {
         match record.claim.state {
             Liveness::Alive => record.is_outdated,
@@ -336,11 +339,13 @@ impl Gossip {
         self.roster.live_count() + 1
     }
 
-    /// Returns how often an update gets packets of its own (SWIM §4.1): `lambda * ceil(log10(n + 1))`.
+    /// Returns how often an update gets packets of its own (SWIM §4.1):
+    /// `lambda * ceil(log10(n + 1))`.
     fn retransmit_limit(&self) -> u32 {
         self.config.retransmit * ((self.members_count() + 1) as f64).log10().ceil() as u32
     }
 }
 
-/// Largest description that travels in a datagram, in bytes. A member that needs a larger one asks for it.
+/// Largest description that travels in a datagram, in bytes. A member that needs a larger one asks
+/// for it.
 const INLINE_BYTES_MAX: u16 = 512;

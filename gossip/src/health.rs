@@ -1,8 +1,9 @@
 //! Local health: how likely it is that missing responses are this node's own fault.
 //!
-//! Source: Lifeguard §IV-A (LHA-Probe), memberlist `awareness.go`. Shape: a score from 0 (well) to 8; probe period and
-//! timeout are `score + 1` times as long. A successful probe lowers the score by one. A failed probe, each
-//! missing nack, and each suspicion that this node must refute raise it by one.
+//! Source: Lifeguard §IV-A (LHA-Probe), memberlist `awareness.go`. Shape: a score from 0 (well) to
+//! 8; probe period and timeout are `score + 1` times as long. A successful probe lowers the score
+//! by one. A failed probe, each missing nack, and each suspicion that this node must refute raise
+//! it by one.
 //! Invariant: without LHA-Probe the score stays 0.
 
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Inputs of the member list, from the host.
 //!
-//! Invariant: the sender of a packet is read from the connection's certificate, never from the packet.
+//! Invariant: the sender of a packet is read from the connection's certificate, never from the
+//! packet.
 
 use bytes::Bytes;
 use shoal_protocol::id::NodeId;
@@ -24,12 +25,13 @@ pub enum Input {
         from: NodeId,
         bytes: Bytes,
     },
-    /// A member was met on an authenticated connection and described itself. A node joins this way, through
-    /// any seed.
+    /// A member was met on an authenticated connection and described itself. A node joins this way,
+    /// through any seed.
     Met(Member),
     /// A connection to this member was lost. The member is probed at once; nothing else changes.
     Lost(NodeId),
-    /// The largest datagram that the path to a member takes; 1,100 bytes are assumed before this input.
+    /// The largest datagram that the path to a member takes; 1,100 bytes are assumed before this
+    /// input.
     PacketSize { to: NodeId, bytes: usize },
     /// The description of this node changed: stores, layouts or addresses. Its id never changes.
     Describe(Member),

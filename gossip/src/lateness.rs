@@ -1,7 +1,7 @@
 //! Slow members: those that respond to probes, but often late. Failure detection calls them alive.
 //!
-//! Shape: one bit for each of a member's last eight acks. Invariant: a probe without an ack does not count, so a member is not
-//! slow after a crash or a split.
+//! Shape: one bit for each of a member's last eight acks. Invariant: a probe without an ack does
+//! not count, so a member is not slow after a crash or a split.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use shoal_protocol::time::Instant;
 /// The recent acks of one member.
 #[derive(Debug, Default)]
 pub(crate) struct Lateness {
-    /// The sequence number and time of the last ping. Its ack counts even after the probe has failed.
+    /// The sequence number and time of the last ping. Its ack counts even after the probe has
+    /// failed.
     ping: Option<(u32, Instant)>,
     late_bits: u8,
     pub(crate) is_slow: bool,
@@ -32,7 +33,8 @@ impl Lateness {
     }
 }
 
-/// The delay beyond the round trip from which an ack is late. Guess: far more than an iteration of a busy event loop.
+/// The delay beyond the round trip from which an ack is late. Guess: far more than an iteration of
+/// a busy event loop.
 const LATE_AFTER: Duration = Duration::from_millis(200);
 /// The longest round trip that distance explains: about that between opposite sides of the earth.
 const TRIP_MAX: Duration = Duration::from_millis(300);

@@ -1,10 +1,10 @@
 //! Gossip messages and their bytes. The format is described in docs/formats/gossip.md.
 //!
-//! Shape: version, kind, the sender's claim about itself, the fields of the kind, then claims about members
-//! up to the end. The sender's id is not in the message: the connection gives it. Datagrams and stream
-//! messages have the same format.
-//! Invariants: decoding returns a value or an error, never panics, and uses memory in proportion to the length
-//! of the input; an encoded message decodes to itself.
+//! Shape: version, kind, the sender's claim about itself, the fields of the kind, then claims about
+//! members up to the end. The sender's id is not in the message: the connection gives it. Datagrams
+//! and stream messages have the same format.
+//! Invariants: decoding returns a value or an error, never panics, and uses memory in proportion to
+//! the length of the input; an encoded message decodes to itself.
 
 mod description;
 mod reader;
@@ -36,14 +36,15 @@ pub(crate) enum Body {
     Ack { sequence: u32 },
     /// The probed member has not responded yet, but the member asked to probe it is reachable.
     Nack { sequence: u32 },
-    /// The receiver pings `target`. It sends `Ack` when the target responds, or `Nack` when it has not
-    /// responded by 80 % of the timeout.
+    /// The receiver pings `target`. It sends `Ack` when the target responds, or `Nack` when it has
+    /// not responded by 80 % of the timeout.
     PingRequest { sequence: u32, target: NodeId },
     /// Carries only news.
     News,
     /// Summary of the sender's list. A receiver with another summary sends `Claims`.
     PushPull { summary: u64 },
-    /// All claims of the sender. The receiver sends an `NewerClaims` with its own claims that win over them.
+    /// All claims of the sender. The receiver sends an `NewerClaims` with its own claims that win
+    /// over them.
     Claims,
     /// Claims that win over those in the received `Claims`.
     NewerClaims,
@@ -268,7 +269,8 @@ const CLAIM_BYTES_MIN: usize = 8 + 1 + 1 + 8 + 8;
 pub(crate) const BYTES_MAX: usize = 64 * 1024;
 /// Most descriptions requested in one message.
 pub(crate) const WANT_COUNT_MAX: usize = 256;
-/// Highest accepted incarnation. The space above it leaves space for all refutations that a member can make.
+/// Highest accepted incarnation. The space above it leaves space for all refutations that a member
+/// can make.
 pub(crate) const INCARNATION_MAX: u64 = 1 << 62;
 
 #[cfg(test)]

@@ -13,7 +13,8 @@ pub enum Output {
         to: NodeId,
         bytes: Bytes,
     },
-    /// Send this message on a stream of its own. It may be lost too; the list does not wait for a response.
+    /// Send this message on a stream of its own. It may be lost too; the list does not wait for a
+    /// response.
     Message {
         to: NodeId,
         bytes: Bytes,
@@ -29,8 +30,8 @@ pub enum Output {
     Left(NodeId),
     /// The member was removed from the list.
     Forgotten(NodeId),
-    /// Another live process uses this node's id with another boot nonce, for example from a copied data
-    /// directory.
+    /// Another live process uses this node's id with another boot nonce, for example from a copied
+    /// data directory.
     Cloned {
         /// Boot nonce of the other process. Each is reported once.
         boot_nonce: u64,

@@ -1,11 +1,12 @@
 //! This node's claim about itself, and its responses to other members' claims about it.
 //!
-//! Shape: the incarnation starts at 0 in every process and is not stored. If another member claims something
-//! wrong about this node, the node responds with a higher incarnation. A claim with another boot nonce is left
-//! over from an earlier process of this node. The response to it is higher by `LIFE`, so that no other claim of
-//! that process can exceed it. If a claim with that nonce still does, it is not left over: another live
-//! process uses this node's id.
-//! Invariants: the incarnation never falls; below `INCARNATION_MAX`, each description has its own one.
+//! Shape: the incarnation starts at 0 in every process and is not stored. If another member claims
+//! something wrong about this node, the node responds with a higher incarnation. A claim with
+//! another boot nonce is left over from an earlier process of this node. The response to it is
+//! higher by `LIFE`, so that no other claim of that process can exceed it. If a claim with that
+//! nonce still does, it is not left over: another live process uses this node's id.
+//! Invariants: the incarnation never falls; below `INCARNATION_MAX`, each description has its own
+//! one.
 
 use shoal_protocol::id::NodeId;
 
@@ -132,8 +133,8 @@ impl Own {
         if is_first_sign { Echo::Cloned { boot_nonce } } else { Echo::Refuted }
     }
 
-    /// Raises the incarnation above one that was heard. At the highest incarnation of the format this is
-    /// impossible, and the claim stands.
+    /// Raises the incarnation above one that was heard. At the highest incarnation of the format
+    /// this is impossible, and the claim stands.
     fn refute(&mut self, heard: u64, step: u64) {
         self.incarnation = self.incarnation.max(heard.saturating_add(step).min(INCARNATION_MAX));
     }

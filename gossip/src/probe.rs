@@ -1,8 +1,9 @@
 //! Probes: which member to probe next, and the probes in flight for this node and for others.
 //!
-//! Source: SWIM §4.1, §4.3 (round robin in random order: every member is probed once in so many periods); Lifeguard
-//! §IV-A (nacks). Invariants: a new member joins the round at a random place; one probe per target at a time; only the
-//! target and the members asked to help can respond to a probe; at most `RELAYS_COUNT_MAX` probes for others.
+//! Source: SWIM §4.1, §4.3 (round robin in random order: every member is probed once in so many
+//! periods); Lifeguard §IV-A (nacks). Invariants: a new member joins the round at a random place;
+//! one probe per target at a time; only the target and the members asked to help can respond to a
+//! probe; at most `RELAYS_COUNT_MAX` probes for others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -41,8 +42,8 @@ pub(crate) struct Relay {
 /// The probe that an ack belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Acked {
-    /// A probe of this node, which succeeded. Holds its start if the ack came directly, so that the time
-    /// taken is a round trip.
+    /// A probe of this node, which succeeded. Holds its start if the ack came directly, so that the
+    /// time taken is a round trip.
     Own(Option<Instant>),
     /// A probe on behalf of another node.
     Relayed(Relay),
@@ -100,8 +101,8 @@ impl Probes {
         }
     }
 
-    /// Returns the next member to probe among the `live` ones. A finished round starts again in another
-    /// order.
+    /// Returns the next member to probe among the `live` ones. A finished round starts again in
+    /// another order.
     pub(crate) fn next(
         &mut self,
         rng: &mut ChaCha8Rng,
@@ -153,7 +154,8 @@ impl Probes {
         sequence
     }
 
-    /// Begins a probe on behalf of another node; returns its sequence number, or `None` if too many are open.
+    /// Begins a probe on behalf of another node; returns its sequence number, or `None` if too many
+    /// are open.
     pub(crate) fn relay(&mut self, relay: Relay) -> Option<u32> {
         if self.relays.len() >= RELAYS_COUNT_MAX {
             return None;
@@ -214,7 +216,8 @@ impl Probes {
         self.own.extract_if(.., |_, probe| probe.end <= now).map(|(_, probe)| probe).collect()
     }
 
-    /// Returns the nacks that are due, each once, and drops expired probes made on behalf of others.
+    /// Returns the nacks that are due, each once, and drops expired probes made on behalf of
+    /// others.
     pub(crate) fn due_nacks(&mut self, now: Instant) -> Vec<Relay> {
         self.relays.retain(|_, relay| relay.end > now);
         let due =
@@ -238,8 +241,8 @@ pub(crate) fn nack_after(probe_timeout: Duration) -> Duration {
     probe_timeout.mul_f64(0.8)
 }
 
-/// Most open probes on behalf of others. Each member asks for at most k at a time and picks helpers at
-/// random, so chance alone never brings this many.
+/// Most open probes on behalf of others. Each member asks for at most k at a time and picks helpers
+/// at random, so chance alone never brings this many.
 const RELAYS_COUNT_MAX: usize = 256;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! The other members: their descriptions, the claims believed of them, and transport data.
 //!
-//! Invariants: at most `MEMBERS_COUNT_MAX` members; each has a description; a forgotten member returns only
-//! with an alive claim that it sends itself, or that is newer than the one known when it was forgotten.
+//! Invariants: at most `MEMBERS_COUNT_MAX` members; each has a description; a forgotten member
+//! returns only with an alive claim that it sends itself, or that is newer than the one known when
+//! it was forgotten.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +25,8 @@ pub(crate) struct Record {
     pub(crate) description: DescriptionBytes,
     /// The believed claim. Its version may name a description that has not arrived yet.
     pub(crate) claim: Claim,
-    /// The member's last packet had an older or different claim about itself than the believed one, so it
-    /// must be told.
+    /// The member's last packet had an older or different claim about itself than the believed one,
+    /// so it must be told.
     pub(crate) is_outdated: bool,
     /// The member sent a packet or was met, so it is not just another member's invention.
     has_spoken: bool,
@@ -33,7 +34,8 @@ pub(crate) struct Record {
     packet_bytes: usize,
     /// Smoothed time to respond to a probe; `None` before the first response.
     pub(crate) round_trip: Option<Duration>,
-    /// The shortest of the recent round trips. It rises slowly, so that a busy member does not seem far.
+    /// The shortest of the recent round trips. It rises slowly, so that a busy member does not seem
+    /// far.
     pub(crate) shortest_trip: Option<Duration>,
     pub(crate) lateness: Lateness,
 }
@@ -102,7 +104,8 @@ impl Roster {
         chosen
     }
 
-    /// Returns whether a claim about an unknown member is only left over from a member that was forgotten.
+    /// Returns whether a claim about an unknown member is only left over from a member that was
+    /// forgotten.
     pub(crate) fn is_echo(&self, claim: &Claim) -> bool {
         self.forgotten.get(&claim.node).is_some_and(|known| {
             let is_newer = claim.version.boot_nonce != known.boot_nonce
@@ -138,8 +141,8 @@ impl Roster {
         true
     }
 
-    /// Returns, when the list is full, a member that is down or left and never sent anything. It can make
-    /// way for a real one.
+    /// Returns, when the list is full, a member that is down or left and never sent anything. It
+    /// can make way for a real one.
     pub(crate) fn idle(&self) -> Option<NodeId> {
         let is_full = self.records.len() >= MEMBERS_COUNT_MAX;
         let mut idle = self
@@ -194,8 +197,8 @@ impl Roster {
         }
     }
 
-    /// Returns a fingerprint of all claims, `own` included: equal lists have equal summaries. A missing
-    /// description changes the summary, so that a push-pull brings it.
+    /// Returns a fingerprint of all claims, `own` included: equal lists have equal summaries. A
+    /// missing description changes the summary, so that a push-pull brings it.
     pub(crate) fn summary(&self, own: &Claim) -> u64 {
         let mut hash = blake3::Hasher::new();
         let mut add = |claim: &Claim, is_described: bool| {
@@ -220,8 +223,8 @@ impl Roster {
     }
 }
 
-/// Most members besides this node. Connecting every node with every other stops working long before this
-/// number.
+/// Most members besides this node. Connecting every node with every other stops working long before
+/// this number.
 pub(crate) const MEMBERS_COUNT_MAX: usize = 1024;
 /// Payload of a QUIC datagram at an MTU of 1,200 bytes, with a reserve.
 const PACKET_BYTES_DEFAULT: usize = 1100;

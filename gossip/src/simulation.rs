@@ -1,9 +1,9 @@
 //! A simulated network of members, in virtual time and from one seed.
 //!
-//! Shape: `Network` delivers what the members of a `Protocol` send, with latency, loss, cuts, and members
-//! that are blocked, frozen or dead. It records when each member changed its belief about another. `load`,
-//! `detection`, `anomalies` and `recovery` are experiments that the benchmark prints and the tests check.
-//! Other protocols can run in the same network.
+//! Shape: `Network` delivers what the members of a `Protocol` send, with latency, loss, cuts, and
+//! members that are blocked, frozen or dead. It records when each member changed its belief about
+//! another. `load`, `detection`, `anomalies` and `recovery` are experiments that the benchmark
+//! prints and the tests check. Other protocols can run in the same network.
 //! Invariants: a seed determines the whole history; members exchange nothing but packets.
 
 pub mod anomalies;
@@ -119,7 +119,8 @@ pub fn gossip(
     Gossip::new(config.clone(), member(node, boot_nonce), bytes, now)
 }
 
-/// Creates a typical member: two addresses, four stores, one layout. Its description takes 190 bytes.
+/// Creates a typical member: two addresses, four stores, one layout. Its description takes 190
+/// bytes.
 #[must_use]
 pub fn member(node: NodeId, boot_nonce: u64) -> Member {
     let address = |port: u16| format!("node-{}.shoal.internal:{port}", node.0);

@@ -1,8 +1,9 @@
 //! Suspicion: how long a suspect may refute before it is down.
 //!
-//! Shape: `timeout = max - (max - min) * ln(c + 1) / ln(k + 1)`, c = independent confirmations (0..=k),
-//! `min = alpha * max(1, log10(n))` periods, `max = beta * min`; k is at most the number of members that could confirm.
-//! Without LHA-Suspicion the timeout is `min`. Source: Lifeguard §IV-B; memberlist `suspicion.go`.
+//! Shape: `timeout = max - (max - min) * ln(c + 1) / ln(k + 1)`, c = independent confirmations
+//! (0..=k), `min = alpha * max(1, log10(n))` periods, `max = beta * min`; k is at most the number
+//! of members that could confirm. Without LHA-Suspicion the timeout is `min`. Source: Lifeguard
+//! §IV-B; memberlist `suspicion.go`.
 //! Invariants: the deadline of a suspicion never moves later; one member confirms only once.
 
 use std::time::Duration;
@@ -39,7 +40,8 @@ impl Suspicion {
         Self { since: now, min, max, confirmations_max, by: vec![by] }
     }
 
-    /// Counts a confirmation. Returns whether it is new and shortens the timeout, and so is worth passing on.
+    /// Counts a confirmation. Returns whether it is new and shortens the timeout, and so is worth
+    /// passing on.
     pub(crate) fn confirm(&mut self, by: NodeId) -> bool {
         let counts = self.by.len() <= self.confirmations_max && !self.by.contains(&by);
         if counts {

@@ -1,9 +1,10 @@
 //! `shoal bench`: mixes of operations, in a closed loop or at a rate.
 //!
-//! Shape: a fixed number of clients runs one phase of each mix in turn, for several rounds, so that a slow
-//! moment of the machine affects all mixes. Units: latencies in µs; CPU in µs per operation, of this process
-//! and, for nodes on this machine, of all nodes together; disk writes of the nodes and traffic on the
-//! loopback interface in bytes per operation; allocations of all nodes together per operation.
+//! Shape: a fixed number of clients runs one phase of each mix in turn, for several rounds, so that
+//! a slow moment of the machine affects all mixes. Units: latencies in µs; CPU in µs per operation,
+//! of this process and, for nodes on this machine, of all nodes together; disk writes of the nodes
+//! and traffic on the loopback interface in bytes per operation; allocations of all nodes together
+//! per operation.
 
 mod keys;
 mod measured;
@@ -44,12 +45,13 @@ pub(crate) struct Args {
         value_name = "MIX,..."
     )]
     mixes: Vec<Mix>,
-    /// A keyspace in which the last write wins (lww), or a consistent one. The benchmark writes keys `bench-...` there and leaves
-    /// them.
+    /// A keyspace in which the last write wins (lww), or a consistent one. The benchmark writes
+    /// keys `bench-...` there and leaves them.
     #[arg(long, default_value = "cache", value_parser = name)]
     keyspace: KeyspaceName,
-    /// Start this many operations per second, even if earlier ones are unfinished; latency counts from the
-    /// planned start. Without it, each client starts its next operation after the response to the last.
+    /// Start this many operations per second, even if earlier ones are unfinished; latency counts
+    /// from the planned start. Without it, each client starts its next operation after the response
+    /// to the last.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Number of concurrent requests.
@@ -94,7 +96,8 @@ pub(crate) struct Args {
     /// Number of rounds; each runs one phase of every mix.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Process id of a node on this machine [default: the nodes of the `shoal dev` in this directory].
+    /// Process id of a node on this machine [default: the nodes of the `shoal dev` in this
+    /// directory].
     #[arg(long = "pid", value_name = "PID")]
     pids: Vec<u32>,
 }

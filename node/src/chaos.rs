@@ -1,7 +1,8 @@
 //! The parts of fault injection that `shoal dev` shares with the chaos test in `tests/e2e`.
 //!
-//! Shape: `storm` draws faults from a seed. `links` keeps the faults of the network, and `pipe` brings them to the
-//! nodes. `recovery` says when a cluster is ready for the next fault, and when its replicas agree.
+//! Shape: `storm` draws faults from a seed. `links` keeps the faults of the network, and `pipe`
+//! brings them to the nodes. `recovery` says when a cluster is ready for the next fault, and when
+//! its replicas agree.
 //! Source: docs/decisions/0112-chaos-for-users.md.
 
 pub mod links;

@@ -1,4 +1,5 @@
-//! Commands for operators: membership, layouts, keyspaces, credentials, repair and the state of nodes.
+//! Commands for operators: membership, layouts, keyspaces, credentials, repair and the state of
+//! nodes.
 
 pub(crate) mod drain;
 pub(crate) mod explain;

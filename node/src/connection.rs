@@ -1,9 +1,9 @@
 //! Connects a command to the cluster: chooses the URL, the session and the token.
 //!
-//! The URL is `--url`, else `SHOAL_URL`, else that of the development cluster in the current directory, else
-//! that of the node that the environment configures. Commands that write continue a stored session: retries
-//! within a command then count once, and objects do not collect one actor per command. Commands that only
-//! read, and long jobs, open a new session.
+//! The URL is `--url`, else `SHOAL_URL`, else that of the development cluster in the current
+//! directory, else that of the node that the environment configures. Commands that write continue a
+//! stored session: retries within a command then count once, and objects do not collect one actor
+//! per command. Commands that only read, and long jobs, open a new session.
 //! Invariant: an operator's token is sent only to the cluster that it belongs to.
 
 pub(crate) mod config;
@@ -41,8 +41,8 @@ use crate::terminal::output::note;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Connect {
-    /// URL of the cluster: shoal://HOST:PORT,HOST:PORT/?ca=sha256:... [default: the `shoal dev` of this
-    /// directory].
+    /// URL of the cluster: shoal://HOST:PORT,HOST:PORT/?ca=sha256:... [default: the `shoal dev` of
+    /// this directory].
     #[arg(long, global = true, env = "SHOAL_URL", value_name = "URL")]
     url: Option<String>,
     /// Send all requests to this node instead of the nodes of the URL.
@@ -57,8 +57,8 @@ pub(crate) struct Connect {
     /// Longest duration of a request, retries included.
     #[arg(long, global = true, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     timeout: Duration,
-    /// Do without a session: a write is applied at least once, and is not retried if it may have been
-    /// applied.
+    /// Do without a session: a write is applied at least once, and is not retried if it may have
+    /// been applied.
     #[arg(long, global = true)]
     sessionless: bool,
     /// The operator's credentials, if this command has a node's configuration.
@@ -149,8 +149,8 @@ impl Connect {
         self.reach(self.builder(url)?, url).await
     }
 
-    /// Connects until the timeout, because a node may be starting. The address of `--via` may also be a mistake, so the
-    /// user is told early.
+    /// Connects until the timeout, because a node may be starting. The address of `--via` may also
+    /// be a mistake, so the user is told early.
     async fn reach(
         &self,
         builder: shoal_client::Builder,
@@ -181,7 +181,8 @@ impl Connect {
         })
     }
 
-    /// Applies `--via-region` also to commands that name no keyspace. A client learns the regions from the routes of any class.
+    /// Applies `--via-region` also to commands that name no keyspace. A client learns the regions
+    /// from the routes of any class.
     async fn enter_region(&self, client: Client) -> Result<Client, Failure> {
         let Some(region) = &self.via_region else { return Ok(client) };
         let routes = client.routes(ReplicationClass::new(3, 0, 0)).await?;

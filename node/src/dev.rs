@@ -1,10 +1,10 @@
 //! `shoal dev`: runs a cluster on this machine, each node in a child process.
 //!
-//! Shape: a directory holds the cluster secret, the data and log of each node and, while the cluster runs,
-//! `connect-info`, which the other commands find by themselves. `control` brings orders to stop, start, add and remove
-//! nodes, and to cause faults.
-//! Invariants: a child ends when its standard input closes, so no child outlives this process; at a stop every
-//! node finishes its acknowledged writes; the same directory starts the same cluster.
+//! Shape: a directory holds the cluster secret, the data and log of each node and, while the
+//! cluster runs, `connect-info`, which the other commands find by themselves. `control` brings
+//! orders to stop, start, add and remove nodes, and to cause faults.
+//! Invariants: a child ends when its standard input closes, so no child outlives this process; at a
+//! stop every node finishes its acknowledged writes; the same directory starts the same cluster.
 
 mod chaos;
 mod child;
@@ -48,7 +48,8 @@ pub(crate) struct Args {
     /// Number of nodes of a new cluster [default: 3 for each region].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
-    /// Spread a new cluster over these regions, such as eu,us,ap, with round trips of 80 to 220 ms between them.
+    /// Spread a new cluster over these regions, such as eu,us,ap, with round trips of 80 to 220 ms
+    /// between them.
     #[arg(long, value_delimiter = ',', value_parser = crate::cluster::region::name)]
     regions: Vec<String>,
     /// Number of stores per node; fixed when its data directory is created, and not needed later.
@@ -66,10 +67,12 @@ pub(crate) struct Args {
     /// Seconds until a node that has ended is started again; `never` leaves it stopped.
     #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = restart)]
     restart_after: Restart,
-    /// Whether clients need a token, as they do in every other cluster. Commands in this directory need none.
+    /// Whether clients need a token, as they do in every other cluster. Commands in this directory
+    /// need none.
     #[arg(long, value_name = "on|off", default_value = "off")]
     auth: Auth,
-    /// Apply this policy, also whenever it changes, with a login for development in place of its issuers. Turns --auth on.
+    /// Apply this policy, also whenever it changes, with a login for development in place of its
+    /// issuers. Turns --auth on.
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
     /// Port of that login [default: the one before --port-base].
@@ -150,7 +153,8 @@ impl Args {
 }
 
 impl Dev {
-    /// Starts every node, waits until all of them serve, applies the policy, and creates the keyspaces of a new cluster.
+    /// Starts every node, waits until all of them serve, applies the policy, and creates the
+    /// keyspaces of a new cluster.
     async fn start(&mut self, args: &Args) -> Result<DevInfo, Failure> {
         let token = self.nodes.directory.token();
         if let Some(file) = args.policy.clone() {

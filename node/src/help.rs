@@ -1,7 +1,7 @@
 //! Keeps the options for connections out of the help of commands that use none of them.
 //!
-//! These options are global, so that they can stand before or after any command. A command's own option of the same name
-//! takes the place of the global one, and can be hidden.
+//! These options are global, so that they can stand before or after any command. A command's own
+//! option of the same name takes the place of the global one, and can be hidden.
 
 use clap::Command;
 

@@ -1,11 +1,13 @@
 //! The `shoal` command line.
 //!
-//! Shape: one subcommand gives one result. Standard output carries data only (with `--json`, one JSON
-//! document per line); notes and progress go to standard error. Exit codes: 0 ok, 1 failure, 2 usage, 3 not
-//! found, 4 unavailable, 5 conflict, 6 timeout or unknown outcome, 7 auth. Errors read `error[code]: ...`.
-//! Lists of codes: docs/reference/errors.md and, for errors that only the command line meets, docs/reference/cli.md.
-//! Invariants: a command ends silently when the reader of its output has gone; a secret is never printed;
-//! every change is made through the native client, in a session that is kept under a lock.
+//! Shape: one subcommand gives one result. Standard output carries data only (with `--json`, one
+//! JSON document per line); notes and progress go to standard error. Exit codes: 0 ok, 1 failure, 2
+//! usage, 3 not found, 4 unavailable, 5 conflict, 6 timeout or unknown outcome, 7 auth. Errors read
+//! `error[code]: ...`.
+//! Lists of codes: docs/reference/errors.md and, for errors that only the command line meets,
+//! docs/reference/cli.md.
+//! Invariants: a command ends silently when the reader of its output has gone; a secret is never
+//! printed; every change is made through the native client, in a session that is kept under a lock.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -82,9 +84,11 @@ enum Command {
     /// List keyspaces, collections with their sizes, or keys.
     #[command(alias = "list")]
     Ls(data::ls::Args),
-    /// Delete all keys of a collection or keyspace, or those with a prefix. Prints their number and asks first.
+    /// Delete all keys of a collection or keyspace, or those with a prefix. Prints their number and
+    /// asks first.
     Clear(data::clear::Args),
-    /// Print changes to a keyspace, a collection or a key as they happen; a state may be printed twice.
+    /// Print changes to a keyspace, a collection or a key as they happen; a state may be printed
+    /// twice.
     Watch(data::watch::Args),
     /// Add to a number in a consistent keyspace, within bounds.
     Add(data::conditional::AddArgs),
@@ -133,15 +137,15 @@ enum Command {
     /// List or change the regions that several keyspaces share.
     #[command(subcommand)]
     Area(cluster::region::AreaCommand),
-    /// Prepare a node for a pause: it keeps its data, takes no more requests and delivers the writes it holds
-    /// for others.
+    /// Prepare a node for a pause: it keeps its data, takes no more requests and delivers the
+    /// writes it holds for others.
     Drain(cluster::drain::Args),
     /// Print how much of a keyspace each node holds.
     Ring(cluster::locate::RingArgs),
     /// Print the nodes that hold a key.
     Locate(cluster::locate::LocateArgs),
-    /// Print each replica's state of a key, the writes that created its content, and the writes still on their
-    /// way.
+    /// Print each replica's state of a key, the writes that created its content, and the writes
+    /// still on their way.
     Explain(cluster::explain::Args),
     /// Show anti-entropy, hinted handoff and read repair, which all run automatically.
     #[command(subcommand)]
@@ -155,8 +159,8 @@ enum Command {
     /// Create or revoke the keys with which a backend signs tokens for its users.
     #[command(subcommand)]
     SigningKey(cluster::token::KeyCommand),
-    /// Print the URL for clients, or with `--ca` the certificate that programs need to trust the cluster over
-    /// HTTPS.
+    /// Print the URL for clients, or with `--ca` the certificate that programs need to trust the
+    /// cluster over HTTPS.
     ConnectInfo(cluster::status::ConnectInfoArgs),
     /// Succeed if a node takes requests.
     Healthcheck(cluster::status::HealthcheckArgs),
@@ -183,8 +187,8 @@ pub fn main() -> ExitCode {
     let cli = match arguments.and_then(|arguments| Cli::from_arg_matches(&arguments)) {
         Ok(cli) => cli,
         Err(error) => {
-            // A failed print is ignored: the reader has gone. clap chooses exit code 0 for help and 2 for
-            // wrong usage.
+            // A failed print is ignored: the reader has gone. clap chooses exit code 0 for help and
+            // 2 for wrong usage.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
@@ -212,7 +216,8 @@ fn run(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failu
     done
 }
 
-/// The futures are boxed, or the compiler would inline all commands into one function, which is slow to optimize.
+/// The futures are boxed, or the compiler would inline all commands into one function, which is
+/// slow to optimize.
 fn dispatch<'a>(
     connect: &'a Connect,
     command: Command,

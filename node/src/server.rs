@@ -148,7 +148,8 @@ async fn serve(
     }
 }
 
-/// Completes when standard input closes. The reading thread may outlive the server; it holds no resources.
+/// Completes when standard input closes. The reading thread may outlive the server; it holds no
+/// resources.
 fn stdin_closed() -> oneshot::Receiver<()> {
     let (closed, is_closed) = oneshot::channel();
     std::thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! What all commands share with their terminal: output, errors, progress bars, signals and the environment.
+//! What all commands share with their terminal: output, errors, progress bars, signals and the
+//! environment.
 
 pub(crate) mod build;
 pub(crate) mod environment;

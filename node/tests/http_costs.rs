@@ -1,7 +1,9 @@
 //! Counts the allocations of three nodes for requests over HTTP.
 //!
-//! Shape: the nodes also work in the background, more so on a slow machine. So the cheapest of several rounds counts.
-//! Invariant: this program has one test, because it counts the allocations of the whole process. Its client makes none.
+//! Shape: the nodes also work in the background, more so on a slow machine. So the cheapest of
+//! several rounds counts.
+//! Invariant: this program has one test, because it counts the allocations of the whole process.
+//! Its client makes none.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,

@@ -1,8 +1,8 @@
 //! Runs the README's transcript on three real nodes.
 //!
-//! Shape: in a `console` block, a line that begins with `$ shoal` is a command, and the lines after it are its output
-//! as a terminal shows it. `...` matches any text within a line. A command must fail if, and only if, its output
-//! shows an error. Free ports replace the default ones.
+//! Shape: in a `console` block, a line that begins with `$ shoal` is a command, and the lines after
+//! it are its output as a terminal shows it. `...` matches any text within a line. A command must
+//! fail if, and only if, its output shows an error. Free ports replace the default ones.
 #![cfg(test)]
 #![allow(clippy::disallowed_methods, reason = "this test writes files and starts processes")]
 

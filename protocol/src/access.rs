@@ -1,8 +1,8 @@
 //! Access control: rights, grants, and the credentials that have them.
 //!
 //! Shape: a *grant* is a right to a part of the data, as text for example `write:app/user:ada`. A
-//! *credential* has a name, a proof and its grants. The proof of a token is its hash. A signing key signs
-//! tokens for users, which can have at most the grants of the key.
+//! *credential* has a name, a proof and its grants. The proof of a token is its hash. A signing key
+//! signs tokens for users, which can have at most the grants of the key.
 //! Source: docs/design/security.md#access.
 //! Invariant: nothing here is secret; the text of a token is known only to its owner.
 
@@ -42,7 +42,8 @@ pub enum Right {
 }
 
 impl Right {
-    /// Returns whether this right allows all that `other` does. Neither of `Create` and `Delete` includes the other.
+    /// Returns whether this right allows all that `other` does. Neither of `Create` and `Delete`
+    /// includes the other.
     #[must_use]
     pub fn includes(self, other: Self) -> bool {
         match self {
@@ -57,7 +58,8 @@ impl Right {
         matches!(self, Self::Create | Self::Write)
     }
 
-    /// Returns the right that a grant gives by address alone. With `fields=`, it neither writes nor deletes at will.
+    /// Returns the right that a grant gives by address alone. With `fields=`, it neither writes nor
+    /// deletes at will.
     pub(crate) const fn limited_by(self, has_fields: bool) -> Self {
         if has_fields { Self::Create } else { self }
     }
@@ -75,12 +77,14 @@ impl Right {
 
 /// A right to a part of the data.
 ///
-/// Written as `RIGHT:KEYSPACE` or `RIGHT:KEYSPACE/COLLECTION`. The collection is percent-encoded as in
-/// addresses; the keyspace `*` means all keyspaces. A grant for a collection includes other collections with
-/// the same first segments: `user:ada` includes `user:ada:lists` and `user:ada/lists`, but not `user:adam`.
+/// Written as `RIGHT:KEYSPACE` or `RIGHT:KEYSPACE/COLLECTION`. The collection is percent-encoded as
+/// in addresses; the keyspace `*` means all keyspaces. A grant for a collection includes other
+/// collections with the same first segments: `user:ada` includes `user:ada:lists` and
+/// `user:ada/lists`, but not `user:adam`.
 ///
-/// A `write` or `create` grant can end in ` keys=PREFIX`. It then writes only the keys with that prefix, and none below a collection
-/// that it names. It still reads all. In a policy, ` fields=NAME` can follow (docs/guides/write-rules.md).
+/// A `write` or `create` grant can end in ` keys=PREFIX`. It then writes only the keys with that
+/// prefix, and none below a collection that it names. It still reads all. In a policy,
+/// ` fields=NAME` can follow (docs/guides/write-rules.md).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Grant {
@@ -89,7 +93,8 @@ pub struct Grant {
     pub(crate) collection: Option<Bytes>,
     pub(crate) keys: Option<Bytes>,
     pub(crate) fields: Option<String>,
-    /// Whether it writes nothing below its collection. Only the grants of roles do so, which are never sent.
+    /// Whether it writes nothing below its collection. Only the grants of roles do so, which are
+    /// never sent.
     pub(crate) is_exact: bool,
 }
 
@@ -128,7 +133,8 @@ impl Grant {
         self.keyspace.as_ref()
     }
 
-    /// Returns whether this grant allows everything that `other` allows. Grants with `fields=` are not comparable.
+    /// Returns whether this grant allows everything that `other` allows. Grants with `fields=` are
+    /// not comparable.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         if self.fields.is_some() || other.fields.is_some() {
@@ -186,7 +192,8 @@ pub const fn is_separator(byte: u8) -> bool {
     byte == SEPARATORS[0] || byte == SEPARATORS[1]
 }
 
-/// The bytes that follow the name of a collection in the names of those below it, in ascending order.
+/// The bytes that follow the name of a collection in the names of those below it, in ascending
+/// order.
 pub const SEPARATORS: [u8; 2] = *b"/:";
 
 impl FromStr for Grant {
@@ -252,7 +259,8 @@ impl fmt::Display for Grant {
             self.right.name(),
             self.keyspace.as_ref().map_or("*", KeyspaceName::as_str)
         )?;
-        // `/` separates the parts of an address, but not of a grant, so it does not need to be encoded.
+        // `/` separates the parts of an address, but not of a grant, so it does not need to be
+        // encoded.
         self.collection
             .as_ref()
             .map_or(Ok(()), |name| write!(f, "/{}", encode_part(name).replace("%2F", "/")))?;
@@ -264,8 +272,8 @@ impl fmt::Display for Grant {
 /// A registered identity with its grants.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Credential {
-    /// The name. It is shown to people, and sessions belong to it: a token that replaces another one must
-    /// have the same name.
+    /// The name. It is shown to people, and sessions belong to it: a token that replaces another
+    /// one must have the same name.
     pub name: String,
     /// How clients prove that they have this credential.
     pub proof: Proof,
@@ -275,7 +283,8 @@ pub struct Credential {
     pub expires_at: Option<WallTime>,
 }
 
-/// The weight and the quotas of all credentials with one name (docs/operations/tenants.md). Each node applies them by itself.
+/// The weight and the quotas of all credentials with one name (docs/operations/tenants.md). Each
+/// node applies them by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TenantLimits {
     /// The share of a busy node, relative to other credentials; 1 to 10,000.
@@ -394,7 +403,8 @@ impl Credential {
 }
 
 impl Proof {
-    /// Returns the id of the credential: the first 64 bits of the token's hash, or of the hash of the key.
+    /// Returns the id of the credential: the first 64 bits of the token's hash, or of the hash of
+    /// the key.
     #[must_use]
     pub fn id(&self) -> CredentialId {
         let hash = match self {
@@ -405,8 +415,8 @@ impl Proof {
     }
 }
 
-/// Returns whether a character affects the display of the text around it: control characters, line ends, and
-/// changes of the writing direction. In a name it could forge lines of a log.
+/// Returns whether a character affects the display of the text around it: control characters, line
+/// ends, and changes of the writing direction. In a name it could forge lines of a log.
 #[must_use]
 pub fn is_formatting(c: char) -> bool {
     let is_end_of_line = matches!(c, '\u{2028}' | '\u{2029}');
@@ -420,7 +430,8 @@ pub fn token(secret: &[u8; 32]) -> String {
     format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(secret))
 }
 
-/// Returns the hash that the cluster stores. A token has 256 random bits, so a slow hash is not needed.
+/// Returns the hash that the cluster stores. A token has 256 random bits, so a slow hash is not
+/// needed.
 #[must_use]
 pub fn token_hash(token: &str) -> [u8; 32] {
     *blake3::hash(token.as_bytes()).as_bytes()

@@ -1,11 +1,13 @@
 //! Addresses: keyspace / collection / key.
 //!
-//! Shape: a keyspace has a name (`[a-z0-9_-]`, 1..=64 bytes, `_` first = reserved); a collection and a key are 1..=512
-//! bytes, any bytes. In a keyspace with layout `key` the collection is empty and the text form has two parts.
-//! Text form: the parts are percent-encoded (except unreserved characters of RFC 3986, `:` and `@`) and
-//! joined by `/`.
-//! `Place` is an address whose keyspace name was resolved to its id: rows, contexts and placement use it, so a dropped
-//! and re-created keyspace starts empty. Source: docs/design/data-model.md#addresses.
+//! Shape: a keyspace has a name (`[a-z0-9_-]`, 1..=64 bytes, `_` first = reserved); a collection
+//! and a key are 1..=512 bytes, any bytes. In a keyspace with layout `key` the collection is empty
+//! and the text form has two parts.
+//! Text form: the parts are percent-encoded (except unreserved characters of RFC 3986, `:` and `@`)
+//! and joined by `/`.
+//! `Place` is an address whose keyspace name was resolved to its id: rows, contexts and placement
+//! use it, so a dropped and re-created keyspace starts empty. Source:
+//! docs/design/data-model.md#addresses.
 
 use std::fmt;
 
@@ -75,8 +77,8 @@ impl KeyspaceName {
         }
     }
 
-    /// Returns whether the name is reserved for Shoal (begins with `_`). Clients cannot create such a
-    /// keyspace.
+    /// Returns whether the name is reserved for Shoal (begins with `_`). Clients cannot create such
+    /// a keyspace.
     #[must_use]
     pub fn is_reserved(&self) -> bool {
         self.0.starts_with('_')
@@ -109,7 +111,8 @@ impl fmt::Display for KeyspaceName {
     }
 }
 
-/// The address of an object as clients write it: keyspace name, collection (empty under layout `key`), key.
+/// The address of an object as clients write it: keyspace name, collection (empty under layout
+/// `key`), key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Address {
     /// The keyspace's name.
@@ -195,8 +198,8 @@ impl fmt::Display for Address {
     }
 }
 
-/// An address with the keyspace's id instead of its name. Rows, contexts and placement use it. Places sort in
-/// row order.
+/// An address with the keyspace's id instead of its name. Rows, contexts and placement use it.
+/// Places sort in row order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Place {
     /// The keyspace's id.
@@ -208,8 +211,8 @@ pub struct Place {
 }
 
 impl Place {
-    /// Returns the 256-bit hash that decides the partition: blake3 over keyspace id and collection. Under
-    /// layout `key`, the collection is empty and the key is hashed as well.
+    /// Returns the 256-bit hash that decides the partition: blake3 over keyspace id and collection.
+    /// Under layout `key`, the collection is empty and the key is hashed as well.
     #[must_use]
     pub fn placement_hash(&self) -> [u8; 32] {
         let key: &[u8] = if self.collection.is_empty() { &self.key } else { &[] };
@@ -221,8 +224,9 @@ impl Place {
         .as_bytes()
     }
 
-    /// Returns the first 64 bits of blake3 over all parts with their lengths. The hash has no key, so all nodes and clients
-    /// agree on it. Unlike the hash for `partition`, it differs between the rows of a collection.
+    /// Returns the first 64 bits of blake3 over all parts with their lengths. The hash has no key,
+    /// so all nodes and clients agree on it. Unlike the hash for `partition`, it differs between
+    /// the rows of a collection.
     #[must_use]
     pub fn row_hash(&self) -> u64 {
         let mut parts = Vec::new();

@@ -6,7 +6,8 @@ use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
 
-/// Makes `Bytes` that are dropped at about the same time. On its own, each would take two allocations once it is cloned.
+/// Makes `Bytes` that are dropped at about the same time. On its own, each would take two
+/// allocations once it is cloned.
 #[derive(Debug, Default)]
 pub struct Arena {
     /// The unused end of the last chunk.

@@ -1,7 +1,9 @@
-//! Requests of backups: positions in the change feeds of a partition, the keys that have changed since, and pinned reads.
+//! Requests of backups: positions in the change feeds of a partition, the keys that have changed
+//! since, and pinned reads.
 //!
-//! Shape: a backup notes a position for each replica, and then reads from all of these replicas. The next backup reads
-//! only the keys that their feeds have named since. It ends when no transaction has prepared a key after its positions.
+//! Shape: a backup notes a position for each replica, and then reads from all of these replicas.
+//! The next backup reads only the keys that their feeds have named since. It ends when no
+//! transaction has prepared a key after its positions.
 //! Source: docs/design/backups.md.
 
 use std::time::Duration;
@@ -20,17 +22,19 @@ use crate::peer::StoreGeneration;
 pub enum BackupRequest {
     /// Return a page of the keys that have changed. Response: `ChangedKeys`.
     Changes(ListChanges),
-    /// Check that a read quorum has stored no intent of a transaction after these positions. Response: `ChangedKeys`, without
-    /// keys; `next` is empty if the check fails.
+    /// Check that a read quorum has stored no intent of a transaction after these positions.
+    /// Response: `ChangedKeys`, without keys; `next` is empty if the check fails.
     CheckIntents(ListChanges),
-    /// Scan, and read all pinned replicas in addition to a quorum. Response: `Page`, which is not complete without them.
+    /// Scan, and read all pinned replicas in addition to a quorum. Response: `Page`, which is not
+    /// complete without them.
     Scan {
         /// The page to read.
         scan: Scan,
         /// The replicas that must respond.
         pinned: Vec<NodeId>,
     },
-    /// Read one key in the same way. Response: `Page`; for an absent key it has no row, or one without content.
+    /// Read one key in the same way. Response: `Page`; for an absent key it has no row, or one
+    /// without content.
     Get {
         /// The key to read.
         place: Place,
@@ -89,8 +93,8 @@ pub struct ListChanges {
 pub struct ChangedKeys {
     /// Collections and keys, also of deleted rows. Later pages can name them again.
     pub keys: Vec<(Bytes, Bytes)>,
-    /// Where the next page begins, for each replica whose feed has no gap. Empty if these replicas are no read quorum:
-    /// the changes are then unknown.
+    /// Where the next page begins, for each replica whose feed has no gap. Empty if these replicas
+    /// are no read quorum: the changes are then unknown.
     pub next: Vec<FeedPosition>,
     /// Whether each of these feeds was read to its end.
     pub finished: bool,

@@ -1,9 +1,9 @@
 //! Causality: which events an object, a delta or a client has seen.
 //!
-//! What: a `Dot` is one event; a `Context` is a set of events; an `EncodedContext` is a context given to a
-//! client, sealed so that it cannot be forged or used for another address.
-//! Sources: docs/design/data-model.md#objects; Almeida, Shoker, Baquero, "Delta State Replicated Data Types"
-//! (2018); Preguiça et al., "Dotted Version Vectors" (2012).
+//! What: a `Dot` is one event; a `Context` is a set of events; an `EncodedContext` is a context
+//! given to a client, sealed so that it cannot be forged or used for another address.
+//! Sources: docs/design/data-model.md#objects; Almeida, Shoker, Baquero, "Delta State Replicated
+//! Data Types" (2018); Preguiça et al., "Dotted Version Vectors" (2012).
 
 mod actors;
 mod context;

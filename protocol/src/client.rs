@@ -1,11 +1,13 @@
 //! Requests of clients and responses of nodes.
 //!
-//! Requests and responses are different types; the doc of each request names its response. Every data request
-//! has the `Place` of its object, with the keyspace's id. So an operation bound for a dropped keyspace cannot
-//! reach a new keyspace of the same name. Deltas and objects travel as canonical bytes.
+//! Requests and responses are different types; the doc of each request names its response. Every
+//! data request has the `Place` of its object, with the keyspace's id. So an operation bound for a
+//! dropped keyspace cannot reach a new keyspace of the same name. Deltas and objects travel as
+//! canonical bytes.
 //! Source: docs/design/requests.md.
-//! To add an option to a request, add a field at the end of its type (docs/formats/evolution.md#messages). Requests
-//! have no `Default`, so the compiler then names every place that makes one.
+//! To add an option to a request, add a field at the end of its type
+//! (docs/formats/evolution.md#messages). Requests have no `Default`, so the compiler then names
+//! every place that makes one.
 
 mod fallback;
 mod keyspace;
@@ -43,8 +45,8 @@ pub use subject::{
     CONTEXTS_COUNT_MAX, Subject, brings_content, check_batch, check_contexts, decode_seen,
 };
 
-/// The first frame of a client. The response is `Welcome`, or a `RequestError` frame and the end of the
-/// connection.
+/// The first frame of a client. The response is `Welcome`, or a `RequestError` frame and the end of
+/// the connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientHello {
     /// Lowest and highest protocol version that the client supports.
@@ -68,7 +70,8 @@ pub struct Welcome {
     pub cluster: ClusterId,
     /// The responding node.
     pub node: NodeId,
-    /// Session of this connection: the presented one or a new one. Only this session may write here.
+    /// Session of this connection: the presented one or a new one. Only this session may write
+    /// here.
     pub session: SessionGrant,
     /// Time of the node's clock, so that the client can correct its own.
     pub wall: WallTime,
@@ -86,7 +89,8 @@ pub struct SessionGrant {
     pub actor: Actor,
     /// Keyed hash over the actor and the name of the credential that it was granted to.
     pub mac: [u8; 16],
-    /// Days by which the calendar was behind the node's clock at the grant, as it is for a while after a long outage.
+    /// Days by which the calendar was behind the node's clock at the grant, as it is for a while
+    /// after a long outage.
     #[serde(default)]
     pub lag_days: u16,
 }
@@ -112,14 +116,14 @@ pub struct ClientCall {
     pub request: ClientRequest,
 }
 
-/// Reads one object from `r` replicas. `quorum/read.rs` of the node carries it out. Clients build it in
-/// `client-rs/src/client/operate.rs`, and the HTTP API in `http/api/target.rs`.
+/// Reads one object from `r` replicas. `quorum/read.rs` of the node carries it out. Clients build
+/// it in `client-rs/src/client/operate.rs`, and the HTTP API in `http/api/target.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Get {
     /// The object.
     pub place: Place,
-    /// Replies to wait for; `None` for the keyspace's setting. The response is marked `weak` if this is less than
-    /// that setting.
+    /// Replies to wait for; `None` for the keyspace's setting. The response is marked `weak` if
+    /// this is less than that setting.
     pub r: Option<u8>,
     /// Context that the response must include, for consistent reads after writes.
     pub min_ctx: Option<EncodedContext>,
@@ -141,16 +145,17 @@ pub struct Write {
     pub w: Option<u8>,
     /// Quorum mode; `None` for the keyspace's setting.
     pub quorum: Option<QuorumMode>,
-    /// Whether the client can send the operation again without a session. If so, a crowded key refuses a new session
-    /// with `Crowded`; otherwise it takes sessions up to its limit.
+    /// Whether the client can send the operation again without a session. If so, a crowded key
+    /// refuses a new session with `Crowded`; otherwise it takes sessions up to its limit.
     pub can_fall_back: bool,
-    /// Whether the replicas merge the delta without checking its type and the limits of objects, as they do in repair.
-    /// A backup can hold whatever merges have made. Needs the grant `admin:*`.
+    /// Whether the replicas merge the delta without checking its type and the limits of objects, as
+    /// they do in repair. A backup can hold whatever merges have made. Needs the grant `admin:*`.
     pub is_restore: bool,
-    /// Whether the value was written just now, and must win over all that an `lww` key holds. Otherwise only a value with an
-    /// implausible date refuses it with `Superseded`.
+    /// Whether the value was written just now, and must win over all that an `lww` key holds.
+    /// Otherwise only a value with an implausible date refuses it with `Superseded`.
     pub must_win: bool,
-    /// Whether this is a patch that is based on a read. Its values are then accepted beside other types, as concurrent with them.
+    /// Whether this is a patch that is based on a read. Its values are then accepted beside other
+    /// types, as concurrent with them.
     pub has_read: bool,
     /// The regions that need a quorum; `None` for the keyspace's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -164,8 +169,8 @@ pub struct Operate {
     pub place: Place,
     /// The operation.
     pub operation: Operation,
-    /// Context of the read that the operation is based on. `None`: the state of the minting replica (for
-    /// `Replace`: nothing, so the value becomes a sibling).
+    /// Context of the read that the operation is based on. `None`: the state of the minting replica
+    /// (for `Replace`: nothing, so the value becomes a sibling).
     pub context: Option<EncodedContext>,
     /// Acknowledgements to wait for; `None` for the keyspace's setting.
     pub w: Option<u8>,
@@ -176,19 +181,21 @@ pub struct Operate {
     pub level: Option<Level>,
 }
 
-/// An operation without a session, from a client that keeps a copy of the object. Such a client has seen parts of
-/// several responses, so no single sealed context says what the operation may remove.
+/// An operation without a session, from a client that keeps a copy of the object. Such a client has
+/// seen parts of several responses, so no single sealed context says what the operation may remove.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperateOnCopy {
     /// The object.
     pub place: Place,
     /// The operation.
     pub operation: Operation,
-    /// The events that the writer had seen, as the canonical bytes of a context. `None`: the state of the minting replica.
+    /// The events that the writer had seen, as the canonical bytes of a context. `None`: the state
+    /// of the minting replica.
     pub seen: Option<Bytes>,
     /// Contexts that prove `seen`. Events that none of them covers count as not seen.
     pub contexts: Vec<EncodedContext>,
-    /// For a write that was made offline. `seen` is then ignored, and `contexts` must prove the removal.
+    /// For a write that was made offline. `seen` is then ignored, and `contexts` must prove the
+    /// removal.
     pub offline: Option<Box<OfflineTerms>>,
     /// The regions that need a quorum; `None` for the keyspace's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -291,7 +298,8 @@ pub struct Got {
     pub replies: u8,
     /// Whether fewer replies were requested than the keyspace's `r`.
     pub weak: bool,
-    /// The object has all that is left of the actors that ended by this day; see `Object::drop_purged`.
+    /// The object has all that is left of the actors that ended by this day; see
+    /// `Object::drop_purged`.
     #[serde(default, skip_serializing_if = "Day::is_none")]
     pub horizon: Day,
 }
@@ -301,19 +309,21 @@ pub struct Got {
 pub struct Written {
     /// Number of nodes that have stored the write durably.
     pub acks: u8,
-    /// How many of these nodes are fallbacks, which keep the write for a primary. Until they have handed it
-    /// over, a read may miss the write. 0 unless the write was sloppy.
+    /// How many of these nodes are fallbacks, which keep the write for a primary. Until they have
+    /// handed it over, a read may miss the write. 0 unless the write was sloppy.
     pub fallbacks: u8,
     /// Sealed context of the delta. A read with it as `min_ctx` includes this write.
     pub context: EncodedContext,
-    /// Whether fewer acknowledgements were requested than the keyspace's `w`, or if an index may not list a sloppy write yet.
+    /// Whether fewer acknowledgements were requested than the keyspace's `w`, or if an index may
+    /// not list a sloppy write yet.
     pub weak: bool,
     /// The latest date of the values in the delta.
     pub hlc: Hlc,
     /// Canonical bytes of the delta, in the response to `OperateOnCopy`; otherwise empty.
     pub delta: Bytes,
-    /// Whether the write was made without a session, for example because its key is crowded. It then counts more than
-    /// once if an earlier attempt had an unknown outcome and was stored. The client sets this; it is not sent.
+    /// Whether the write was made without a session, for example because its key is crowded. It
+    /// then counts more than once if an earlier attempt had an unknown outcome and was stored. The
+    /// client sets this; it is not sent.
     #[serde(skip)]
     pub at_least_once: bool,
 }
@@ -325,7 +335,8 @@ pub struct Row {
     pub collection: Bytes,
     /// The key.
     pub key: Bytes,
-    /// Canonical bytes of the merged object; empty if values were not requested. Under `Query::select`, a JSON text.
+    /// Canonical bytes of the merged object; empty if values were not requested. Under
+    /// `Query::select`, a JSON text.
     pub object: Bytes,
     /// The object's sealed context; `None` if values were not requested, or only some fields.
     pub context: Option<EncodedContext>,
@@ -335,7 +346,8 @@ pub struct Row {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyspaceLayout {
-    /// The keys of a collection are stored together, in order. Needed for scans, watches and browser sync.
+    /// The keys of a collection are stored together, in order. Needed for scans, watches and
+    /// browser sync.
     #[default]
     Collection,
     /// Each key is placed on its own, as in a plain key-value store.
@@ -349,8 +361,8 @@ pub enum QuorumMode {
     /// Only primaries. Reads from r > n - w replicas include the write.
     #[default]
     Strict,
-    /// Also fallbacks, if a primary does not respond in time; the response has their number. Reads may miss such
-    /// a write until the fallbacks have handed it over.
+    /// Also fallbacks, if a primary does not respond in time; the response has their number. Reads
+    /// may miss such a write until the fallbacks have handed it over.
     Sloppy,
 }
 
@@ -422,8 +434,8 @@ pub struct NodeEndpoint {
     pub name: String,
     /// Its zone.
     pub zone: String,
-    /// Share of the data relative to the other nodes, from the layout. Before there is a layout, the node's
-    /// own setting.
+    /// Share of the data relative to the other nodes, from the layout. Before there is a layout,
+    /// the node's own setting.
     pub weight: u32,
     /// Addresses for clients as `host:port`, in order of preference.
     pub addresses: Vec<String>,
@@ -451,10 +463,12 @@ pub struct Status {
     pub serving: Result<(), String>,
     /// Whether it serves at least weak and sloppy requests, as after a start without a majority.
     pub serves_relaxed: bool,
-    /// Partitions of the whole cluster with fewer complete and working replicas than they should have
-    /// (docs/design/layouts.md#under-replicated-partitions). Stop another node only while this is 0.
+    /// Partitions of the whole cluster with fewer complete and working replicas than they should
+    /// have (docs/design/layouts.md#under-replicated-partitions). Stop another node only while this
+    /// is 0.
     pub under_replicated_partitions: u64,
-    /// Whether the node serves, has its data, and was reached by the live members, or why not. Peers that are down do not matter.
+    /// Whether the node serves, has its data, and was reached by the live members, or why not.
+    /// Peers that are down do not matter.
     pub ready: Result<(), String>,
     /// The node's view of each member, itself included.
     pub members: Vec<MemberStatus>,
@@ -481,19 +495,20 @@ pub struct MemberStatus {
     pub incarnation: Option<Actor>,
     /// Whether the layout has the member.
     pub in_layout: bool,
-    /// Whether the member's store was replaced since the layout. Until it has caught up, it takes writes but
-    /// does not count for reads.
+    /// Whether the member's store was replaced since the layout. Until it has caught up, it takes
+    /// writes but does not count for reads.
     pub catching_up: bool,
     /// Whether the member says that it is going to leave.
     pub presence: Presence,
     /// The state of the member's replicas, as it has last reported it.
     pub condition: MemberCondition,
-    /// Smoothed time that the member takes to respond to probes of the responding node, in µs; `None` before the
-    /// first response.
+    /// Smoothed time that the member takes to respond to probes of the responding node, in µs;
+    /// `None` before the first response.
     pub round_trip_us: Option<u32>,
     /// The member's warnings that concern the whole cluster. Only its own `MemberView` has them.
     pub warnings: Vec<String>,
-    /// Progress of the partitions that the member receives or repairs; all zero if it was not asked.
+    /// Progress of the partitions that the member receives or repairs; all zero if it was not
+    /// asked.
     pub progress: RepairProgress,
 }
 

@@ -27,12 +27,13 @@ pub enum LayoutChange {
     Remove {
         /// The node.
         node: NodeId,
-        /// Remove it even if acknowledged writes may be lost. Then the rebalancing does not wait for nodes
-        /// that cannot be reached.
+        /// Remove it even if acknowledged writes may be lost. Then the rebalancing does not wait
+        /// for nodes that cannot be reached.
         accept_data_loss: bool,
     },
-    /// Go on without what only lost disks had, after most replicas of a partition have lost their data. Committed
-    /// writes of consistent keyspaces can be rolled back. `layout_refused` if the node knows of no such loss.
+    /// Go on without what only lost disks had, after most replicas of a partition have lost their
+    /// data. Committed writes of consistent keyspaces can be rolled back. `layout_refused` if the
+    /// node knows of no such loss.
     AcceptDataLoss,
     /// Replace the settings of the area with this name. Its keyspaces move to the new regions.
     SetArea(Area),
@@ -42,7 +43,8 @@ pub enum LayoutChange {
     RemoveRegion {
         /// The region.
         region: String,
-        /// The region is lost: do not wait for its nodes, and give up the writes that only they have.
+        /// The region is lost: do not wait for its nodes, and give up the writes that only they
+        /// have.
         accept_data_loss: bool,
     },
 }
@@ -65,8 +67,8 @@ pub struct Layouts {
     pub active: Vec<LayoutId>,
     /// Every node in the target or staged, in id order.
     pub nodes: Vec<LayoutNode>,
-    /// Data that a commit of the staged changes would move, or that the current rebalancing moves, by replication
-    /// class.
+    /// Data that a commit of the staged changes would move, or that the current rebalancing moves,
+    /// by replication class.
     pub moves: Vec<ClassMoves>,
     /// What the older layouts wait for.
     pub waits: Vec<LayoutWait>,
@@ -92,13 +94,13 @@ pub struct LayoutNode {
     pub has_left: bool,
     /// The staged role.
     pub staged: Option<NodeRole>,
-    /// Number of partitions of all replication classes that the node holds under the oldest active layout, and number
-    /// after a commit of all staged changes.
+    /// Number of partitions of all replication classes that the node holds under the oldest active
+    /// layout, and number after a commit of all staged changes.
     pub partitions: (u32, u32),
     /// Size of these partitions in bytes, if requested.
     pub bytes: Option<(u64, u64)>,
-    /// Partitions missing to the share that the node's weight would give it, because there are too few other
-    /// nodes for the other copies.
+    /// Partitions missing to the share that the node's weight would give it, because there are too
+    /// few other nodes for the other copies.
     pub unusable: u32,
 }
 

@@ -1,9 +1,9 @@
 //! Encoding of messages: MessagePack, with structs as arrays.
 //!
 //! Objects within messages are already canonical bytes (see `object`) and travel as binaries.
-//! Limits: the frame bounds the length; `decode` refuses trailing bytes and nesting deeper than `DEPTH_MAX`.
-//! `rmp-serde` writes messages, and `decoder` reads them (docs/decisions/0027). Messages of neighbouring
-//! versions can be read, too (docs/formats/evolution.md).
+//! Limits: the frame bounds the length; `decode` refuses trailing bytes and nesting deeper than
+//! `DEPTH_MAX`. `rmp-serde` writes messages, and `decoder` reads them (docs/decisions/0027).
+//! Messages of neighbouring versions can be read, too (docs/formats/evolution.md).
 
 mod decoder;
 
@@ -35,7 +35,8 @@ enum Why {
 }
 
 impl CodecError {
-    /// Returns whether the message has a variant that only other versions know, such as a new request.
+    /// Returns whether the message has a variant that only other versions know, such as a new
+    /// request.
     #[must_use]
     pub const fn is_unknown_variant(&self) -> bool {
         matches!(self.why, Why::Variant)
@@ -58,7 +59,8 @@ impl std::error::Error for CodecError {}
 /// Appends `message` to `out`.
 ///
 /// # Panics
-/// Panics never for Shoal's own messages: writing to memory cannot fail, and every type can be encoded.
+/// Panics never for Shoal's own messages: writing to memory cannot fail, and every type can be
+/// encoded.
 pub fn encode_to<T: Serialize>(message: &T, out: &mut BytesMut) {
     let mut serializer = rmp_serde::Serializer::new(Appender(out));
     message.serialize(&mut serializer).expect("every message can be written to memory");
@@ -104,9 +106,9 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decoder::decode(bytes, usize::MAX)
 }
 
-/// Decodes one message from a client, like `decode`. A small value takes many times its encoded bytes in
-/// memory, so the number of values is limited, too. A batch of the largest operations has a quarter of the
-/// limit.
+/// Decodes one message from a client, like `decode`. A small value takes many times its encoded
+/// bytes in memory, so the number of values is limited, too. A batch of the largest operations has
+/// a quarter of the limit.
 ///
 /// # Errors
 /// The bytes are not such a message, or have more than `ITEMS_COUNT_MAX` values.
@@ -114,7 +116,8 @@ pub fn decode_untrusted<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecErr
     decoder::decode(bytes, ITEMS_COUNT_MAX)
 }
 
-/// Decodes a message that takes little time. Returns `None` if it is very large, has many values, or is invalid.
+/// Decodes a message that takes little time. Returns `None` if it is very large, has many values,
+/// or is invalid.
 #[must_use]
 pub fn decode_if_simple<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     if bytes.len() > SIMPLE_BYTES_MAX {
@@ -124,12 +127,13 @@ pub fn decode_if_simple<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     }
 }
 
-/// Largest simple message, in bytes. A write of the largest value fits. Parsing a grant of this length takes
-/// milliseconds.
+/// Largest simple message, in bytes. A write of the largest value fits. Parsing a grant of this
+/// length takes milliseconds.
 const SIMPLE_BYTES_MAX: usize = 2 << 20;
 /// Most values in a simple message: those of a batch with a few dozen items.
 const SIMPLE_ITEMS_COUNT_MAX: usize = 512;
-/// Deepest nesting of enums, structs and lists. A batch of operations on nested maps needs about 40.
+/// Deepest nesting of enums, structs and lists. A batch of operations on nested maps needs
+/// about 40.
 const DEPTH_MAX: usize = 128;
 /// Most values in one message from a client, counting fields of structs and items of lists.
 const ITEMS_COUNT_MAX: usize = 1 << 17;

@@ -1,9 +1,13 @@
-//! Conditional writes: the requests for the keys of a *consistent* keyspace, and the votes that decide them.
+//! Conditional writes: the requests for the keys of a *consistent* keyspace, and the votes that
+//! decide them.
 //!
-//! Shape: a client sends a `Proposal` to any node, which passes it to the key's *proposer*. The proposer asks the replicas to
-//! vote (`VoteRequest`), and responds with an `Outcome`. What a replica stores is `object::Versioned`.
-//! Source: docs/design/conditional-writes.md; Rystsov (2018), "CASPaxos: Replicated State Machines without logs".
-//! Invariant: a `IdempotencyKey` gets one outcome, however often and through whichever nodes its write is sent.
+//! Shape: a client sends a `Proposal` to any node, which passes it to the key's *proposer*. The
+//! proposer asks the replicas to vote (`VoteRequest`), and responds with an `Outcome`. What a
+//! replica stores is `object::Versioned`.
+//! Source: docs/design/conditional-writes.md; Rystsov (2018), "CASPaxos: Replicated State Machines
+//! without logs".
+//! Invariant: a `IdempotencyKey` gets one outcome, however often and through whichever nodes its
+//! write is sent.
 
 use std::fmt;
 use std::time::Duration;
@@ -28,7 +32,8 @@ pub struct Proposal {
     pub place: Place,
     /// The write; `None` for a read.
     pub write: Option<Box<ConditionalWrite>>,
-    /// Whether the sender has passed over the key's first replica. A receiver that is a replica then proposes itself.
+    /// Whether the sender has passed over the key's first replica. A receiver that is a replica
+    /// then proposes itself.
     pub is_failover: bool,
 }
 
@@ -67,7 +72,8 @@ pub enum Change {
         /// An addition is refused if its result would be above this.
         most: Option<i64>,
     },
-    /// Write a value into an absent key, under a lease. The new version is the lease's fencing token.
+    /// Write a value into an absent key, under a lease. The new version is the lease's fencing
+    /// token.
     Acquire {
         /// The value, such as the name of the holder.
         value: Value,
@@ -84,13 +90,15 @@ pub enum Change {
         /// The lease's fencing token.
         fence: Version,
     },
-    /// Keep the value, and replace a wrong fencing token of the key by that of this write, which may be lower. If the key
-    /// has another token than `wrong`, the write is checked as usual. So a late one lowers nothing.
+    /// Keep the value, and replace a wrong fencing token of the key by that of this write, which
+    /// may be lower. If the key has another token than `wrong`, the write is checked as usual. So a
+    /// late one lowers nothing.
     Refence {
         /// The token that the key names in its refusals.
         wrong: Version,
     },
-    /// Apply a JSON merge patch (RFC 7396) to the value. An absent key counts as `null`. This ends a lease on the key.
+    /// Apply a JSON merge patch (RFC 7396) to the value. An absent key counts as `null`. This ends
+    /// a lease on the key.
     Patch {
         /// The patch, as JSON. If it has an expiry, that replaces the one of the value.
         patch: Value,
@@ -98,12 +106,14 @@ pub enum Change {
         filter: Option<String>,
         /// What else must be true of the key.
         condition: Condition,
-        /// Clients send `None`. Under `fields=`, the coordinator sets the parents of the listed fields, such as `{"place":{}}`.
-        /// The patch is then refused if it would end a lease, or replace a value or a parent that is no object.
+        /// Clients send `None`. Under `fields=`, the coordinator sets the parents of the listed
+        /// fields, such as `{"place":{}}`. The patch is then refused if it would end a lease, or
+        /// replace a value or a parent that is no object.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         parents: Option<Box<str>>,
     },
-    /// Change a row of the keyspace `access`. It names its caller, so clients send a `GroupRequest` instead.
+    /// Change a row of the keyspace `access`. It names its caller, so clients send a `GroupRequest`
+    /// instead.
     Group(Box<crate::group::RowChange>),
     /// A step of a transaction. Only nodes send it; clients send a `Transaction`.
     Step(Box<crate::transaction::TransactionStep>),
@@ -122,7 +132,8 @@ pub enum Condition {
     Version(Version),
 }
 
-/// The result of a write. Both kinds are final: no other attempt of the write can change the key any more.
+/// The result of a write. Both kinds are final: no other attempt of the write can change the key
+/// any more.
 pub type Outcome = Result<Done, Unmet>;
 
 /// A write that was made.
@@ -206,17 +217,19 @@ pub enum Unmet {
     Group(crate::group::GroupRefusal),
 }
 
-/// The number of a value of one key. Each write gives a greater one, also after a delete. Numbers are skipped.
+/// The number of a value of one key. Each write gives a greater one, also after a delete. Numbers
+/// are skipped.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
 pub struct Version(pub u64);
 
-/// The identity of a write. A key remembers the outcome of the latest write of each sequence slot for a while.
+/// The identity of a write. A key remembers the outcome of the latest write of each sequence slot
+/// for a while.
 ///
-/// A wrong clock costs a round trip, never correctness. Source: Liskov, Shrira and Wroclawski (1991), "Efficient
-/// at-most-once messages based on synchronized clocks".
+/// A wrong clock costs a round trip, never correctness. Source: Liskov, Shrira and Wroclawski
+/// (1991), "Efficient at-most-once messages based on synchronized clocks".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdempotencyKey {
     /// A random number. A slot has one open write for each key at most.
@@ -331,8 +344,9 @@ impl ConditionalWrite {
         self.change.check()
     }
 
-    /// Returns a hash that tells this write from another one with the same idempotency key. It leaves out the time of
-    /// expiry and the `parents`, which may be recomputed for each repetition.
+    /// Returns a hash that tells this write from another one with the same idempotency key. It
+    /// leaves out the time of expiry and the `parents`, which may be recomputed for each
+    /// repetition.
     #[must_use]
     pub fn digest(&self) -> u32 {
         let mut change = self.change.clone();
@@ -411,8 +425,9 @@ impl Change {
     /// Checks what needs no stored data.
     ///
     /// # Errors
-    /// `Limit`: the value is too large or too deep. `BadRequest`: a lock has an expiry, its lease is too short or too long,
-    /// the bounds contradict each other, or a patch is not JSON. `BadQuery`: its filter is invalid.
+    /// `Limit`: the value is too large or too deep. `BadRequest`: a lock has an expiry, its lease
+    /// is too short or too long, the bounds contradict each other, or a patch is not JSON.
+    /// `BadQuery`: its filter is invalid.
     pub fn check(&self) -> Result<(), RequestError> {
         let limit = |limit: &str, actual: usize, max: usize| {
             Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 })
@@ -494,8 +509,8 @@ impl Stamp {
 }
 
 impl Ballot {
-    /// Ballots in an epoch. Each write takes one as its version, so the last four digits of a version count the writes of
-    /// one proposer.
+    /// Ballots in an epoch. Each write takes one as its version, so the last four digits of a
+    /// version count the writes of one proposer.
     pub const PER_EPOCH: u64 = 10_000;
 
     /// Returns the epoch of this ballot.
@@ -506,15 +521,16 @@ impl Ballot {
 }
 
 impl Epoch {
-    /// Returns the first epoch of a key that is first written now. Its versions begin at the µs since 1970, and so lie above
-    /// those of an earlier key with the same name. Even with a wrong clock they stay exact as numbers of JavaScript.
+    /// Returns the first epoch of a key that is first written now. Its versions begin at the µs
+    /// since 1970, and so lie above those of an earlier key with the same name. Even with a wrong
+    /// clock they stay exact as numbers of JavaScript.
     #[must_use]
     pub fn first(wall: WallTime) -> Self {
         Self((Stamp::of(wall).0.min(FIRST_VERSION_MAX) / Ballot::PER_EPOCH).max(1))
     }
 
-    /// Returns the epoch after this one, or the last whose ballots fit into dots. Only a faulty peer names one that high,
-    /// and replicas promise it only once.
+    /// Returns the epoch after this one, or the last whose ballots fit into dots. Only a faulty
+    /// peer names one that high, and replicas promise it only once.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1).min(u64::MAX / 2 / Ballot::PER_EPOCH - 1))
@@ -528,30 +544,33 @@ impl Epoch {
 }
 
 impl Standing {
-    /// Returns whether the replica stands for its state: it has promised no later epoch, in which that state may be
-    /// unknown. Then it does not matter whether the state came from a proposer or from repair.
+    /// Returns whether the replica stands for its state: it has promised no later epoch, in which
+    /// that state may be unknown. Then it does not matter whether the state came from a proposer or
+    /// from repair.
     #[must_use]
     pub fn is_vote(self) -> bool {
         self.accepted == Ballot(0) || self.promised <= self.accepted.epoch()
     }
 }
 
-/// Turns the preference list of a key into the order in which its replicas are asked to propose. So the keys of one
-/// collection have different proposers.
+/// Turns the preference list of a key into the order in which its replicas are asked to propose. So
+/// the keys of one collection have different proposers.
 pub fn order_proposers<T>(place: &Place, primaries: &mut [T]) {
     if !primaries.is_empty() {
         primaries.rotate_left((place.row_hash() % primaries.len() as u64) as usize);
     }
 }
 
-/// Returns how long to wait for a proposer before the next one is asked, if the farthest replica has this distance. It covers a
-/// busy disk and three round trips, and lets a request end within half a second if its proposer has just died.
+/// Returns how long to wait for a proposer before the next one is asked, if the farthest replica
+/// has this distance. It covers a busy disk and three round trips, and lets a request end within
+/// half a second if its proposer has just died.
 #[must_use]
 pub fn proposer_patience(farthest: Distance) -> Duration {
     Duration::from_millis(200) + 4 * farthest.round_trip()
 }
 
-/// Largest value in a consistent keyspace, in bytes. Every write, also a refused one, sends the value to all replicas.
+/// Largest value in a consistent keyspace, in bytes. Every write, also a refused one, sends the
+/// value to all replicas.
 pub const VERSIONED_BYTES_MAX: usize = 1 << 20;
 /// The greatest version at which a key begins: the year 2223, and 10^15 below 2^53.
 const FIRST_VERSION_MAX: u64 = 8_000_000_000_000_000;

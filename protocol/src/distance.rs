@@ -34,7 +34,8 @@ impl Distance {
     }
 }
 
-/// The shortest round trip that counts as far. Guess: twice that between the zones of one cloud region.
+/// The shortest round trip that counts as far. Guess: twice that between the zones of one cloud
+/// region.
 const FAR_FROM: Duration = Duration::from_millis(4);
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Documents: the content of a key as plain JSON, and JSON as a write.
 //!
-//! Shape: an object is a map, and every other JSON value is one register. Counters show as numbers, sets as arrays and
-//! flags as `true`. Bytes show as `{"base64"}`, with the `content_type` of a value.
+//! Shape: an object is a map, and every other JSON value is one register. Counters show as numbers,
+//! sets as arrays and flags as `true`. Bytes show as `{"base64"}`, with the `content_type` of a
+//! value.
 //! Source: docs/guides/documents.md; RFC 7396, "JSON Merge Patch".
 //! Invariant: JSON stays text, so numbers keep their digits.
 
@@ -25,10 +26,11 @@ use crate::query::FieldPath;
 /// The content of a key as plain JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document {
-    /// JSON without white space. Where concurrent writes left several values or types, it has the last of the view.
+    /// JSON without white space. Where concurrent writes left several values or types, it has the
+    /// last of the view.
     pub json: String,
-    /// The JSON of all those values, with the shown one last, by the text of their path. The key itself has the empty
-    /// path. At most `CONFLICTS_MAX` paths are listed.
+    /// The JSON of all those values, with the shown one last, by the text of their path. The key
+    /// itself has the empty path. At most `CONFLICTS_MAX` paths are listed.
     pub conflicts: BTreeMap<String, Vec<String>>,
 }
 
@@ -85,7 +87,8 @@ impl<'a> Rendering<'a> {
     }
 }
 
-/// Returns a value as JSON. Nodes do not check what native clients call JSON, so an invalid text is shown as bytes.
+/// Returns a value as JSON. Nodes do not check what native clients call JSON, so an invalid text is
+/// shown as bytes.
 fn value_json(value: &Value) -> String {
     let is_json = value.content_type == ContentType::Json && value.excess_depth().is_none();
     let text = str::from_utf8(&value.bytes).ok().filter(|_| is_json);
@@ -119,7 +122,8 @@ fn too_deep() -> RequestError {
     }
 }
 
-/// Most paths with conflicts that one read lists. Each repeats the names above it, which can have kilobytes.
+/// Most paths with conflicts that one read lists. Each repeats the names above it, which can have
+/// kilobytes.
 pub const CONFLICTS_MAX: usize = 256;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Errors of requests, each with a stable code (docs/reference/errors.md).
 //!
-//! They are grouped by cause: the request is wrong, the caller's context is wrong, the cluster cannot serve
-//! now, the outcome is unknown. Each variant says what is true now and what the caller can do.
+//! They are grouped by cause: the request is wrong, the caller's context is wrong, the cluster
+//! cannot serve now, the outcome is unknown. Each variant says what is true now and what the caller
+//! can do.
 
 mod resource;
 
@@ -34,7 +35,8 @@ pub enum RequestError {
         /// The requested name.
         name: KeyspaceName,
     },
-    /// The keyspace with this id was dropped or never existed. Nothing changed. Look up the name again.
+    /// The keyspace with this id was dropped or never existed. Nothing changed. Look up the name
+    /// again.
     #[error("keyspace {id} no longer exists")]
     KeyspaceGone {
         /// The requested id.
@@ -56,13 +58,14 @@ pub enum RequestError {
         /// The path of the map field; empty for the key.
         field: Path,
     },
-    /// A limit of docs/design/data-model.md#limits. Nothing changed; operations that shrink are accepted.
+    /// A limit of docs/design/data-model.md#limits. Nothing changed; operations that shrink are
+    /// accepted.
     #[error("limit `{limit}` exceeded: {actual}{}, the maximum is {max}{}", limit_words(.limit).0, limit_words(.limit).1)]
     Limit {
-        /// Name of the limit: `value`, `siblings`, `depth`, `json_depth`, `object`, `actors`, `ranges`, `collection`,
-        /// `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`, `credential_name`, `grants`, `ttl_max`,
-        /// `consistent_value`, `watches`, `sum_digits`, `min_max_bytes`, `areas`, `transaction_actions`,
-        /// `transaction_bytes`.
+        /// Name of the limit: `value`, `siblings`, `depth`, `json_depth`, `object`, `actors`,
+        /// `ranges`, `collection`, `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`,
+        /// `credential_name`, `grants`, `ttl_max`, `consistent_value`, `watches`, `sum_digits`,
+        /// `min_max_bytes`, `areas`, `transaction_actions`, `transaction_bytes`.
         limit: String,
         /// Value that the operation would lead to.
         actual: u64,
@@ -78,20 +81,21 @@ pub enum RequestError {
         /// The problem with the context.
         reason: String,
     },
-    /// The delta is based on events that neither its contexts nor the session prove. Nothing changed.
+    /// The delta is based on events that neither its contexts nor the session prove. Nothing
+    /// changed.
     #[error(
         "the write would remove values that the client has not read; read the key, and send its context"
     )]
     ForgedContext,
-    /// All replicas responded, and events in the context are missing: data was lost. `object` is the best
-    /// remaining state.
+    /// All replicas responded, and events in the context are missing: data was lost. `object` is
+    /// the best remaining state.
     #[error("the replicas have lost writes that the client has read; read without a context")]
     ContextLost {
         /// Canonical bytes of the best remaining state.
         object: Bytes,
     },
-    /// The replicas that responded in time do not have all events of the context yet. `object` is the newest
-    /// known state. Read again later.
+    /// The replicas that responded in time do not have all events of the context yet. `object` is
+    /// the newest known state. Read again later.
     #[error("the replicas are not up to date with the given context; try again")]
     Stale {
         /// Canonical bytes of the newest known state.
@@ -118,10 +122,12 @@ pub enum RequestError {
     /// The client does not have the necessary grant. Nothing changed.
     #[error("forbidden: {}", explain_grant(.grant))]
     Forbidden {
-        /// The missing grant, as text of `access::Grant`. With `keys=`, the key lacks that prefix. Browsers only display it.
+        /// The missing grant, as text of `access::Grant`. With `keys=`, the key lacks that prefix.
+        /// Browsers only display it.
         grant: String,
     },
-    /// The client may write the key, but not in this way (docs/guides/write-rules.md). Nothing changed.
+    /// The client may write the key, but not in this way (docs/guides/write-rules.md). Nothing
+    /// changed.
     #[error("forbidden: {reason}")]
     Restricted {
         /// The rule that the write breaks.
@@ -141,8 +147,8 @@ pub enum RequestError {
         /// Nodes in the layout.
         nodes: u8,
     },
-    /// Some replica may have stored the write, but fewer than requested have confirmed it. Repeating the same
-    /// operation is safe.
+    /// Some replica may have stored the write, but fewer than requested have confirmed it.
+    /// Repeating the same operation is safe.
     #[error("unknown outcome: {acked} of {needed} replicas confirmed before the deadline")]
     Unknown {
         /// Number of confirmations.
@@ -150,9 +156,9 @@ pub enum RequestError {
         /// Number needed.
         needed: u8,
     },
-    /// Too few replicas responded, or for a read too few with complete data. Also returned if too few nodes
-    /// responded to change a layout or to prove that a keyspace does not exist. Nothing was stored. Try again
-    /// later.
+    /// Too few replicas responded, or for a read too few with complete data. Also returned if too
+    /// few nodes responded to change a layout or to prove that a keyspace does not exist. Nothing
+    /// was stored. Try again later.
     #[error("unavailable: {replied} of {needed} replicas responded{}", in_region(.region.as_deref()))]
     Unavailable {
         /// Number of responses.
@@ -163,7 +169,8 @@ pub enum RequestError {
         #[serde(default)]
         region: Option<String>,
     },
-    /// The node has reached a limit and did no work. Try again after the given time, or at another node.
+    /// The node has reached a limit and did no work. Try again after the given time, or at another
+    /// node.
     #[error("overloaded ({}); try again in {retry_after_ms} ms", .resource.name())]
     Overloaded {
         /// What the node is short of.
@@ -171,7 +178,8 @@ pub enum RequestError {
         /// Time to wait in ms.
         retry_after_ms: u32,
     },
-    /// The request would exceed a quota that an operator has set (docs/operations/tenants.md). Nothing changed.
+    /// The request would exceed a quota that an operator has set (docs/operations/tenants.md).
+    /// Nothing changed.
     #[error("quota `{}` of `{scope}` exceeded: the limit is {limit}", .quota.name())]
     QuotaExceeded {
         /// The kind of quota.
@@ -181,18 +189,19 @@ pub enum RequestError {
         /// The limit, in the unit of the quota.
         limit: u64,
     },
-    /// The node does not serve requests yet, for example while the cluster is being formed. Nothing changed.
-    /// Try again.
+    /// The node does not serve requests yet, for example while the cluster is being formed. Nothing
+    /// changed. Try again.
     #[error("not serving: {reason}")]
     NotServing {
         /// The reason.
         reason: String,
     },
-    /// The disks are almost full. Writes are refused; reads and deletes still work. Nothing changed.
+    /// The disks are almost full. Writes are refused; reads and deletes still work. Nothing
+    /// changed.
     #[error("the disk is full")]
     DiskFull,
-    /// Too few replicas responded for this sloppy write, and the nodes that could keep it for them have
-    /// reached their limit of hints. Nothing changed. Try again later.
+    /// Too few replicas responded for this sloppy write, and the nodes that could keep it for them
+    /// have reached their limit of hints. Nothing changed. Try again later.
     #[error("too few replicas can be reached, and hint storage is full; try again later")]
     HintsFull,
     /// The layout cannot be changed in this way, or not now. Nothing changed.
@@ -201,50 +210,55 @@ pub enum RequestError {
         /// The reason.
         reason: String,
     },
-    /// The node is older than the client and does not know this request. Nothing changed. Upgrade the node.
+    /// The node is older than the client and does not know this request. Nothing changed. Upgrade
+    /// the node.
     #[error("the node does not support this request; upgrade it")]
     Unsupported,
-    /// Client and node have no common protocol version, or belong to different clusters. The connection ends.
+    /// Client and node have no common protocol version, or belong to different clusters. The
+    /// connection ends.
     #[error("incompatible: {reason}")]
     Incompatible {
         /// The difference.
         reason: String,
     },
-    /// Another process already runs as this node, and the other nodes use that one. The connection ends. Stop
-    /// one of the two.
+    /// Another process already runs as this node, and the other nodes use that one. The connection
+    /// ends. Stop one of the two.
     #[error("another process runs as node `{name}`")]
     DuplicateNode {
         /// The node's name.
         name: String,
     },
-    /// The key has no capacity for another session, or for another gap of this one. Nothing changed. Send the operation
-    /// again without a session. Only a `Write` with `can_fall_back` gets this response.
+    /// The key has no capacity for another session, or for another gap of this one. Nothing
+    /// changed. Send the operation again without a session. Only a `Write` with `can_fall_back`
+    /// gets this response.
     #[error(
         "too many sessions have written this key; retry without a session (that retry is not deduplicated)"
     )]
     Crowded,
-    /// The key cannot tell whether the write with this idempotency key was made: the stamp is too old or too far ahead.
-    /// This attempt changed nothing. If there was no other attempt, send the write again with the given idempotency
-    /// key.
+    /// The key cannot tell whether the write with this idempotency key was made: the stamp is too
+    /// old or too far ahead. This attempt changed nothing. If there was no other attempt, send the
+    /// write again with the given idempotency key.
     #[error("the idempotency key's timestamp is too old or too far ahead; check the clock")]
     IdempotencyKeyRefused {
-        /// An idempotency key in a new sequence slot. In the old slot, an earlier write may have had this stamp.
+        /// An idempotency key in a new sequence slot. In the old slot, an earlier write may have
+        /// had this stamp.
         idempotency_key: IdempotencyKey,
     },
-    /// The key of an `lww` keyspace has a value with a later date, so no read would show this one. Nothing changed. Write
-    /// again with a later date, without a session, or after a read.
+    /// The key of an `lww` keyspace has a value with a later date, so no read would show this one.
+    /// Nothing changed. Write again with a later date, without a session, or after a read.
     #[error("the key has a value with a newer timestamp; read the key, and write again")]
     Superseded {
         /// The date of that value.
         hlc: Hlc,
     },
-    /// The operation resets a counter, and the additions that its read has seen cannot be told from later ones. Nothing
-    /// changed. Read again, or subtract the value that was read.
+    /// The operation resets a counter, and the additions that its read has seen cannot be told from
+    /// later ones. Nothing changed. Read again, or subtract the value that was read.
     #[error(
         "a counter may have changed since it was read; read it again, or subtract the value that was read"
     )]
     CounterChanged,
-    /// The operation changes fields of a document that does not exist, in a keyspace with `delete_wins`. Nothing changed.
+    /// The operation changes fields of a document that does not exist, in a keyspace with
+    /// `delete_wins`. Nothing changed.
     #[error("no document is at this key; insert or put a whole document before updating it")]
     NoDocument,
     /// The query is invalid. Nothing was read.
@@ -255,7 +269,8 @@ pub enum RequestError {
         /// The mistake and its remedy.
         reason: String,
     },
-    /// The query sorts more rows than one page may examine. Create the index, or narrow the range of keys.
+    /// The query sorts more rows than one page may examine. Create the index, or narrow the range
+    /// of keys.
     #[error(
         "too many rows to sort without an index; {}: {command}",
         if *.is_building { "it is still being built, see" } else { "create one" }
@@ -266,7 +281,8 @@ pub enum RequestError {
         /// Whether the index exists, and too few replicas have built it.
         is_building: bool,
     },
-    /// The keyspace is confined to other regions than this node's. Nothing changed. Connect to one of `addresses`.
+    /// The keyspace is confined to other regions than this node's. Nothing changed. Connect to one
+    /// of `addresses`.
     #[error("the keyspace is confined to other regions; connect to a node{}", in_region(.regions.first().map(String::as_str)))]
     WrongRegion {
         /// The keyspace's regions.
@@ -277,7 +293,8 @@ pub enum RequestError {
     /// A request about a group was refused. The group has not changed.
     #[error("{0}")]
     Group(crate::group::GroupRefusal),
-    /// The replicas that were read lack the session's previous write to this key. This attempt changed nothing.
+    /// The replicas that were read lack the session's previous write to this key. This attempt
+    /// changed nothing.
     #[error(
         "write {number} of this session is out of order: the last one known at this key is {last}; try again later"
     )]
@@ -295,8 +312,8 @@ pub enum RequestError {
         /// The number of the write.
         number: u32,
     },
-    /// Other requests kept the keys of a transaction busy until its deadline. Nothing changed. Send it again with a new
-    /// idempotency key.
+    /// Other requests kept the keys of a transaction busy until its deadline. Nothing changed. Send
+    /// it again with a new idempotency key.
     #[error(
         "other requests kept the keys of the transaction busy; try again with a new idempotency key"
     )]
@@ -306,8 +323,8 @@ pub enum RequestError {
     IdempotencyKeyReused,
 }
 
-/// Decodes a node's response to a client. If the response has a variant that only newer versions know, the outcome
-/// of the request is unknown.
+/// Decodes a node's response to a client. If the response has a variant that only newer versions
+/// know, the outcome of the request is unknown.
 ///
 /// # Errors
 /// The bytes are not a response.
@@ -393,8 +410,9 @@ impl RequestError {
             || matches!(self, Self::QuotaExceeded { quota: Quota::Watches, .. })
     }
 
-    /// Returns whether a write was refused because its key has many gaps of other sessions. A write without a session
-    /// leaves no such gap, so a client that can fall back is told `Crowded` instead.
+    /// Returns whether a write was refused because its key has many gaps of other sessions. A write
+    /// without a session leaves no such gap, so a client that can fall back is told `Crowded`
+    /// instead.
     #[must_use]
     pub fn is_crowding_by_gaps(&self) -> bool {
         matches!(self, Self::Limit { limit, max, .. } if limit == "ranges" && *max == CROWDED_GAPS_MAX as u64)

@@ -1,9 +1,11 @@
 //! Features: what a node or client supports beyond its protocol version.
 //!
-//! Shape: a set with one bit for each feature. Clients and nodes exchange their sets when they connect, and
-//! nodes also spread theirs by gossip. A newer version uses a new request, or a new field in bytes that all
-//! replicas must agree on, only if the other side has the feature (docs/formats/evolution.md).
-//! Invariant: the bit of a feature is never reused. Bits that this version does not know are ignored.
+//! Shape: a set with one bit for each feature. Clients and nodes exchange their sets when they
+//! connect, and nodes also spread theirs by gossip. A newer version uses a new request, or a new
+//! field in bytes that all replicas must agree on, only if the other side has the feature
+//! (docs/formats/evolution.md).
+//! Invariant: the bit of a feature is never reused. Bits that this version does not know are
+//! ignored.
 
 use serde::{Deserialize, Serialize};
 

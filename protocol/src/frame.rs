@@ -1,7 +1,8 @@
 //! Frames: they let many messages share one long-lived stream.
 //!
-//! Shape: `u32 length | u8 kind | u64 request id | body`, integers big-endian; `length` counts what follows
-//! it (9 + body). Frames of many requests interleave; the request id pairs a response with its request.
+//! Shape: `u32 length | u8 kind | u64 request id | body`, integers big-endian; `length` counts what
+//! follows it (9 + body). Frames of many requests interleave; the request id pairs a response with
+//! its request.
 //! Source: docs/design/wire.md#frames.
 //! Limits: the reader refuses a frame that is too large after reading only its header.
 
@@ -25,7 +26,8 @@ pub enum FrameKind {
     Goodbye = 5,
     /// Data for the gossip protocol of the other node.
     Gossip = 6,
-    /// Text of a `TraceParent`, sent before the request with the same id, and only if traces are recorded.
+    /// Text of a `TraceParent`, sent before the request with the same id, and only if traces are
+    /// recorded.
     Trace = 7,
 }
 
@@ -141,7 +143,8 @@ impl FrameReader {
         Ok(Some(Frame { kind, request, body: frame }))
     }
 
-    /// Gives up the memory of large frames before the reader waits. An idle connection would keep it for ever.
+    /// Gives up the memory of large frames before the reader waits. An idle connection would keep
+    /// it for ever.
     fn shrink(&mut self) {
         if std::mem::take(&mut self.is_oversized) {
             self.buffered = BytesMut::from(&self.buffered[..]);
@@ -174,11 +177,12 @@ const KEPT_BYTES_MAX: usize = 16 << 10;
 
 /// Code for closing a connection normally. The goodbye frame has the reason.
 pub const CLOSE_DONE: u32 = 0;
-/// Code for closing a connection because the other end does not read its data. A goodbye would not reach it,
-/// so the text of the close has the limit. The outcome of in-flight requests is unknown; connect again.
+/// Code for closing a connection because the other end does not read its data. A goodbye would not
+/// reach it, so the text of the close has the limit. The outcome of in-flight requests is unknown;
+/// connect again.
 pub const CLOSE_SLOW_READER: u32 = 1;
-/// Largest frame that a node accepts from a client, in bytes: enough for an object of the largest size and
-/// half a batch.
+/// Largest frame that a node accepts from a client, in bytes: enough for an object of the largest
+/// size and half a batch.
 pub const CLIENT_FRAME_BYTES_MAX: u32 = 16 << 20;
 /// Largest frame between nodes, and from node to client, bytes: objects may overshoot their limit
 /// (docs/design/data-model.md#limits).

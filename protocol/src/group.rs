@@ -1,8 +1,9 @@
 //! Groups: the requests by which users create them, invite each other and change roles.
 //!
-//! Shape: a client sends a `GroupRequest` to any node. The node adds the caller's identity, and proposes a `RowChange` for a
-//! key of the keyspace `access`. `row` has what these keys store.
-//! An *operator* is any caller with `write:access`, such as a service; for `Show`, `read:access` suffices.
+//! Shape: a client sends a `GroupRequest` to any node. The node adds the caller's identity, and
+//! proposes a `RowChange` for a key of the keyspace `access`. `row` has what these keys store.
+//! An *operator* is any caller with `write:access`, such as a service; for `Show`, `read:access`
+//! suffices.
 //! Source: docs/design/login.md#groups.
 //! Invariant: every request may be sent again after an unknown outcome.
 
@@ -21,7 +22,8 @@ use crate::policy::{GroupId, UserId};
 /// A request about groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupRequest {
-    /// Create a group, with the caller as its admin. That of an operator has no members. Response: `Joined`.
+    /// Create a group, with the caller as its admin. That of an operator has no members. Response:
+    /// `Joined`.
     Create {
         /// A kind of the policy.
         kind: String,
@@ -34,7 +36,8 @@ pub enum GroupRequest {
         group: GroupId,
         /// What to do.
         change: GroupChange,
-        /// The same in all attempts, so that a late one cannot undo a later change. `None`: the node chooses one.
+        /// The same in all attempts, so that a late one cannot undo a later change. `None`: the
+        /// node chooses one.
         idempotency_key: Option<IdempotencyKey>,
     },
     /// Read a group, as a member or an operator. Response: `Shown`.
@@ -60,7 +63,8 @@ pub enum GroupChange {
         /// The lifetime in seconds, 1 to `INVITATION_S_MAX`.
         expires_in_s: u32,
     },
-    /// Join by an invitation, which is then used up, as are all others for its address. For a member this changes nothing.
+    /// Join by an invitation, which is then used up, as are all others for its address. For a
+    /// member this changes nothing.
     Accept(InvitationSecret),
     /// End an invitation.
     Withdraw(InvitationId),
@@ -71,8 +75,8 @@ pub enum GroupChange {
         /// The new role.
         role: String,
     },
-    /// Remove a member. No earlier invitation admits that user, and those that demand no address end. A caller that
-    /// removes itself only leaves.
+    /// Remove a member. No earlier invitation admits that user, and those that demand no address
+    /// end. A caller that removes itself only leaves.
     Remove(UserId),
     /// Remove the caller.
     Leave,
@@ -152,7 +156,8 @@ pub enum GroupRefusal {
     /// Withdraw an invitation first.
     #[error("a group has at most {INVITATIONS_COUNT_MAX} open invitations")]
     TooManyInvitations,
-    /// Leave a group first. `Mine` frees its place, an hour after the user joined it at the earliest.
+    /// Leave a group first. `Mine` frees its place, an hour after the user joined it at the
+    /// earliest.
     #[error("a user has at most {GROUPS_COUNT_MAX} groups")]
     TooManyGroups,
     /// Deleted groups count, too.
@@ -197,7 +202,8 @@ hex_number! {
 }
 
 impl Nonce {
-    /// Returns the id of the group that a user creates with this nonce. No user can choose an id that already has data.
+    /// Returns the id of the group that a user creates with this nonce. No user can choose an id
+    /// that already has data.
     #[must_use]
     pub fn group_id(self, kind: &str, creator: UserId) -> GroupId {
         GroupId(hash("shoal group id", &[&self.0[..], &creator.0[..], kind.as_bytes()].concat()))

@@ -1,8 +1,9 @@
-//! Reports for operators: the state of repair and data movement, and the state of one key on every node.
+//! Reports for operators: the state of repair and data movement, and the state of one key on every
+//! node.
 //!
 //! Shape: the node that gets the request asks all others and returns their responses side by side.
-//! Units: ages in whole seconds, by the clock of the reporting node. Keys and bytes are counted since the
-//! start of its process, unless noted otherwise.
+//! Units: ages in whole seconds, by the clock of the reporting node. Keys and bytes are counted
+//! since the start of its process, unless noted otherwise.
 //! Invariant: a node that did not respond is listed without a report, not left out.
 
 use bytes::Bytes;
@@ -24,7 +25,8 @@ pub struct Amount {
 /// The progress of tombstone GC, as one node sees it (docs/design/tombstone-gc.md).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GcReport {
-    /// The cluster's day; `Day::NONE` until all members have run a version with tombstone GC for a day.
+    /// The cluster's day; `Day::NONE` until all members have run a version with tombstone GC for a
+    /// day.
     pub today: Day,
     /// The actors that ended by this day are purged.
     pub horizon: Day,
@@ -61,8 +63,8 @@ pub struct RepairReport {
     pub anti_entropy: Vec<ExchangeStatus>,
     /// Writes that it will deliver to other nodes, one entry for each of them.
     pub pending_handoffs: Vec<HandoffBacklog>,
-    /// Writes that some replica may have missed: the replica has not acknowledged them, or the node that
-    /// should deliver them has not confirmed that yet.
+    /// Writes that some replica may have missed: the replica has not acknowledged them, or the node
+    /// that should deliver them has not confirmed that yet.
     pub unsettled_count: u64,
     /// Missing data that was joined here, by cause. Every cause is listed once.
     pub repaired: Vec<(RepairCause, Amount)>,
@@ -112,8 +114,8 @@ pub struct ExchangeStatus {
     pub partition: Partition,
     /// The other holder.
     pub peer: NodeId,
-    /// Age of the last time both were known to be equal; `None` if that has not happened since this process
-    /// knows that both hold the partition.
+    /// Age of the last time both were known to be equal; `None` if that has not happened since this
+    /// process knows that both hold the partition.
     pub clean_s: Option<u64>,
     /// Seconds since this process learned that both hold the partition.
     pub held_s: u64,
@@ -128,8 +130,8 @@ pub struct HandoffBacklog {
     pub hints: Amount,
     /// Age of the oldest hint, or time since the last start if that is shorter.
     pub hints_oldest_s: u64,
-    /// Partitions that both hold and in which the target has missed writes. They are delivered from the
-    /// node's own data.
+    /// Partitions that both hold and in which the target has missed writes. They are delivered from
+    /// the node's own data.
     pub partitions: Vec<Partition>,
 }
 
@@ -148,7 +150,8 @@ pub enum RepairCause {
     Heal,
 }
 
-/// Progress of the partitions that a node receives or repairs, since it last had none. All zero if it has none now.
+/// Progress of the partitions that a node receives or repairs, since it last had none. All zero if
+/// it has none now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairProgress {
     /// Partitions that are not finished, including those that were not begun.
@@ -157,8 +160,8 @@ pub struct RepairProgress {
     pub done: u64,
     /// Uncompressed bytes that have arrived.
     pub bytes_done: u64,
-    /// Uncompressed bytes by which the unfinished partitions are larger on other nodes. Rows that are only outdated do
-    /// not count.
+    /// Uncompressed bytes by which the unfinished partitions are larger on other nodes. Rows that
+    /// are only outdated do not count.
     pub bytes_left: u64,
     /// Mean speed in the last minute.
     pub bytes_per_s: u64,
@@ -183,7 +186,8 @@ pub struct FailingRepair {
     pub is_stalled: bool,
 }
 
-/// The rate limit of anti-entropy and transfers for each node of a cluster. `None` leaves a limit to each node's settings.
+/// The rate limit of anti-entropy and transfers for each node of a cluster. `None` leaves a limit
+/// to each node's settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RateOverride {
     /// Replaces `repair_bytes_per_s`; from 1,024 to 2^40.
@@ -201,7 +205,8 @@ pub struct Explanation {
     pub replicas: Vec<ReplicaView>,
     /// Writes of the key that are kept for a holder.
     pub hints: Vec<HintView>,
-    /// The actors of the running processes, with the names of their nodes, to tell which node minted a dot.
+    /// The actors of the running processes, with the names of their nodes, to tell which node
+    /// minted a dot.
     pub stores: Vec<(Actor, String)>,
 }
 

@@ -1,7 +1,8 @@
 //! Ids and numbers as separate types, so that two `u64` values cannot be confused.
 //!
 //! Text form: lower-case hex, fixed width.
-//! Sources: docs/design/data-model.md#actors, docs/design/security.md#the-cluster-secret, docs/design/storage.md#write-ahead-log.
+//! Sources: docs/design/data-model.md#actors, docs/design/security.md#the-cluster-secret,
+//! docs/design/storage.md#write-ahead-log.
 
 use std::fmt;
 
@@ -31,8 +32,8 @@ macro_rules! hex_u64 {
 }
 
 hex_u64! {
-    /// Id of a node: the first 64 bits of blake3(cluster id, node name). It stays the same when the node's
-    /// data is deleted.
+    /// Id of a node: the first 64 bits of blake3(cluster id, node name). It stays the same when the
+    /// node's data is deleted.
     NodeId
 }
 hex_u64! {
@@ -57,16 +58,18 @@ hex_u64! {
     LayoutId
 }
 hex_u64! {
-    /// Fingerprint of what a node knows of layouts, retirements, incarnations and votes. Equal views have
-    /// equal ids.
+    /// Fingerprint of what a node knows of layouts, retirements, incarnations and votes. Equal
+    /// views have equal ids.
     ViewId
 }
 hex_u64! {
-    /// Fingerprint of a node's whole cluster metadata, including keyspaces. Equal states have equal ids.
+    /// Fingerprint of a node's whole cluster metadata, including keyspaces. Equal states have equal
+    /// ids.
     MetadataId
 }
 
-/// The party that work is charged to: a credential, and one of its subjects (docs/operations/tenants.md).
+/// The party that work is charged to: a credential, and one of its subjects
+/// (docs/operations/tenants.md).
 ///
 /// Tenants are compared by credential and then by subject. The weight is not compared.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -158,18 +161,20 @@ impl std::hash::Hash for Tenant {
     }
 }
 
-/// A source of events: a store (bit 63 clear) or a client session (bit 63 set). Every actor ends on a day.
+/// A source of events: a store (bit 63 clear) or a client session (bit 63 set). Every actor ends on
+/// a day.
 ///
-/// The next 15 bits of a session are its expiry day (days since 1970-01-01), the low 48 bits are random. The
-/// low 63 bits of a store's incarnation are random; it is drawn when the store is created, and no other store uses it.
-/// A store writes under a new actor each day: see `Actor::until`.
+/// The next 15 bits of a session are its expiry day (days since 1970-01-01), the low 48 bits are
+/// random. The low 63 bits of a store's incarnation are random; it is drawn when the store is
+/// created, and no other store uses it. A store writes under a new actor each day: see
+/// `Actor::until`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Actor(pub u64);
 
 impl KeyspaceId {
-    /// The bits that tell a keyspace with `delete_wins`, and their value there. A store counts and schedules each row by its
-    /// key and content alone, also before it has the cluster metadata.
+    /// The bits that tell a keyspace with `delete_wins`, and their value there. A store counts and
+    /// schedules each row by its key and content alone, also before it has the cluster metadata.
     const TAG_BITS: u64 = 0xffff << 28;
     const DELETE_WINS_TAG: u64 = 0xde1e << 28;
 
@@ -187,7 +192,8 @@ impl KeyspaceId {
 }
 
 impl Actor {
-    /// Days after its expiry day on which the operations of a session are still accepted, so that they can be repeated.
+    /// Days after its expiry day on which the operations of a session are still accepted, so that
+    /// they can be repeated.
     pub const REPEAT_DAYS: u16 = 7;
     /// Days after the day of its grant on which a session may bind operations.
     pub const BIND_DAYS: u16 = 2;
@@ -205,8 +211,8 @@ impl Actor {
         Self(random & !Self::SESSION)
     }
 
-    /// Creates a session that expires at the end of `expiry_day` (days since 1970-01-01, 15 bits), from 48
-    /// random bits.
+    /// Creates a session that expires at the end of `expiry_day` (days since 1970-01-01, 15 bits),
+    /// from 48 random bits.
     #[must_use]
     pub const fn session(expiry_day: u16, random: u64) -> Self {
         Self(Self::SESSION | ((expiry_day as u64 & 0x7fff) << 48) | (random & 0xffff_ffff_ffff))
@@ -225,8 +231,9 @@ impl Actor {
         if self.is_session() { Some(self.day_bits()) } else { None }
     }
 
-    /// Returns the actor under which this incarnation makes writes that are accepted until `last_day`. It has the day in
-    /// the place of a session's, 40 bits of the incarnation, and a fixed low byte.
+    /// Returns the actor under which this incarnation makes writes that are accepted until
+    /// `last_day`. It has the day in the place of a session's, 40 bits of the incarnation, and a
+    /// fixed low byte.
     #[must_use]
     pub const fn until(self, last_day: Day) -> Self {
         Self(
@@ -242,13 +249,15 @@ impl Actor {
         Self(self.0 ^ (losses_count << u8::BITS))
     }
 
-    /// Returns whether this actor is `process`, or probably one that `after_losses` and `until` have made of it.
+    /// Returns whether this actor is `process`, or probably one that `after_losses` and `until`
+    /// have made of it.
     #[must_use]
     pub const fn is_of(self, process: Self) -> bool {
         self.0 == process.0 || (self.0 ^ process.until(Day(self.day_bits())).0) & !0xff_ff00 == 0
     }
 
-    /// Returns the last day on which writes of this actor are accepted. An actor that names no day ends on day 1.
+    /// Returns the last day on which writes of this actor are accepted. An actor that names no day
+    /// ends on day 1.
     #[must_use]
     pub fn last_day(self) -> Day {
         let day = if self.is_session() {
@@ -269,8 +278,8 @@ impl Actor {
         !day.is_none() && self.last_day() <= day
     }
 
-    /// Returns the name of the counter cell that sums the cells of all actors that ended from `since` through `through`.
-    /// Such names are in the order of `through`.
+    /// Returns the name of the counter cell that sums the cells of all actors that ended from
+    /// `since` through `through`. Such names are in the order of `through`.
     #[must_use]
     pub const fn sum(since: Day, through: Day) -> Self {
         Self(Self::SUM | (through.0 as u64) << 16 | since.0 as u64)
@@ -300,8 +309,8 @@ impl fmt::Debug for Actor {
     }
 }
 
-/// Log sequence number: the number of a record in the write-ahead log of one cell. It always grows, and skips some
-/// numbers at each start.
+/// Log sequence number: the number of a record in the write-ahead log of one cell. It always grows,
+/// and skips some numbers at each start.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -313,15 +322,16 @@ pub struct Lsn(pub u64);
 #[serde(transparent)]
 pub struct RequestId(pub u64);
 
-/// How often a store lost or gave up one partition and got it back. Acknowledgements contain it together with
-/// the incarnation.
+/// How often a store lost or gave up one partition and got it back. Acknowledgements contain it
+/// together with the incarnation.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
 pub struct RefillCount(pub u32);
 
-/// Keyspaces with equal classes share partitions: an area, `n` replicas, and the quorum sizes chosen at creation.
+/// Keyspaces with equal classes share partitions: an area, `n` replicas, and the quorum sizes
+/// chosen at creation.
 ///
 /// `r` and `w` are 0 if the keyspace uses a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -335,7 +345,8 @@ pub struct ReplicationClass {
     /// The number of the area; 0 for the default one. The node that creates a keyspace sets it.
     #[serde(default)]
     pub area: u8,
-    /// Whether the numbers count over the whole area, as for consistent keyspaces, and not in each region. The node sets it, too.
+    /// Whether the numbers count over the whole area, as for consistent keyspaces, and not in each
+    /// region. The node sets it, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_spread: bool,
 }
@@ -349,7 +360,8 @@ impl ReplicationClass {
         Self { n, r, w, area: 0, is_spread: false }
     }
 
-    /// Returns the bytes that begin a row key. `n`, `r` and `w` are at most 15, so their high bits take the other fields.
+    /// Returns the bytes that begin a row key. `n`, `r` and `w` are at most 15, so their high bits
+    /// take the other fields.
     #[inline]
     #[must_use]
     pub const fn to_bytes(self) -> [u8; 3] {
@@ -374,7 +386,8 @@ impl ReplicationClass {
         }
     }
 
-    /// Returns whether a write that waits for `w` acknowledgements asks for fewer than this class promises with `n` replicas.
+    /// Returns whether a write that waits for `w` acknowledgements asks for fewer than this class
+    /// promises with `n` replicas.
     #[must_use]
     pub const fn is_weak_write(self, w: u8) -> bool {
         if self.w == 0 { w <= self.n / 2 } else { w < self.w }

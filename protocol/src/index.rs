@@ -1,6 +1,8 @@
-//! Secondary indexes: their definitions, their progress, and the request with which a replica names keys.
+//! Secondary indexes: their definitions, their progress, and the request with which a replica names
+//! keys.
 //!
-//! An index lies beside the rows of each replica. It can name keys that no longer match, so a quorum read decides.
+//! An index lies beside the rows of each replica. It can name keys that no longer match, so a
+//! quorum read decides.
 //! Source: docs/design/storage.md#indexes.
 
 use bytes::Bytes;
@@ -27,8 +29,9 @@ pub struct Index {
     pub stage: IndexStage,
 }
 
-/// Whether an index lists *merged values*, which several writes make together: sums, and combinations of fields.
-/// The stage only grows. Source: docs/design/queries.md#compound-indexes-and-sums.
+/// Whether an index lists *merged values*, which several writes make together: sums, and
+/// combinations of fields. The stage only grows. Source:
+/// docs/design/queries.md#compound-indexes-and-sums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum IndexStage {
     /// The index has one field, which has had no addition. Writes need no read.
@@ -45,10 +48,11 @@ pub enum IndexStage {
 pub struct IndexSpec {
     /// A collection with those below it, as in grants; empty for the whole keyspace.
     pub collection: Bytes,
-    /// 1 to `INDEX_PATHS_MAX` different fields: those that queries test for equality, then the one that they sort by.
+    /// 1 to `INDEX_PATHS_MAX` different fields: those that queries test for equality, then the one
+    /// that they sort by.
     pub paths: Vec<FieldPath>,
-    /// Whether the index serves queries of the whole keyspace, rather than of one collection or subtree. `collection`
-    /// must then be empty. Under layout `key`, nodes set this themselves.
+    /// Whether the index serves queries of the whole keyspace, rather than of one collection or
+    /// subtree. `collection` must then be empty. Under layout `key`, nodes set this themselves.
     pub across: bool,
 }
 
@@ -84,14 +88,14 @@ impl IndexSpec {
     }
 }
 
-/// A client's request about the indexes of a keyspace. A change needs `admin` on the keyspace, and ends when a majority
-/// and all reachable nodes have stored it.
+/// A client's request about the indexes of a keyspace. A change needs `admin` on the keyspace, and
+/// ends when a majority and all reachable nodes have stored it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IndexRequest {
     /// List the indexes whose collections the client may read.
     List,
-    /// Create an index, which the nodes then build. It can be repeated. `bad_request` if the name has another definition,
-    /// `limit` beyond `INDEXES_COUNT_MAX`.
+    /// Create an index, which the nodes then build. It can be repeated. `bad_request` if the name
+    /// has another definition, `limit` beyond `INDEXES_COUNT_MAX`.
     Create {
         /// See `Index::name`.
         name: String,
@@ -191,7 +195,8 @@ pub struct PeerLookup {
 /// Consecutive entries of an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LookupRange {
-    /// The bytes with which their terms begin. The bounds and the page leave them out, so they do not affect the order.
+    /// The bytes with which their terms begin. The bounds and the page leave them out, so they do
+    /// not affect the order.
     pub prefix: Bytes,
     /// The lower bound, inclusive. Bounds can have any bytes.
     pub from: IndexEntry,
@@ -253,8 +258,9 @@ pub struct IndexPage {
     pub entries: Vec<IndexEntry>,
     /// Whether the range ends with these entries.
     pub finished: bool,
-    /// Collection and key of all wild rows, which can match any range. `None` if they exceed `WILD_COUNT_MAX` or
-    /// `LOOKUP_BYTES_MAX`, or a subtree exceeds `SUBTREE_COLLECTIONS_MAX`. The page is then of no use.
+    /// Collection and key of all wild rows, which can match any range. `None` if they exceed
+    /// `WILD_COUNT_MAX` or `LOOKUP_BYTES_MAX`, or a subtree exceeds `SUBTREE_COLLECTIONS_MAX`. The
+    /// page is then of no use.
     pub wild: Option<Vec<(Bytes, Bytes)>>,
 }
 
@@ -275,7 +281,8 @@ pub const INDEXES_COUNT_MAX: usize = 8;
 pub const INDEX_PATHS_MAX: usize = 4;
 /// Most wild rows that a replica names.
 pub const WILD_COUNT_MAX: usize = 1_000;
-/// Most collections of a subtree that a lookup searches in one partition. A subtree of 10,000 has about 40 in each.
+/// Most collections of a subtree that a lookup searches in one partition. A subtree of 10,000 has
+/// about 40 in each.
 pub const SUBTREE_COLLECTIONS_MAX: usize = 80;
 /// Most entries in a page: as many as a scan reads rows at a time.
 pub const LOOKUP_COUNT_MAX: u32 = 2_000;

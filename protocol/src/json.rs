@@ -1,4 +1,5 @@
-//! Reads the parts of a JSON text without building a tree, which can take a hundred times the memory of the text.
+//! Reads the parts of a JSON text without building a tree, which can take a hundred times the
+//! memory of the text.
 //!
 //! Invariant: parts are slices of the text, so numbers keep their digits.
 
@@ -37,7 +38,8 @@ pub fn compact(text: &str) -> serde_json::Result<String> {
     Ok(compact)
 }
 
-/// Replaces each lone surrogate of a JSON text by U+FFFD, as browsers do when they encode a string in UTF-8.
+/// Replaces each lone surrogate of a JSON text by U+FFFD, as browsers do when they encode a string
+/// in UTF-8.
 pub(crate) fn well_formed(text: &str) -> Cow<'_, str> {
     let unit = |at: usize| u16::from_str_radix(text.get(at..at + 6)?.strip_prefix(r"\u")?, 16).ok();
     let mut formed = Cow::Borrowed(text);
@@ -54,7 +56,8 @@ pub(crate) fn well_formed(text: &str) -> Cow<'_, str> {
     formed
 }
 
-/// Returns the members of an object in the order of the text, with duplicates. Fails beyond `count_max` of them.
+/// Returns the members of an object in the order of the text, with duplicates. Fails beyond
+/// `count_max` of them.
 pub(crate) fn members(text: &str, count_max: usize) -> serde_json::Result<Vec<(String, &str)>> {
     let mut reader = Deserializer::from_str(text);
     let members = reader.deserialize_map(MemberList { count_max })?;

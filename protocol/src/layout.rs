@@ -1,15 +1,17 @@
 //! Layouts: which nodes hold data.
 //!
-//! Shape: an `Intent` has the areas, and the region, zone, weight and state of every node. A `Layout` is a
-//! published intent with the store that each node had when it was published. Placement is a pure function of
-//! the intent.
-//! Intents and layouts can be joined: for each node the role with the higher revision wins, and the later
-//! store. So every node that knows two layouts computes the same common successor, without an election.
-//! Canonical bytes: version, then nodes in id order, then stores in node order, then any regions and areas; integers are big-endian,
-//! texts have their length first. The id of a layout is the first 64 bits of their blake3.
+//! Shape: an `Intent` has the areas, and the region, zone, weight and state of every node. A
+//! `Layout` is a published intent with the store that each node had when it was published.
+//! Placement is a pure function of the intent.
+//! Intents and layouts can be joined: for each node the role with the higher revision wins, and the
+//! later store. So every node that knows two layouts computes the same common successor, without an
+//! election.
+//! Canonical bytes: version, then nodes in id order, then stores in node order, then any regions
+//! and areas; integers are big-endian, texts have their length first. The id of a layout is the
+//! first 64 bits of their blake3.
 //! Source: docs/design/layouts.md#publishing-a-layout.
-//! Invariants: equal layouts have equal ids on every machine; an id is never taken from the wire; `join` is
-//! commutative, associative and idempotent.
+//! Invariants: equal layouts have equal ids on every machine; an id is never taken from the wire;
+//! `join` is commutative, associative and idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,8 +65,8 @@ impl NodeRole {
             && self.region == other.region
     }
 
-    /// Returns the order in which roles win in a join: by revision, then leaving over active, then weight and
-    /// zone.
+    /// Returns the order in which roles win in a join: by revision, then leaving over active, then
+    /// weight and zone.
     fn rank(&self) -> (u32, NodeState, u32, &str) {
         (self.revision, self.state, self.weight, &self.zone)
     }
@@ -116,7 +118,8 @@ impl Intent {
         Self { nodes, areas: BTreeMap::new() }
     }
 
-    /// Creates the intent of a first layout, whose default area has all regions in alphabetical order.
+    /// Creates the intent of a first layout, whose default area has all regions in alphabetical
+    /// order.
     #[must_use]
     pub fn first(nodes: BTreeMap<NodeId, NodeRole>) -> Self {
         let regions: BTreeSet<String> = nodes.values().map(|role| role.region.clone()).collect();
@@ -156,8 +159,8 @@ impl Intent {
         self.holders().iter().any(|(_, role)| role.region == region)
     }
 
-    /// Returns the nodes that hold data, in id order: the active ones. If all are leaving, the marks are
-    /// ignored.
+    /// Returns the nodes that hold data, in id order: the active ones. If all are leaving, the
+    /// marks are ignored.
     #[must_use]
     pub fn holders(&self) -> Vec<(NodeId, &NodeRole)> {
         let of = |state: Option<NodeState>| -> Vec<_> {
@@ -178,7 +181,8 @@ impl Intent {
         let mut joined = self.clone();
         for (node, role) in &other.nodes {
             let known = joined.nodes.entry(*node).or_insert_with(|| role.clone());
-            // The region is joined by itself, or a concurrent change of the role could take a new name away.
+            // The region is joined by itself, or a concurrent change of the role could take a new
+            // name away.
             let region = std::cmp::max(&known.region, &role.region).clone();
             if known.rank() < role.rank() {
                 *known = role.clone();

@@ -1,8 +1,8 @@
 //! Types that all parts of Shoal share.
 //!
-//! What: identities, time, addresses, causal contexts, the causal object, the messages between clients and
-//! nodes, and their encoding. Nothing here does I/O, reads a clock or draws random numbers, so the same code
-//! runs in servers, in the simulator and in browsers.
+//! What: identities, time, addresses, causal contexts, the causal object, the messages between
+//! clients and nodes, and their encoding. Nothing here does I/O, reads a clock or draws random
+//! numbers, so the same code runs in servers, in the simulator and in browsers.
 //! Invariant: builds for `wasm32-unknown-unknown`.
 
 #![warn(missing_docs)]

@@ -1,8 +1,9 @@
 //! The description of a cluster member, and its state as other members see it.
 //!
-//! Shape: each node has one description, which is sent in every hello between nodes and spread by gossip.
-//! Limits: texts of 64 bytes, two lists of 16 addresses of 261 bytes each, 16 stores, 8 layouts. A node cuts
-//! its description to these limits before it sends it.
+//! Shape: each node has one description, which is sent in every hello between nodes and spread by
+//! gossip.
+//! Limits: texts of 64 bytes, two lists of 16 addresses of 261 bytes each, 16 stores, 8 layouts. A
+//! node cuts its description to these limits before it sends it.
 //! Source: docs/design/data-model.md#actors, docs/design/membership.md.
 
 use serde::{Deserialize, Serialize};
@@ -29,8 +30,8 @@ pub struct Member {
     pub version: String,
     /// The incarnations of its stores, the home store first.
     pub stores: Vec<Actor>,
-    /// Random number of this start of the process. Two live processes of one node mean that the data
-    /// directory was copied.
+    /// Random number of this start of the process. Two live processes of one node mean that the
+    /// data directory was copied.
     pub boot_nonce: u64,
     /// The layouts that it knows.
     pub layouts: Vec<LayoutId>,
@@ -45,7 +46,8 @@ pub struct Member {
     pub region: String,
 }
 
-/// The state of a member's replicas, as the member reports it. With several stores, the worst one counts.
+/// The state of a member's replicas, as the member reports it. With several stores, the worst one
+/// counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberCondition {
     /// The replicas serve reads and writes.
@@ -97,8 +99,8 @@ impl Liveness {
 }
 
 impl Member {
-    /// Returns the incarnation of the home store, which acknowledgements and layouts use; `None` if it is not
-    /// known yet.
+    /// Returns the incarnation of the home store, which acknowledgements and layouts use; `None` if
+    /// it is not known yet.
     #[must_use]
     pub fn incarnation(&self) -> Option<Actor> {
         self.stores.first().copied()

@@ -1,9 +1,10 @@
 //! Canonical MessagePack, used for objects and contexts.
 //!
-//! Shape: unsigned and signed integers, strings, binaries, nil, arrays and maps; every integer and every length in its
-//! shortest form, so that one value has one encoding. Source: the MessagePack specification.
-//! Invariant: `Reader` never reads past its input, never allocates by an unchecked count, and refuses any
-//! longer form.
+//! Shape: unsigned and signed integers, strings, binaries, nil, arrays and maps; every integer and
+//! every length in its shortest form, so that one value has one encoding. Source: the MessagePack
+//! specification.
+//! Invariant: `Reader` never reads past its input, never allocates by an unchecked count, and
+//! refuses any longer form.
 
 use bytes::{BufMut, Bytes};
 
@@ -267,7 +268,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Skips `count` values of an object with everything in them. Checks neither their form nor their texts.
+    /// Skips `count` values of an object with everything in them. Checks neither their form nor
+    /// their texts.
     pub(crate) fn skip(&mut self, mut count: usize) -> Result<(), DecodeError> {
         while count > 0 {
             let (bytes, items) = match self.byte()? {
@@ -306,8 +308,8 @@ impl<'a> Reader<'a> {
         is_next
     }
 
-    /// Reads the length of an array. It is at most the number of remaining bytes, because every item takes at
-    /// least one.
+    /// Reads the length of an array. It is at most the number of remaining bytes, because every
+    /// item takes at least one.
     pub(crate) fn array(&mut self) -> Result<usize, DecodeError> {
         let count = self.length(ARRAY)?;
         if count > self.remaining() { Err(DecodeError::Truncated) } else { self.counted(count) }
@@ -379,8 +381,9 @@ pub(crate) enum Kind {
     Other,
 }
 
-/// The possible first bytes of a value with a length. The bytes `fix..fix + fix_count` contain the length. After
-/// the byte `one` the length takes one byte, after `two` two bytes, and after `two + 1` four bytes.
+/// The possible first bytes of a value with a length. The bytes `fix..fix + fix_count` contain the
+/// length. After the byte `one` the length takes one byte, after `two` two bytes, and after
+/// `two + 1` four bytes.
 #[derive(Clone, Copy)]
 struct Forms {
     name: &'static str,

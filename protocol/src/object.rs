@@ -1,18 +1,22 @@
-//! The object: everything that is stored under one key. A change of it (a *delta*) is an object, too.
+//! The object: everything that is stored under one key. A change of it (a *delta*) is an object,
+//! too.
 //!
-//! What: `Object { context, body, gone }`. The body holds the live content, each piece under the dot of the
-//! write that made it. The context holds every dot that was seen. A dot in the context but not in the body was
-//! removed: *the context is the tombstone*. Applying a delta means merging it.
-//! Shape: a dot survives a merge if both sides hold it, or if one side holds it and the other side's context
-//! does not cover it. Counter cells are merged by taking the greater totals. A removal also names the place
-//! that it empties (`gone`), because a replica that missed a write may still hold an older entry there.
-//! Sources: docs/design/data-model.md#objects; Almeida et al. (2018), "Delta State Replicated Data Types".
-//! To add a data type: a variant of `TypeTag` (`value.rs`), its operations (`operation.rs`, `bind.rs`), and a store
-//! in `Body` (`body.rs`). The compiler and the tests then name the other places, except docs/formats/object.md.
-//! A type with dots for its entries can use `DotMap`; one that is merged by a maximum resembles `counter.rs`.
-//! Invariants: `merge` is commutative, associative and idempotent, and never refuses. The context covers every
-//! live dot, and each live dot is at one place only. Equal objects have equal bytes. Only `validate` checks
-//! limits.
+//! What: `Object { context, body, gone }`. The body holds the live content, each piece under the
+//! dot of the write that made it. The context holds every dot that was seen. A dot in the context
+//! but not in the body was removed: *the context is the tombstone*. Applying a delta means merging
+//! it.
+//! Shape: a dot survives a merge if both sides hold it, or if one side holds it and the other
+//! side's context does not cover it. Counter cells are merged by taking the greater totals. A
+//! removal also names the place that it empties (`gone`), because a replica that missed a write may
+//! still hold an older entry there.
+//! Sources: docs/design/data-model.md#objects; Almeida et al. (2018), "Delta State Replicated Data
+//! Types". To add a data type: a variant of `TypeTag` (`value.rs`), its operations (`operation.rs`,
+//! `bind.rs`), and a store in `Body` (`body.rs`). The compiler and the tests then name the other
+//! places, except docs/formats/object.md. A type with dots for its entries can use `DotMap`; one
+//! that is merged by a maximum resembles `counter.rs`.
+//! Invariants: `merge` is commutative, associative and idempotent, and never refuses. The context
+//! covers every live dot, and each live dot is at one place only. Equal objects have equal bytes.
+//! Only `validate` checks limits.
 
 mod author;
 mod base;
@@ -99,22 +103,22 @@ pub struct Object {
 }
 
 impl Object {
-    /// Creates an object that has seen `context` and has no content. Merging it into another object removes all
-    /// content that `context` covers.
+    /// Creates an object that has seen `context` and has no content. Merging it into another object
+    /// removes all content that `context` covers.
     #[must_use]
     pub fn of_context(context: Context) -> Self {
         Self { context, ..Self::default() }
     }
 
-    /// Returns what a reader that has seen only `context` would hold of this object. Counters stay whole,
-    /// because they have no dots that tell which part was seen.
+    /// Returns what a reader that has seen only `context` would hold of this object. Counters stay
+    /// whole, because they have no dots that tell which part was seen.
     #[must_use]
     pub fn as_seen_by(&self, context: &Context) -> Self {
         self.part(context, context)
     }
 
-    /// Keeps only the content whose dots `part` covers, and replaces the context by `context`. All other content
-    /// that `context` covers counts as removed. Counters stay whole.
+    /// Keeps only the content whose dots `part` covers, and replaces the context by `context`. All
+    /// other content that `context` covers counts as removed. Counters stay whole.
     #[must_use]
     pub fn part(&self, part: &Context, context: &Context) -> Self {
         let others: Context = self.body.dots().filter(|dot| !part.covers(*dot)).collect();
@@ -136,7 +140,8 @@ impl Object {
         &self.context
     }
 
-    /// Returns every dot that this object has seen, and every dot that it declares gone from some place.
+    /// Returns every dot that this object has seen, and every dot that it declares gone from some
+    /// place.
     #[must_use]
     pub fn reach(&self) -> Context {
         let mut reach = self.context.clone();
@@ -146,34 +151,37 @@ impl Object {
         reach
     }
 
-    /// Returns whether the object has no live content: the key was never written, or everything was removed. A
-    /// counter without additions since its last reset counts as removed.
+    /// Returns whether the object has no live content: the key was never written, or everything was
+    /// removed. A counter without additions since its last reset counts as removed.
     #[must_use]
     pub fn is_vacant(&self) -> bool {
         !self.body.is_live()
     }
 
-    /// Returns whether the delta brings no content. The delete of an expiring keyspace has an emptied value.
+    /// Returns whether the delta brings no content. The delete of an expiring keyspace has an
+    /// emptied value.
     #[must_use]
     pub fn is_removal(&self) -> bool {
         self.is_vacant() || self.only_value() == Some(&Value::emptied())
     }
 
-    /// Returns whether the object only removes content, and takes little space itself. (A removal contains the path to
-    /// the removed content.)
+    /// Returns whether the object only removes content, and takes little space itself. (A removal
+    /// contains the path to the removed content.)
     #[must_use]
     pub fn is_small_removal(&self) -> bool {
         let marks_weight = if self.has_marks() { self.weight } else { 0 };
         self.is_removal() && self.gone.weight() + marks_weight <= SMALL_REMOVAL_BYTES_MAX
     }
 
-    /// Returns the weight of the context and of the removals that wait for missing writes, in bytes.
+    /// Returns the weight of the context and of the removals that wait for missing writes, in
+    /// bytes.
     #[must_use]
     pub fn history_weight(&self) -> usize {
         CONTEXT_RANGE_WEIGHT * self.context.ranges_count() + self.gone.weight()
     }
 
-    /// Returns whether merging `delta` would remove live content, or would only repeat what this object has seen.
+    /// Returns whether merging `delta` would remove live content, or would only repeat what this
+    /// object has seen.
     #[must_use]
     pub fn is_reduced_by(&self, delta: &Self) -> bool {
         let body = &self.body;
@@ -185,7 +193,8 @@ impl Object {
             || self.weight_marked_by(delta) > 0
     }
 
-    /// Returns the types with live content, in the order of their tags. More than one is a type conflict.
+    /// Returns the types with live content, in the order of their tags. More than one is a type
+    /// conflict.
     pub fn live_types(&self) -> impl Iterator<Item = TypeTag> {
         self.body.live_types()
     }
@@ -203,7 +212,8 @@ impl Object {
         self.body.has_value()
     }
 
-    /// Returns the greatest hlc of the content that `operation` replaces or follows. It must have a greater one.
+    /// Returns the greatest hlc of the content that `operation` replaces or follows. It must have a
+    /// greater one.
     #[must_use]
     pub fn hlc_before(&self, operation: &Operation) -> Hlc {
         let mut latest = Hlc::default();
@@ -220,15 +230,15 @@ impl Object {
         latest
     }
 
-    /// Estimates the object's size in bytes, in memory and encoded. Every merge keeps the sum up to date, so
-    /// the call is cheap.
+    /// Estimates the object's size in bytes, in memory and encoded. Every merge keeps the sum up to
+    /// date, so the call is cheap.
     #[must_use]
     pub fn weight(&self) -> usize {
         self.weight + CONTEXT_RANGE_WEIGHT * self.context.ranges_count() + self.gone.weight()
     }
 
-    /// Merges `delta` into this object. The work depends on the size of the delta and on what it removes, not
-    /// on the size of the object.
+    /// Merges `delta` into this object. The work depends on the size of the delta and on what it
+    /// removes, not on the size of the object.
     pub fn merge_into(&mut self, delta: &Self) {
         // The object is empty: copying the delta is several times cheaper than merging each part.
         if self.context.is_empty() && self.body.is_empty() && self.gone.is_empty() {
@@ -252,8 +262,8 @@ impl Object {
         self.gone.merge(&delta.gone, &self.context);
     }
 
-    /// Copies the values that a merge took from `delta`. They may be slices of a much larger buffer, which an object
-    /// that stays in memory must not keep.
+    /// Copies the values that a merge took from `delta`. They may be slices of a much larger
+    /// buffer, which an object that stays in memory must not keep.
     pub fn detach_from(&mut self, delta: &Self) {
         delta.body.each_dot(|dot| self.body.detach(dot));
     }
@@ -265,8 +275,8 @@ impl Object {
         }
     }
 
-    /// Returns whether the encoding would be far larger than the object. This happens to deltas that were joined
-    /// without their row, if they have many removals and many gaps.
+    /// Returns whether the encoding would be far larger than the object. This happens to deltas
+    /// that were joined without their row, if they have many removals and many gaps.
     #[must_use]
     pub fn swells_when_encoded(&self) -> bool {
         !self.gone.settles_within(&self.context, ENCODED_SPLITS_MAX)
@@ -282,8 +292,8 @@ impl Object {
         Cow::Owned(gone)
     }
 
-    /// Returns the live dots that `delta` covers or declares gone. A merge removes them, except those that
-    /// `delta` holds itself.
+    /// Returns the live dots that `delta` covers or declares gone. A merge removes them, except
+    /// those that `delta` holds itself.
     #[must_use]
     pub fn removed_by(&self, delta: &Self) -> Context {
         self.removals(delta).into_iter().collect()
@@ -296,9 +306,9 @@ impl Object {
         removed
     }
 
-    /// Returns a small substitute for the merge of this object and `delta`: the weight of its body is that of
-    /// the merged object, but it has little more content than the merge changes. Its context has only the actors that
-    /// `delta` names. This avoids copying the whole object first.
+    /// Returns a small substitute for the merge of this object and `delta`: the weight of its body
+    /// is that of the merged object, but it has little more content than the merge changes. Its
+    /// context has only the actors that `delta` names. This avoids copying the whole object first.
     fn outline_with(&self, delta: &Self) -> Self {
         let removed = self.removals(delta);
         let context = self.context.of_actors(delta.reach().actors());
@@ -310,7 +320,8 @@ impl Object {
         part
     }
 
-    /// Returns the context and the waiting removals of `outline_with`, without a look at the content.
+    /// Returns the context and the waiting removals of `outline_with`, without a look at the
+    /// content.
     fn history_with(&self, delta: &Self) -> Self {
         let mut context = self.context.of_actors(delta.reach().actors());
         context.join(&delta.context);
@@ -319,9 +330,10 @@ impl Object {
         Self { context, gone, ..Self::default() }
     }
 
-    /// Returns the smallest delta that changes `old` as merging all of this object would: it has the content
-    /// that `old` lacks, and the removals that `old` has not seen. Merging the delta into a third object is
-    /// safe, but may not be enough there. A higher floor or a sum of counter cells can only be sent with the whole object.
+    /// Returns the smallest delta that changes `old` as merging all of this object would: it has
+    /// the content that `old` lacks, and the removals that `old` has not seen. Merging the delta
+    /// into a third object is safe, but may not be enough there. A higher floor or a sum of counter
+    /// cells can only be sent with the whole object.
     #[must_use]
     pub fn delta_for(&self, old: &Self) -> Self {
         let delta = self.unseen_by(old);
@@ -344,8 +356,8 @@ impl Object {
         Self { gone: self.settled_gone().unknown_to(&old.gone), ..Self::new(context, body) }
     }
 
-    /// Returns the dots of the register values that `prune_lww` would drop (for `lww` keyspaces). Merging an
-    /// object with this context drops them as well.
+    /// Returns the dots of the register values that `prune_lww` would drop (for `lww` keyspaces).
+    /// Merging an object with this context drops them as well.
     #[must_use]
     pub fn lww_losers(&self) -> Context {
         let mut losers = Context::default();
@@ -353,8 +365,8 @@ impl Object {
         losers
     }
 
-    /// Does the same as `lww_losers` if `delta` was the last change and no register had a losing value before
-    /// it. Looks only at the registers that `delta` writes to.
+    /// Does the same as `lww_losers` if `delta` was the last change and no register had a losing
+    /// value before it. Looks only at the registers that `delta` writes to.
     #[must_use]
     pub fn lww_losers_by(&self, delta: &Self) -> Context {
         let mut losers = Context::default();
@@ -379,9 +391,9 @@ impl Object {
         self.weight = join.finish(self.weight);
     }
 
-    /// Keeps only the winning value of each register, nested ones too: the one with the greatest (hlc, dot).
-    /// For `lww` keyspaces. The context still covers the dropped values, so merging removes them from other
-    /// replicas, too.
+    /// Keeps only the winning value of each register, nested ones too: the one with the greatest
+    /// (hlc, dot). For `lww` keyspaces. The context still covers the dropped values, so merging
+    /// removes them from other replicas, too.
     pub fn prune_lww(&mut self) {
         let mut join = Join::new(&self.context);
         self.body.prune_lww(&mut join);

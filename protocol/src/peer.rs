@@ -1,10 +1,10 @@
 //! Requests between nodes.
 //!
-//! Every request travels in a `PeerCall` with its deadline and the sender's view. The doc of every request
-//! names its response, and what the receiver must have done before. A node uses the same requests for its own
-//! replica.
-//! Invariant: a response never shows or confirms anything that is not synced at the responding replica
-//! (docs/design/storage.md#the-visible-object).
+//! Every request travels in a `PeerCall` with its deadline and the sender's view. The doc of every
+//! request names its response, and what the receiver must have done before. A node uses the same
+//! requests for its own replica.
+//! Invariant: a response never shows or confirms anything that is not synced at the responding
+//! replica (docs/design/storage.md#the-visible-object).
 
 mod acks;
 mod refusal;
@@ -61,7 +61,8 @@ pub struct PeerHello {
     pub founded: Option<LayoutId>,
     /// Time of the sender's clock.
     pub wall: WallTime,
-    /// The time according to the last majority of clocks that the sender has seen (docs/design/membership.md#clocks).
+    /// The time according to the last majority of clocks that the sender has seen
+    /// (docs/design/membership.md#clocks).
     pub agreed_wall: Option<WallTime>,
     /// The index of the sender's event loop, and its number of loops.
     #[serde(default)]
@@ -73,23 +74,26 @@ pub struct PeerHello {
 pub struct PeerCall {
     /// Milliseconds left. The receiver drops the request after that.
     pub deadline_ms: u32,
-    /// The sender's view; a replica that has another refuses data requests with `UnknownView`. `None`: for
-    /// repair, which is served whatever the views (docs/design/layouts.md#views).
+    /// The sender's view; a replica that has another refuses data requests with `UnknownView`.
+    /// `None`: for repair, which is served whatever the views (docs/design/layouts.md#views).
     pub view: Option<ViewId>,
-    /// The sender's horizon, in a request of repair; otherwise `Day::NONE`. A receiver with another horizon refuses the
-    /// request: if only one side has purged a tombstone, deleted values could come back
-    /// (docs/design/tombstone-gc.md#rounds).
+    /// The sender's horizon, in a request of repair; otherwise `Day::NONE`. A receiver with another
+    /// horizon refuses the request: if only one side has purged a tombstone, deleted values could
+    /// come back (docs/design/tombstone-gc.md#rounds).
     pub horizon: Day,
     /// The request.
     pub request: PeerRequest,
-    /// The client that the request is made for; `None` for a node's own work (docs/design/admission.md).
+    /// The client that the request is made for; `None` for a node's own work
+    /// (docs/design/admission.md).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<Tenant>,
     /// Whether a node may serve the request before its data directory is confirmed
-    /// (docs/design/membership.md#starting-without-a-majority). Set only with a `tenant`, because fields have no names on the wire.
+    /// (docs/design/membership.md#starting-without-a-majority). Set only with a `tenant`, because
+    /// fields have no names on the wire.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_relaxed: bool,
-    /// Whether the request must stay behind an earlier write on the bulk stream. This field is not sent.
+    /// Whether the request must stay behind an earlier write on the bulk stream. This field is not
+    /// sent.
     #[serde(skip)]
     pub follows_bulk: bool,
 }
@@ -123,11 +127,12 @@ pub enum PeerRequest {
     Node(NodeRequest),
 }
 
-/// A request for the data of one partition. Requests that are frequent have names of one letter on the wire.
+/// A request for the data of one partition. Requests that are frequent have names of one letter on
+/// the wire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaRequest {
-    /// Join a delta or a whole object into the stored one. The receiver accepts any valid delta. Response:
-    /// `Applied`, once it is synced.
+    /// Join a delta or a whole object into the stored one. The receiver accepts any valid delta.
+    /// Response: `Applied`, once it is synced.
     #[serde(rename = "A")]
     Apply {
         /// The object.
@@ -137,8 +142,8 @@ pub enum ReplicaRequest {
         /// Reason for the request.
         cause: ApplyCause,
     },
-    /// Read one object. Response: `Same` if its digest is `have`, otherwise `State` or `TooLarge`. Only synced data is
-    /// returned.
+    /// Read one object. Response: `Same` if its digest is `have`, otherwise `State` or `TooLarge`.
+    /// Only synced data is returned.
     #[serde(rename = "G")]
     Get {
         /// The object.
@@ -151,26 +156,27 @@ pub enum ReplicaRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         footprint: Option<Footprint>,
     },
-    /// Read rows of one partition in order. Response: `Rows`, `Summaries` or `Ranges`. Only synced data is returned,
-    /// including vacant objects.
+    /// Read rows of one partition in order. Response: `Rows`, `Summaries` or `Ranges`. Only synced
+    /// data is returned, including vacant objects.
     Scan(Box<PeerScan>),
-    /// Check a session's delta (type and limits), then apply it. Response: `Validated` as soon as the check has
-    /// passed, then `Applied` once it is synced; or `Refused`. It can be repeated at any replica.
+    /// Check a session's delta (type and limits), then apply it. Response: `Validated` as soon as
+    /// the check has passed, then `Applied` once it is synced; or `Refused`. It can be repeated at
+    /// any replica.
     Validate {
         /// The object.
         place: Place,
         /// Canonical bytes of the delta.
         delta: Bytes,
-        /// The session that bound the delta, if its client can do without it. A key that is crowded for this session
-        /// refuses the delta with `Crowded`.
+        /// The session that bound the delta, if its client can do without it. A key that is crowded
+        /// for this session refuses the delta with `Crowded`.
         visitor: Option<Actor>,
         /// As in `client::Write`.
         must_win: bool,
         /// As in `client::Write`.
         has_read: bool,
     },
-    /// Mint an operation under an actor of the receiver's process. Response: `Minted` once it is synced, or
-    /// `Refused`. It must not be repeated, so only the node's own coordinator sends it.
+    /// Mint an operation under an actor of the receiver's process. Response: `Minted` once it is
+    /// synced, or `Refused`. It must not be repeated, so only the node's own coordinator sends it.
     Mint {
         /// The object.
         place: Place,
@@ -178,17 +184,19 @@ pub enum ReplicaRequest {
         operation: Box<Operation>,
         /// Expiry for register values without their own.
         expires_at: Option<WallTime>,
-        /// Context of the read that the operation is based on; `None` for the state of this replica.
+        /// Context of the read that the operation is based on; `None` for the state of this
+        /// replica.
         observed: Option<Box<Context>>,
         /// The date of a value that other replicas hold. A new value gets a later one.
         dated_after: Hlc,
-        /// Whether the client has named no context. The operation then resets counters as this replica has them.
+        /// Whether the client has named no context. The operation then resets counters as this
+        /// replica has them.
         is_blind: bool,
         /// As in `client::OperateOnCopy`.
         offline: Option<Box<OfflineTerms>>,
     },
-    /// Bind an operation, and apply nothing. Response: `Bound` or `Refused`. If no response comes, another replica
-    /// may be asked to bind it.
+    /// Bind an operation, and apply nothing. Response: `Bound` or `Refused`. If no response comes,
+    /// another replica may be asked to bind it.
     Bind {
         /// The object's key.
         place: Place,
@@ -200,15 +208,16 @@ pub enum ReplicaRequest {
         observed: Option<Box<Context>>,
         /// The date of a value that other replicas hold. A new value gets a later one.
         dated_after: Hlc,
-        /// Whether the client has named no context. The operation then resets counters as this replica has them.
+        /// Whether the client has named no context. The operation then resets counters as this
+        /// replica has them.
         is_blind: bool,
         /// As in `client::OperateOnCopy`.
         offline: Option<Box<OfflineTerms>>,
     },
     /// A request for a watch. Response: `Watch`.
     Watch(WatchRequest),
-    /// Keep a write for a primary that cannot be reached, and deliver it later. Response: `Applied`, once it is
-    /// synced. The receiver does not need to hold the partition.
+    /// Keep a write for a primary that cannot be reached, and deliver it later. Response:
+    /// `Applied`, once it is synced. The receiver does not need to hold the partition.
     StoreHint {
         /// The primary.
         target: NodeId,
@@ -217,16 +226,17 @@ pub enum ReplicaRequest {
         /// Canonical bytes.
         delta: Bytes,
     },
-    /// Return the writes that the receiver keeps for a primary and one object, as stored by `StoreHint`. Response:
-    /// `State`, with a vacant object without context if there are none.
+    /// Return the writes that the receiver keeps for a primary and one object, as stored by
+    /// `StoreHint`. Response: `State`, with a vacant object without context if there are none.
     Held {
         /// The primary.
         target: NodeId,
         /// The object.
         place: Place,
     },
-    /// Decide a read or write of a consistent keyspace, by asking the replicas to vote. Response: `Current` for a read,
-    /// `Decided` for a write. A refusal other than `unknown` means that this request has changed nothing.
+    /// Decide a read or write of a consistent keyspace, by asking the replicas to vote. Response:
+    /// `Current` for a read, `Decided` for a write. A refusal other than `unknown` means that this
+    /// request has changed nothing.
     #[serde(rename = "P")]
     Propose(Proposal),
     /// Vote on the state of a key of a consistent keyspace. Response: `Voted`.
@@ -239,7 +249,8 @@ pub enum ReplicaRequest {
     },
     /// Name keys from the change feed, for a backup. Response: `ChangedKeys`.
     ChangedKeys(PeerChanges),
-    /// Name keys from an index in one store. Response: `Entries`, once the writes that have shaped it are synced.
+    /// Name keys from an index in one store. Response: `Entries`, once the writes that have shaped
+    /// it are synced.
     Lookup(Box<PeerLookup>),
     /// Read several lists, in any stores of the receiver. Response: `Batch`.
     Batch {
@@ -249,7 +260,8 @@ pub enum ReplicaRequest {
         lists: Vec<ListRequest>,
     },
     /// Write a delta to the receiver's replica set, without validation. The receiver notes the
-    /// pending handoffs of its region. Response: `Relayed`, once the set has its quorum or cannot reach it.
+    /// pending handoffs of its region. Response: `Relayed`, once the set has its quorum or cannot
+    /// reach it.
     #[serde(rename = "L")]
     Relay {
         /// The object.
@@ -310,7 +322,8 @@ impl ReplicaRequest {
         }
     }
 
-    /// Returns the bytes of the delta that the request writes, or of its operation and context; `None` if it writes nothing.
+    /// Returns the bytes of the delta that the request writes, or of its operation and context;
+    /// `None` if it writes nothing.
     #[must_use]
     pub fn written_bytes(&self) -> Option<usize> {
         match self {
@@ -341,8 +354,8 @@ impl ReplicaRequest {
         }
     }
 
-    /// Returns the partition, if the keyspace has this replication class. A scan names its partition itself. For a lookup
-    /// it is the first one, and for a batch it means nothing.
+    /// Returns the partition, if the keyspace has this replication class. A scan names its
+    /// partition itself. For a lookup it is the first one, and for a batch it means nothing.
     #[must_use]
     pub fn partition(&self, class: ReplicationClass) -> Partition {
         match self {
@@ -370,7 +383,8 @@ impl ReplicaRequest {
 /// A request for what a node knows or does, beside its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeRequest {
-    /// Compare the sender's durable cluster metadata with the receiver's. Response: `Same` or `Metadata`.
+    /// Compare the sender's durable cluster metadata with the receiver's. Response: `Same` or
+    /// `Metadata`.
     CompareMetadata {
         /// Fingerprint of the sender's durable cluster metadata.
         fingerprint: MetadataId,
@@ -383,21 +397,23 @@ pub enum NodeRequest {
         /// The sender's trusted time (docs/design/membership.md#trusted-time).
         trusted_wall: Option<WallTime>,
     },
-    /// Join this cluster metadata. Response: `Metadata`, with the result once it is durable, or the refusal
-    /// `UnknownView` if the receiver lacks the base of the difference.
+    /// Join this cluster metadata. Response: `Metadata`, with the result once it is durable, or the
+    /// refusal `UnknownView` if the receiver lacks the base of the difference.
     JoinMetadata {
         /// The sender's cluster metadata, as a difference (docs/formats/metadata.md).
         state: Bytes,
     },
-    /// Asks whether the sender's data directory is the latest state of its stores. Response: `Processes`, once the
-    /// receiver has noted the sender's process durably (docs/design/membership.md#the-directory-check).
+    /// Asks whether the sender's data directory is the latest state of its stores. Response:
+    /// `Processes`, once the receiver has noted the sender's process durably
+    /// (docs/design/membership.md#the-directory-check).
     ConfirmDirectory {
         /// The incarnations of the sender's stores.
         stores: Vec<Actor>,
         /// Boot nonce of the sender's process.
         boot_nonce: u64,
-        /// The earlier processes on the sender's data directory, the latest last; at most `EARLIER_MAX`. If the
-        /// receiver has seen another process of these stores, or a later ack, the directory is an older copy.
+        /// The earlier processes on the sender's data directory, the latest last; at most
+        /// `EARLIER_MAX`. If the receiver has seen another process of these stores, or a later ack,
+        /// the directory is an older copy.
         earlier: Vec<EarlierProcess>,
     },
     /// Deliver pending handoffs to a primary. Response: `HandoffNoted`, before anything is durable.
@@ -406,20 +422,21 @@ pub enum NodeRequest {
         target: NodeId,
         /// The partition.
         partition: Partition,
-        /// Position in the receiver's change feed after which writes may be missing. `None` if it is unknown: then the
-        /// receiver compares the partition with the primary.
+        /// Position in the receiver's change feed after which writes may be missing. `None` if it
+        /// is unknown: then the receiver compares the partition with the primary.
         after: Option<Lsn>,
     },
     /// Return the receiver's view of all members. Response: `Members`.
     Members,
     /// Return the receiver's report on repair. Response: `Report`.
     Report,
-    /// Drain the receiver: it must hand over its hints, and refuse client requests until it is restarted.
+    /// Drain the receiver: it must hand over its hints, and refuse client requests until it is
+    /// restarted.
     /// Response: `Members`.
     Drain,
-    /// Read rows of a consistent keyspace for a store that has lost rows of their partition. Response: as for `read`. The
-    /// receiver refuses with `NotSynced` until it has noted the loss durably. Its later votes then make the sender's
-    /// earlier ones void.
+    /// Read rows of a consistent keyspace for a store that has lost rows of their partition.
+    /// Response: as for `read`. The receiver refuses with `NotSynced` until it has noted the loss
+    /// durably. Its later votes then make the sender's earlier ones void.
     Refill {
         /// A `Get` of a whole object, or a `Scan`.
         read: Box<ReplicaRequest>,
@@ -432,7 +449,8 @@ pub enum NodeRequest {
     Usage(Box<UsageRequest>),
     /// Report on the other regions, and begin this sync if it is new. Response: `Regions`.
     Regions(Option<RegionSync>),
-    /// Pause or resume new transactions in these keyspaces. Response: `Same`, which the sender ignores.
+    /// Pause or resume new transactions in these keyspaces. Response: `Same`, which the sender
+    /// ignores.
     PauseTransactions(Vec<KeyspaceId>, PauseCommand),
 }
 
@@ -447,8 +465,8 @@ pub enum ApplyCause {
     Handoff,
     /// Anti-entropy found that this replica was behind.
     AntiEntropy,
-    /// No replica will apply the delta that this one has bound under these dots. It frees the author, and stores
-    /// nothing.
+    /// No replica will apply the delta that this one has bound under these dots. It frees the
+    /// author, and stores nothing.
     Unused,
     /// A client's write that no replica validates; see `Write::is_restore`.
     Restore,
@@ -495,13 +513,13 @@ pub enum PeerResponse {
         /// The acknowledgement of this replica.
         applied: Applied,
     },
-    /// The operation is bound. It takes effect when the requester has the delta applied, which can be repeated at
-    /// every replica.
+    /// The operation is bound. It takes effect when the requester has the delta applied, which can
+    /// be repeated at every replica.
     Bound {
         /// Canonical bytes of the delta.
         delta: Bytes,
-        /// The actor of the delta. The responding replica uses this actor for no other operation on the object
-        /// before it has the delta's dot, or is told `ApplyCause::Unused`.
+        /// The actor of the delta. The responding replica uses this actor for no other operation on
+        /// the object before it has the delta's dot, or is told `ApplyCause::Unused`.
         author: Actor,
     },
     /// The joined, durable cluster metadata of the receiver.
@@ -509,7 +527,8 @@ pub enum PeerResponse {
         /// Its difference from the state of the request.
         state: Bytes,
     },
-    /// For each store in the request, the latest process that this node has seen. The note is durable here.
+    /// For each store in the request, the latest process that this node has seen. The note is
+    /// durable here.
     Processes {
         /// In the order of the request.
         seen: Vec<ProcessSeen>,
@@ -526,8 +545,8 @@ pub enum PeerResponse {
     Watch(WatchResponse),
     /// The request was refused, and nothing was done.
     Refused(Refusal),
-    /// The object is larger than the request's `bytes_max`, or the next row of a scan is too large for a page. No other
-    /// request gets this response.
+    /// The object is larger than the request's `bytes_max`, or the next row of a scan is too large
+    /// for a page. No other request gets this response.
     TooLarge {
         /// The object's key.
         key: Bytes,
@@ -538,7 +557,8 @@ pub enum PeerResponse {
     },
     /// The receiver's vote.
     Voted(Box<Voted>),
-    /// The state of a key of a consistent keyspace, at a moment between the request and this response.
+    /// The state of a key of a consistent keyspace, at a moment between the request and this
+    /// response.
     Current {
         /// Canonical bytes, without stored results.
         object: Bytes,
@@ -637,8 +657,8 @@ pub struct ProcessSeen {
     pub boot_nonce: u64,
 }
 
-/// How far the stores of a process are synced. A later process of the node that has less runs on an outdated copy
-/// (docs/decisions/0016-leases-are-confirmed-by-witnesses.md).
+/// How far the stores of a process are synced. A later process of the node that has less runs on an
+/// outdated copy (docs/decisions/0016-leases-are-confirmed-by-witnesses.md).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncedStores {
     /// Boot nonce of the process.

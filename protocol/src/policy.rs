@@ -1,11 +1,13 @@
-//! The access policy: which identity providers the cluster trusts, and what their users, the members of groups and
-//! anonymous callers may do.
+//! The access policy: which identity providers the cluster trusts, and what their users, the
+//! members of groups and anonymous callers may do.
 //!
-//! Shape: `PolicyFile` is what an operator writes, and `Policy` its validated form, in which grants are templates and
-//! included roles are resolved. `access::Rights` applies it to one caller. Messages and the cluster metadata carry the
-//! file as JSON text, so decoding them validates nothing.
+//! Shape: `PolicyFile` is what an operator writes, and `Policy` its validated form, in which grants
+//! are templates and included roles are resolved. `access::Rights` applies it to one caller.
+//! Messages and the cluster metadata carry the file as JSON text, so decoding them validates
+//! nothing.
 //! Source: docs/design/login.md.
-//! Invariants: rights depend on addresses and on the write itself, never on stored values. A collection belongs to at most one group.
+//! Invariants: rights depend on addresses and on the write itself, never on stored values. A
+//! collection belongs to at most one group.
 
 mod check;
 mod fields;
@@ -149,7 +151,8 @@ impl Policy {
         !self.anonymous.is_empty() || self.group_templates(false).next().is_some()
     }
 
-    /// Returns the weights and quotas of the issuers and of anonymous callers, by the names of their tenants.
+    /// Returns the weights and quotas of the issuers and of anonymous callers, by the names of
+    /// their tenants.
     #[must_use]
     pub const fn tenant_limits(&self) -> &BTreeMap<String, TenantLimits> {
         &self.limits

@@ -1,10 +1,12 @@
 //! Queries: conditions on the fields of documents and JSON values, and the order of the results.
 //!
-//! Shape: a field has *terms*: its value, each sibling, each element of a set or array, or a counter's sum. One term
-//! must meet all comparisons on a path. The *position* of an object is the first such term of the order field.
-//! Source: docs/guides/documents.md#queries. `tests/queries.json` has the cases that the browser client must pass, too.
-//! Invariants: each term of `merge(a, b)` is among the `IndexTerms` of `a` or of `b`, unless one is wild or summed. The
-//! work is linear in the size of the object, for each path.
+//! Shape: a field has *terms*: its value, each sibling, each element of a set or array, or a
+//! counter's sum. One term must meet all comparisons on a path. The *position* of an object is the
+//! first such term of the order field.
+//! Source: docs/guides/documents.md#queries. `tests/queries.json` has the cases that the browser
+//! client must pass, too.
+//! Invariants: each term of `merge(a, b)` is among the `IndexTerms` of `a` or of `b`, unless one is
+//! wild or summed. The work is linear in the size of the object, for each path.
 
 mod aggregate;
 mod encoded;
@@ -40,14 +42,16 @@ use field::TermSource;
 pub struct Query {
     /// Up to `CONDITIONS_MAX` conditions, which must all hold.
     pub conditions: Vec<Predicate>,
-    /// Branches of which one must hold as well, unless there are none. Each is a list like `conditions`, and is checked
-    /// by itself. Together they have up to `OR_CONDITIONS_MAX` conditions, and none on the key.
+    /// Branches of which one must hold as well, unless there are none. Each is a list like
+    /// `conditions`, and is checked by itself. Together they have up to `OR_CONDITIONS_MAX`
+    /// conditions, and none on the key.
     pub or: Vec<Vec<Predicate>>,
     /// The field to sort by; see `order_path` for the default.
     pub order: Option<FieldPath>,
     /// Whether terms, collections and keys descend.
     pub reverse: bool,
-    /// Up to `SELECT_PATHS_MAX` fields to return in place of the object; see `Row::object`. Empty for whole objects.
+    /// Up to `SELECT_PATHS_MAX` fields to return in place of the object; see `Row::object`. Empty
+    /// for whole objects.
     pub select: Vec<FieldPath>,
     /// Up to `AGGREGATES_MAX` values to compute beside a count; see `Page::aggregates`.
     pub aggregates: Vec<Aggregate>,
@@ -62,7 +66,8 @@ pub struct Predicate {
     pub test: Test,
 }
 
-/// An operator with its operand. All except `Ne` and `Exists` are *comparisons*, which a single term must meet.
+/// An operator with its operand. All except `Ne` and `Exists` are *comparisons*, which a single
+/// term must meet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Test {
     /// The term equals this one.
@@ -99,8 +104,8 @@ impl Query {
     /// Checks the limits.
     ///
     /// # Errors
-    /// There are too many conditions, choices or fields, a text is too long, a number is invalid, or parts of the query
-    /// exclude each other.
+    /// There are too many conditions, choices or fields, a text is too long, a number is invalid,
+    /// or parts of the query exclude each other.
     pub fn check(&self) -> Result<(), QueryError> {
         check_conditions("where", &self.conditions)?;
         self.check_or()?;
@@ -171,8 +176,9 @@ impl Query {
             || !self.aggregates.is_empty()
     }
 
-    /// Returns a query for each branch of `or`: its conditions, and the outer ones on other fields. Each matching row
-    /// matches one of them. Its position can lie outside the `ranges` of a branch that tests the order field.
+    /// Returns a query for each branch of `or`: its conditions, and the outer ones on other fields.
+    /// Each matching row matches one of them. Its position can lie outside the `ranges` of a branch
+    /// that tests the order field.
     pub fn branches(&self) -> impl Iterator<Item = Self> {
         self.or.iter().map(move |branch| {
             let outer = self
@@ -189,7 +195,8 @@ impl Query {
         })
     }
 
-    /// Returns the paths of the index that serves the query best: the fields with `eq`, then the order field.
+    /// Returns the paths of the index that serves the query best: the fields with `eq`, then the
+    /// order field.
     #[must_use]
     pub fn index_paths(&self) -> Vec<FieldPath> {
         let order = self.order_path();
@@ -201,8 +208,8 @@ impl Query {
         equal.take(INDEX_PATHS_MAX - 1).chain(order).cloned().collect()
     }
 
-    /// Returns the field that sorts the results: `order`, or else the only field with range conditions. `None` stands
-    /// for the order of the keys.
+    /// Returns the field that sorts the results: `order`, or else the only field with range
+    /// conditions. `None` stands for the order of the keys.
     #[must_use]
     pub fn order_path(&self) -> Option<&FieldPath> {
         let mut ranged =
@@ -219,8 +226,9 @@ impl Query {
         self.conditions.extract_if(.., |each| each.path.is_key()).map(|each| each.test).collect()
     }
 
-    /// Returns where an object stands in the results, for a reader at the time `wall`; `TermKey::NONE` in the order of
-    /// the keys. Returns `None` if the object is absent, does not match, or has no term in the order field.
+    /// Returns where an object stands in the results, for a reader at the time `wall`;
+    /// `TermKey::NONE` in the order of the keys. Returns `None` if the object is absent, does not
+    /// match, or has no term in the order field.
     #[must_use]
     pub fn position(&self, object: &Object, conflict: Conflict, wall: WallTime) -> Option<TermKey> {
         if object.is_absent(conflict, wall) {
@@ -238,7 +246,8 @@ impl Query {
         self.locate(TermSource::Json(json)).is_some()
     }
 
-    /// Returns how often `position`, `project` and `totals` go through an object: once for each path, and at least once.
+    /// Returns how often `position`, `project` and `totals` go through an object: once for each
+    /// path, and at least once.
     #[must_use]
     pub fn passes_count(&self) -> usize {
         let branches: usize =
@@ -428,7 +437,8 @@ pub const CONDITIONS_MAX: usize = 16;
 pub const OR_CONDITIONS_MAX: usize = 32;
 /// Most values of an `in`, and of all branches of an `or`. Each is a range of its own in an index.
 pub const CHOICES_MAX: usize = 100;
-/// Longest text in a condition, in bytes. Guess: longer than the names and URLs that people look up.
+/// Longest text in a condition, in bytes. Guess: longer than the names and URLs that people look
+/// up.
 pub const OPERAND_BYTES_MAX: usize = 4 << 10;
 /// Most bytes that an error quotes as its place: a path, and what surrounds it.
 const PLACE_BYTES_MAX: usize = FIELD_PATH_BYTES_MAX + 32;

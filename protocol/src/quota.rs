@@ -1,4 +1,5 @@
-//! Storage quotas: soft limits on the live bytes of a keyspace, or of a collection with those below it.
+//! Storage quotas: soft limits on the live bytes of a keyspace, or of a collection with those below
+//! it.
 //!
 //! Units: uncompressed bytes of the keys and objects of one replica.
 //! Source: docs/design/quotas.md.
@@ -14,7 +15,8 @@ use crate::id::{KeyspaceId, Partition};
 use crate::object::{Conflict, Object};
 use crate::time::WallTime;
 
-/// What a quota applies to. Written as `app`, `app/user:ada` or `app/user:*`, percent-encoded like a grant.
+/// What a quota applies to. Written as `app`, `app/user:ada` or `app/user:*`, percent-encoded like
+/// a grant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct QuotaScope {
@@ -29,8 +31,8 @@ pub struct QuotaScope {
 pub enum QuotaTarget {
     /// This collection with those below it; the whole keyspace if the name is empty.
     One(Bytes),
-    /// A *pattern*: each collection whose name is this prefix and one more segment gets a limit of its own. The prefix
-    /// is empty, or ends with a separator.
+    /// A *pattern*: each collection whose name is this prefix and one more segment gets a limit of
+    /// its own. The prefix is empty, or ends with a separator.
     Each(Bytes),
 }
 
@@ -59,9 +61,11 @@ pub struct QuotaInfo {
     pub used_bytes: Option<u64>,
     /// The fullest collection of a pattern, among those that were measured.
     pub fullest: Option<QuotaScope>,
-    /// How many keyspaces or collections are known to have reached the limit; at most 1, except for a pattern.
+    /// How many keyspaces or collections are known to have reached the limit; at most 1, except for
+    /// a pattern.
     pub exceeded: u64,
-    /// The bytes of deleted keys and removed parts, which are not part of the use; for a pattern, the most in one measured collection.
+    /// The bytes of deleted keys and removed parts, which are not part of the use; for a pattern,
+    /// the most in one measured collection.
     pub deleted_bytes: u64,
 }
 
@@ -105,8 +109,8 @@ impl SubtreeBytes {
     }
 }
 
-/// Returns whether reads show nothing of an object, at any time. That is true of a tombstone, a fragment, a reset counter,
-/// emptied values, and a consistent key without a value.
+/// Returns whether reads show nothing of an object, at any time. That is true of a tombstone, a
+/// fragment, a reset counter, emptied values, and a consistent key without a value.
 #[must_use]
 pub fn is_deleted(object: &Object, keyspace: KeyspaceId) -> bool {
     object.is_absent(

@@ -1,7 +1,7 @@
 //! Regions: where a keyspace is stored, how many regions a request waits for, and how far they lag.
 //!
-//! Shape: a node is in one region. A keyspace belongs to one *area* for ever, whose list of regions can change.
-//! The empty name stands for the region of the nodes that name none.
+//! Shape: a node is in one region. A keyspace belongs to one *area* for ever, whose list of regions
+//! can change. The empty name stands for the region of the nodes that name none.
 //! Source: docs/design/regions.md.
 
 use std::fmt;
@@ -13,7 +13,8 @@ use crate::address::KeyspaceName;
 use crate::error::RequestError;
 use crate::id::NodeId;
 
-/// The regions in which a request needs its quorum. In a keyspace with one region, all levels are the same.
+/// The regions in which a request needs its quorum. In a keyspace with one region, all levels are
+/// the same.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -108,8 +109,9 @@ impl Area {
 
 /// Asks the nodes to prove that all earlier writes have reached the other regions.
 ///
-/// Walks compare only owners. So first ask without a sync, until one response shows that no node of `from` has hints. Then
-/// repeat one sync, until one response shows that each of these nodes has an `unsynced_count` of 0.
+/// Walks compare only owners. So first ask without a sync, until one response shows that no node of
+/// `from` has hints. Then repeat one sync, until one response shows that each of these nodes has an
+/// `unsynced_count` of 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionSync {
     /// A random number. A node counts only walks that began after it first saw this number.
@@ -138,7 +140,8 @@ pub struct RegionLink {
     pub to: String,
     /// The shortest round trip to one of its nodes in µs; `None` if none can be reached.
     pub round_trip_us: Option<u32>,
-    /// Age of the oldest write that it has not confirmed; `None` while that is unknown, as after a restart.
+    /// Age of the oldest write that it has not confirmed; `None` while that is unknown, as after a
+    /// restart.
     pub lag_ms: Option<u64>,
     /// Seconds within which every shared partition was compared with it; `None` if one never was.
     pub compared_s: Option<u64>,

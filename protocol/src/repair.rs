@@ -1,8 +1,9 @@
 //! Anti-entropy: requests between nodes that compare replicas, to make them equal.
 //!
-//! The rows of a partition form a Merkle tree of key ranges. A node first requests the roots, which makes a *cut*: a
-//! snapshot that later requests read. It then sends the hashes of its own ranges, level by level, and the peer names those
-//! of its ranges that are not among them. The last level does the same for rows, and brings the objects.
+//! The rows of a partition form a Merkle tree of key ranges. A node first requests the roots, which
+//! makes a *cut*: a snapshot that later requests read. It then sends the hashes of its own ranges,
+//! level by level, and the peer names those of its ranges that are not among them. The last level
+//! does the same for rows, and brings the objects.
 //! Units: hashes have 64 bits. A *position* is a row key without its partition.
 //! Source: Dynamo §4.7 (Merkle trees); docs/design/repair.md#anti-entropy.
 
@@ -15,7 +16,8 @@ use crate::id::Partition;
 /// A request that compares the rows of two replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairRequest {
-    /// Make a cut with everything that was synced when the request arrived, and return its roots. Response: `Roots`.
+    /// Make a cut with everything that was synced when the request arrived, and return its roots.
+    /// Response: `Roots`.
     Roots {
         /// At most `ROOTS_MAX`.
         partitions: Vec<Partition>,
@@ -50,8 +52,8 @@ pub struct PageRequest {
     pub partition: Partition,
     /// The snapshot to read. If it has ended, the receiver reads its present rows.
     pub cut: CutId,
-    /// The cut with which the walk began. The receiver refuses with `NotSynced` if it has restarted since, or has lost rows
-    /// of the partition.
+    /// The cut with which the walk began. The receiver refuses with `NotSynced` if it has restarted
+    /// since, or has lost rows of the partition.
     pub first_cut: CutId,
     /// 0 for rows, 1 for the smallest ranges.
     pub level: u8,
@@ -130,7 +132,8 @@ pub enum RepairResponse {
 pub struct CutRoots {
     /// The snapshot.
     pub cut: CutId,
-    /// In the order of the request; `None` if the receiver does not hold the partition, or is still catching up on it.
+    /// In the order of the request; `None` if the receiver does not hold the partition, or is still
+    /// catching up on it.
     pub roots: Vec<Option<Root>>,
     /// Whether the receiver is still removing the tombstones of the present horizon.
     pub is_purging: bool,
@@ -147,9 +150,11 @@ pub struct Root {
     pub rows: u64,
     /// Plain bytes of their keys and objects.
     pub bytes: u64,
-    /// Whether the replica's node is walking this partition with any peer, or is about to with the requester.
+    /// Whether the replica's node is walking this partition with any peer, or is about to with the
+    /// requester.
     pub is_walking: bool,
-    /// Whether the replica has yet to get this partition from other regions, by itself or through a neighbor.
+    /// Whether the replica has yet to get this partition from other regions, by itself or through a
+    /// neighbor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_behind: bool,
 }
@@ -177,13 +182,15 @@ pub enum PageContent {
         /// On level 0, the row of each hash.
         positions: Vec<Bytes>,
     },
-    /// The ranges that are not in `have`, ascending and clipped to the spans, each with the size of the whole range.
+    /// The ranges that are not in `have`, ascending and clipped to the spans, each with the size of
+    /// the whole range.
     Ranges(Vec<(KeySpan, Amount)>),
     /// The difference of the rows.
     Rows {
         /// The rows that are not in `have`, as `shoal_storage::unpack_rows` reads them.
         packed: Bytes,
-        /// One bit for each hash in `have`, the lowest first: whether the receiver has found that row.
+        /// One bit for each hash in `have`, the lowest first: whether the receiver has found that
+        /// row.
         matched: Bytes,
     },
 }

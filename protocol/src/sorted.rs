@@ -1,15 +1,17 @@
-//! Ordered maps and sets that need little memory for one entry, and little code. Used instead of `BTreeMap` in all code
-//! that browsers load, and for the small maps of a node, because they compile faster.
+//! Ordered maps and sets that need little memory for one entry, and little code. Used instead of
+//! `BTreeMap` in all code that browsers load, and for the small maps of a node, because they
+//! compile faster.
 //!
-//! Shape: sorted vectors (*runs*) of at most `RUN_MAX` entries, one after the other. Almost every map has one
-//! run. A search first finds the run and then searches in it. An insertion moves the entries of one run, and
-//! the list of runs if that run is full. So large maps cost about as much as a `BTreeMap`. The code of
-//! `BTreeMap` is repeated for every pair of types, and made up a third of the browser's module.
-//! Invariants: every run except the first has an entry. Clients choose the order of keys, so no order may make small
-//! runs: only a removal leaves a run before the last one less than half full. Small runs are not merged, but free their
-//! spare capacity.
-//! Tests can count the entries that are looked at (`steps`): objects consist of these maps, so this is the work on an
-//! object.
+//! Shape: sorted vectors (*runs*) of at most `RUN_MAX` entries, one after the other. Almost every
+//! map has one run. A search first finds the run and then searches in it. An insertion moves the
+//! entries of one run, and the list of runs if that run is full. So large maps cost about as much
+//! as a `BTreeMap`. The code of `BTreeMap` is repeated for every pair of types, and made up a third
+//! of the browser's module.
+//! Invariants: every run except the first has an entry. Clients choose the order of keys, so no
+//! order may make small runs: only a removal leaves a run before the last one less than half full.
+//! Small runs are not merged, but free their spare capacity.
+//! Tests can count the entries that are looked at (`steps`): objects consist of these maps, so this
+//! is the work on an object.
 
 mod set;
 
@@ -37,8 +39,8 @@ impl<K, V> SortedMap<K, V> {
         Self { first: Vec::new(), more: None }
     }
 
-    /// Creates an empty map with capacity for `count` entries. Most maps have one entry, while a vector
-    /// starts with capacity for four.
+    /// Creates an empty map with capacity for `count` entries. Most maps have one entry, while a
+    /// vector starts with capacity for four.
     #[must_use]
     pub fn for_count(count: usize) -> Self {
         Self { first: Vec::with_capacity(count.min(RUN_MAX)), more: None }
@@ -477,7 +479,8 @@ thread_local! {
 /// Entries of one run. Moving half of them takes less time than finding the position.
 const RUN_MAX: usize = 128;
 
-/// Capacity that a run keeps for each entry after a removal. A new vector has as much for its first entry.
+/// Capacity that a run keeps for each entry after a removal. A new vector has as much for its first
+/// entry.
 const CAPACITY_PER_ENTRY_MAX: usize = 4;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Times and clocks. The current time is always passed in.
 //!
-//! Units: `Instant` in microseconds of a monotonic clock with an arbitrary zero; `WallTime` in milliseconds since
-//! 1970-01-01 UTC; `Hlc` = 48 bits of wall milliseconds, then 16 bits of logical counter (Kulkarni et al. 2014, §3).
+//! Units: `Instant` in microseconds of a monotonic clock with an arbitrary zero; `WallTime` in
+//! milliseconds since 1970-01-01 UTC; `Hlc` = 48 bits of wall milliseconds, then 16 bits of logical
+//! counter (Kulkarni et al. 2014, §3).
 //! Invariant: wall time decides only the winner between concurrent `lww` values, and expiry
 //! (docs/design/README.md#promises).
 
@@ -62,7 +63,8 @@ pub struct Day(pub u16);
 impl Day {
     /// No day. No actor has ended by it.
     pub const NONE: Self = Self(0);
-    /// The last day of the calendar, in 2057. An actor has 15 bits for a day, and ends some days after it was made.
+    /// The last day of the calendar, in 2057. An actor has 15 bits for a day, and ends some days
+    /// after it was made.
     pub const LAST: Self = Self(32_000);
 
     /// Returns the date of a time.
@@ -90,19 +92,22 @@ impl Day {
     }
 }
 
-/// The days that a node knows. `today` and `horizon` are `Day::NONE` until the cluster has begun to purge tombstones.
+/// The days that a node knows. `today` and `horizon` are `Day::NONE` until the cluster has begun to
+/// purge tombstones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Calendar {
     /// The latest day that has begun.
     pub today: Day,
     /// Replicas may have purged the actors that ended by this day.
     pub horizon: Day,
-    /// The date of the node's trusted time (docs/design/membership.md#trusted-time); `None` until the cluster is formed.
+    /// The date of the node's trusted time (docs/design/membership.md#trusted-time); `None` until
+    /// the cluster is formed.
     pub trusted: Option<Day>,
 }
 
 impl Calendar {
-    /// Returns the present day for a node whose time is `wall`. A clock that is ahead of the trusted time does not move it.
+    /// Returns the present day for a node whose time is `wall`. A clock that is ahead of the
+    /// trusted time does not move it.
     #[must_use]
     pub fn day_at(self, wall: WallTime) -> Day {
         self.today.max(Day::of(wall).min(self.trusted.unwrap_or(Day::LAST)))
@@ -115,7 +120,8 @@ impl Calendar {
         WallTime(wall.0 + u64::from(self.today.0.saturating_sub(date.0)) * WallTime::DAY_MS)
     }
 
-    /// Returns the last day that is over. Replicas refuse the writes of actors that have ended by it.
+    /// Returns the last day that is over. Replicas refuse the writes of actors that have ended by
+    /// it.
     #[must_use]
     pub const fn closed(self) -> Day {
         self.today.previous()
@@ -131,8 +137,8 @@ pub struct Now {
     pub wall: WallTime,
 }
 
-/// A reading of a hybrid logical clock. A later event in causal order has a higher one, even if wall clocks
-/// are wrong.
+/// A reading of a hybrid logical clock. A later event in causal order has a higher one, even if
+/// wall clocks are wrong.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -154,8 +160,8 @@ impl Hlc {
         self.wall().0 > wall.0.saturating_add(CLOCK_AHEAD_MS_MAX)
     }
 
-    /// Returns the next reading for a write. It is higher than `self`, unless that is implausible and so came
-    /// from a wrong clock, which must not affect the write.
+    /// Returns the next reading for a write. It is higher than `self`, unless that is implausible
+    /// and so came from a wrong clock, which must not affect the write.
     #[must_use]
     pub fn next_write(self, wall: WallTime) -> Self {
         if self.is_implausible(wall) { Self::default().next(wall) } else { self.next(wall) }
@@ -168,8 +174,8 @@ impl Hlc {
     }
 }
 
-/// Largest allowed difference between the clocks of clients and nodes, in ms. A write with a time further
-/// ahead is refused, never changed.
+/// Largest allowed difference between the clocks of clients and nodes, in ms. A write with a time
+/// further ahead is refused, never changed.
 pub const CLOCK_AHEAD_MS_MAX: u64 = 60_000;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Trace context: the position of a request in a distributed trace.
 //!
-//! Shape: the text of W3C Trace Context, `00-<trace, 32 hex>-<span, 16 hex>-<flags, 2 hex>`, in the HTTP
-//! header `traceparent` and in frames of the kind `Trace`. Invariant: neither id is zero.
+//! Shape: the text of W3C Trace Context, `00-<trace, 32 hex>-<span, 16 hex>-<flags, 2 hex>`, in the
+//! HTTP header `traceparent` and in frames of the kind `Trace`. Invariant: neither id is zero.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,7 +1,8 @@
 //! Transactions: actions on several keys of consistent keyspaces, of which all happen or none.
 //!
-//! Shape: a client sends a `Transaction` to any node, and gets a `TransactionOutcome`. The node carries it out by `steps`, which
-//! leave the intents and records of `state` in the ledgers of the keys.
+//! Shape: a client sends a `Transaction` to any node, and gets a `TransactionOutcome`. The node
+//! carries it out by `steps`, which leave the intents and records of `state` in the ledgers of the
+//! keys.
 //! Source: docs/design/transactions.md.
 //! Invariant: all coordinators of one transaction choose the same anchor, at any time.
 
@@ -22,14 +23,16 @@ use crate::error::RequestError;
 use crate::id::KeyspaceId;
 use crate::object::Value;
 
-/// Actions that take effect at one moment between the request and its response, if all their conditions hold then.
+/// Actions that take effect at one moment between the request and its response, if all their
+/// conditions hold then.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transaction {
     /// 1 to `ACTIONS_COUNT_MAX`, each on another key.
     pub actions: Vec<KeyAction>,
     /// The same in all repetitions, which then count once.
     pub idempotency_key: IdempotencyKey,
-    /// Whether the sender will not repeat the request. The node then replaces an idempotency key that is refused.
+    /// Whether the sender will not repeat the request. The node then replaces an idempotency key
+    /// that is refused.
     pub is_sent_once: bool,
 }
 
@@ -60,17 +63,20 @@ pub enum ActionKind {
     Get,
 }
 
-/// One result for each action, or else the actions that were refused; both in the order of the request.
+/// One result for each action, or else the actions that were refused; both in the order of the
+/// request.
 pub type TransactionOutcome = Result<Vec<ActionResult>, Vec<UnmetAction>>;
 
 /// The result of one action of a committed transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActionResult {
-    /// The new version after a write. After a check or a get, that of the value; `None` if the key is absent.
+    /// The new version after a write. After a check or a get, that of the value; `None` if the key
+    /// is absent.
     pub version: Option<Version>,
     /// The result of an addition.
     pub number: Option<i64>,
-    /// The value of a get. Records keep no values, so a repetition returns only `version` if the key has changed since.
+    /// The value of a get. Records keep no values, so a repetition returns only `version` if the
+    /// key has changed since.
     pub value: Option<Value>,
 }
 
@@ -87,8 +93,9 @@ impl Transaction {
     /// Checks what needs neither stored data nor the settings of keyspaces.
     ///
     /// # Errors
-    /// `Limit`: there are too many actions or bytes. `BadRequest`: there is no action, two have one key, one is about a lock,
-    /// or one has a fence and writes nothing. Otherwise as for `Change::check`.
+    /// `Limit`: there are too many actions or bytes. `BadRequest`: there is no action, two have one
+    /// key, one is about a lock, or one has a fence and writes nothing. Otherwise as for
+    /// `Change::check`.
     pub fn check(&self) -> Result<(), RequestError> {
         self.check_size()?;
 
@@ -151,7 +158,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Returns whether there are only checks and gets. Such a transaction is a *snapshot*, and needs only the right to read.
+    /// Returns whether there are only checks and gets. Such a transaction is a *snapshot*, and
+    /// needs only the right to read.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.actions.iter().all(|action| action.kind.change().is_none())
@@ -163,10 +171,12 @@ impl Transaction {
         self.actions.iter().map(|action| action.kind.written_bytes()).sum()
     }
 
-    /// Returns the key that keeps the record; `None` if there is no action. `replicas_count` gives the `n` of a keyspace.
+    /// Returns the key that keeps the record; `None` if there is no action. `replicas_count` gives
+    /// the `n` of a keyspace.
     ///
-    /// The anchor has the most replicas. A key that is being created is preferred, because it is neither large nor busy.
-    /// Nothing that can change between two repetitions may count here, or the transaction would get two records.
+    /// The anchor has the most replicas. A key that is being created is preferred, because it is
+    /// neither large nor busy. Nothing that can change between two repetitions may count here, or
+    /// the transaction would get two records.
     #[must_use]
     pub fn anchor(&self, replicas_count: impl Fn(KeyspaceId) -> u8) -> Option<&Place> {
         let salt = (self.idempotency_key.slot & ANCHOR_SLOT_BITS).reverse_bits();
@@ -180,14 +190,15 @@ impl Transaction {
         anchor.map(|action| &action.place)
     }
 
-    /// Returns the slot for the idempotency key that replaces a refused one. It leads to the same anchor, whose stamp it gets.
+    /// Returns the slot for the idempotency key that replaces a refused one. It leads to the same
+    /// anchor, whose stamp it gets.
     #[must_use]
     pub const fn next_slot(refused: u64, random: u64) -> u64 {
         (refused & ANCHOR_SLOT_BITS) | (random & !ANCHOR_SLOT_BITS)
     }
 
-    /// Returns a hash that tells this transaction from another one with the same idempotency key. It leaves out the times of
-    /// expiry, which a client may recompute for each repetition.
+    /// Returns a hash that tells this transaction from another one with the same idempotency key.
+    /// It leaves out the times of expiry, which a client may recompute for each repetition.
     #[must_use]
     pub fn digest(&self) -> u32 {
         let mut hasher = blake3::Hasher::new();

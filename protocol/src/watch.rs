@@ -1,9 +1,10 @@
-//! Watches of a key, a collection or a partition: requests of clients, and the requests between nodes that they cause.
+//! Watches of a key, a collection or a partition: requests of clients, and the requests between
+//! nodes that they cause.
 //!
-//! Shape: every request gets one response. A client asks for changes after a cursor. The response comes as soon
-//! as there is one, or without changes at the deadline; it contains the cursor for the next request. So no
-//! node keeps state for a client, any node can respond to the next one, and a slow client gets the newest
-//! state of each key instead of a queue.
+//! Shape: every request gets one response. A client asks for changes after a cursor. The response
+//! comes as soon as there is one, or without changes at the deadline; it contains the cursor for
+//! the next request. So no node keeps state for a client, any node can respond to the next one, and
+//! a slow client gets the newest state of each key instead of a queue.
 //! Source: docs/design/requests.md#watches; Garage's K2V `PollRange`. See docs/decisions/0022.
 
 use bytes::Bytes;
@@ -22,10 +23,12 @@ pub struct Watch {
     pub place: Place,
     /// The cursor. `None` requests a cursor for the present, which is served at once.
     pub cursor: Option<Bytes>,
-    /// Watch all keys of the keyspace in this partition, or the subtree of the collection in `place`, which has no key.
+    /// Watch all keys of the keyspace in this partition, or the subtree of the collection in
+    /// `place`, which has no key.
     #[serde(default)]
     pub partition: Option<u16>,
-    /// Only this key and greater ones. The cursor also passes the changes of other keys, so a wider range needs a new one.
+    /// Only this key and greater ones. The cursor also passes the changes of other keys, so a wider
+    /// range needs a new one.
     #[serde(default)]
     pub from: Option<Bytes>,
     /// Only keys less than this one.
@@ -44,22 +47,25 @@ impl Watch {
 /// The response to `Watch`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
-    /// The newest state of each changed key; vacant if it was deleted. Empty if nothing changed before the
-    /// deadline.
+    /// The newest state of each changed key; vacant if it was deleted. Empty if nothing changed
+    /// before the deadline.
     pub rows: Vec<Row>,
-    /// Cursor for the next request. `None`: the old cursor cannot be used any more, because its replicas are
-    /// gone or have dropped the changes after it. Request a new cursor, and then read the current content.
+    /// Cursor for the next request. `None`: the old cursor cannot be used any more, because its
+    /// replicas are gone or have dropped the changes after it. Request a new cursor, and then read
+    /// the current content.
     pub cursor: Option<Bytes>,
     /// As in `Got`, for each row.
     #[serde(default)]
     pub horizon: Day,
-    /// Whether so many keys have changed, also outside of the watch's range, that the node may have left some to the next request.
+    /// Whether so many keys have changed, also outside of the watch's range, that the node may have
+    /// left some to the next request.
     #[serde(default)]
     pub has_more: bool,
 }
 
-/// Returns a cursor without its *receipt*, by which a node leaves out the states that it has sent before. A client that does not
-/// merge objects must drop the receipt if it may have got other states since, from a listing or with a later cursor.
+/// Returns a cursor without its *receipt*, by which a node leaves out the states that it has sent
+/// before. A client that does not merge objects must drop the receipt if it may have got other
+/// states since, from a listing or with a later cursor.
 #[must_use]
 pub fn without_receipt(cursor: &Bytes) -> Bytes {
     let has_receipt = cursor.len() >= RECEIPT_BYTES && cursor[0] == RECEIPT_TAG;
@@ -69,17 +75,19 @@ pub fn without_receipt(cursor: &Bytes) -> Bytes {
 /// A request of a node to a replica, for a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchRequest {
-    /// Return the keys of a place that changed after a mark. Response: `Changed`, as soon as there are any, or
-    /// without keys after a while.
+    /// Return the keys of a place that changed after a mark. Response: `Changed`, as soon as there
+    /// are any, or without keys after a while.
     Changes {
         /// A key, or its whole collection if the key is empty.
         place: Place,
-        /// The mark. With `None`, or with the mark of another store, the response is `Changed` at once, with
-        /// the current mark.
+        /// The mark. With `None`, or with the mark of another store, the response is `Changed` at
+        /// once, with the current mark.
         after: Option<Mark>,
-        /// Milliseconds to wait for a change. With 0, the response comes as soon as the feed was read.
+        /// Milliseconds to wait for a change. With 0, the response comes as soon as the feed was
+        /// read.
         wait_ms: u32,
-        /// The number by which `Cancel` names this request. Nodes number their requests from a random start.
+        /// The number by which `Cancel` names this request. Nodes number their requests from a
+        /// random start.
         watch_number: u64,
     },
     /// Like `Changes`, for all keys of a keyspace in one partition.

@@ -22,5 +22,6 @@ runs:
         sudo sysctl --ignore kernel.apparmor_restrict_unprivileged_userns=0
         # One test imports the package list.
         sudo apt-get update -qq
-        # Ubuntu packages browsers only as snaps. Runners for x86-64 have their own Chromium and Firefox.
+        # Ubuntu packages browsers only as snaps. Runners for x86-64 have their own Chromium and
+        # Firefox.
         sudo ln -sf firefox /usr/bin/firefox-esr

@@ -28,7 +28,8 @@ impl Client {
     /// Creates a keyspace.
     ///
     /// # Errors
-    /// `keyspace_exists`, `bad_request`, `unknown` (then call `show_keyspace`), or no node responded.
+    /// `keyspace_exists`, `bad_request`, `unknown` (then call `show_keyspace`), or no node
+    /// responded.
     pub async fn create_keyspace(
         &self,
         name: &str,
@@ -37,7 +38,8 @@ impl Client {
         self.create_keyspace_in(name, spec, None::<Area>).await
     }
 
-    /// Creates a keyspace in some regions, as with `Area::new("shop", ["eu", "us"])`. `None` is the default area.
+    /// Creates a keyspace in some regions, as with `Area::new("shop", ["eu", "us"])`. `None` is the
+    /// default area.
     ///
     /// # Errors
     /// As for [`Client::create_keyspace`].
@@ -95,8 +97,8 @@ impl Client {
         .await
     }
 
-    /// Drops a keyspace with all its data and returns its last settings. A new keyspace with the same name
-    /// starts empty.
+    /// Drops a keyspace with all its data and returns its last settings. A new keyspace with the
+    /// same name starts empty.
     ///
     /// # Errors
     /// `unknown_keyspace`, `unknown`, or no node responded.
@@ -130,7 +132,8 @@ impl Client {
         }
     }
 
-    /// Returns each node's view of all members. A node that cannot be reached is listed without a view.
+    /// Returns each node's view of all members. A node that cannot be reached is listed without a
+    /// view.
     ///
     /// # Errors
     /// No node responded.
@@ -143,7 +146,8 @@ impl Client {
         }
     }
 
-    /// Returns the layouts, the staged changes and the progress of rebalancing, as one node knows them.
+    /// Returns the layouts, the staged changes and the progress of rebalancing, as one node knows
+    /// them.
     ///
     /// # Errors
     /// No node responded.
@@ -160,7 +164,8 @@ impl Client {
         layouts(self.engine.ask_cluster(ClusterRequest::WeighLayouts).await?)
     }
 
-    /// Returns the state of repair on every node. A node that cannot be reached is listed without a report.
+    /// Returns the state of repair on every node. A node that cannot be reached is listed without a
+    /// report.
     ///
     /// # Errors
     /// No node responded.
@@ -173,8 +178,9 @@ impl Client {
         }
     }
 
-    /// Returns each node's round trips and lag to the other regions. A node that cannot be reached is listed without links.
-    /// [`RegionSync`] says how to wait until all earlier writes have crossed.
+    /// Returns each node's round trips and lag to the other regions. A node that cannot be reached
+    /// is listed without links. [`RegionSync`] says how to wait until all earlier writes have
+    /// crossed.
     ///
     /// # Errors
     /// `forbidden` without `read:*`, or with `sync` without `admin:*`; or no node responded.
@@ -187,12 +193,13 @@ impl Client {
         }
     }
 
-    /// Replaces the rate limit of anti-entropy and transfers on all nodes; the default value returns to their settings.
-    /// Returns the cluster's limit once a majority has stored the change.
+    /// Replaces the rate limit of anti-entropy and transfers on all nodes; the default value
+    /// returns to their settings. Returns the cluster's limit once a majority has stored the
+    /// change.
     ///
     /// # Errors
-    /// `bad_request` (a rate is out of range), `forbidden`, `unavailable`, `unknown` (then call `repair`), or no node
-    /// responded.
+    /// `bad_request` (a rate is out of range), `forbidden`, `unavailable`, `unknown` (then call
+    /// `repair`), or no node responded.
     pub async fn set_repair_rate(&self, rate: RateOverride) -> Result<RateOverride, Error> {
         let request = ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate));
         let response = self.engine.cluster_request(request, Repeat::CountsAgain).await?;
@@ -203,7 +210,8 @@ impl Client {
     /// `shoal_last_backup_timestamp_seconds`; a time in the future counts as now.
     ///
     /// # Errors
-    /// `forbidden` without `read:*`, `unavailable`, `unknown`, or no node responded. The call can be repeated.
+    /// `forbidden` without `read:*`, `unavailable`, `unknown`, or no node responded. The call can
+    /// be repeated.
     pub async fn record_backup(&self, began_at: WallTime) -> Result<(), Error> {
         let request = ClientRequest::Cluster(ClusterRequest::RecordBackup(began_at));
         let response = self.engine.cluster_request(request, Repeat::CountsOnce).await?;
@@ -222,12 +230,12 @@ impl Client {
         self.quota_request(QuotaRequest::List, Repeat::Reads).await
     }
 
-    /// Sets a soft limit on the bytes of a scope such as `"app/user:*".parse()?`, before compression and replication.
-    /// Returns all quotas.
+    /// Sets a soft limit on the bytes of a scope such as `"app/user:*".parse()?`, before
+    /// compression and replication. Returns all quotas.
     ///
     /// # Errors
-    /// `forbidden` without `admin:*`, `unknown_keyspace`, or `limit` beyond 1,024 quotas. After `unavailable` nothing has
-    /// changed; after `unknown` the quota may be set.
+    /// `forbidden` without `admin:*`, `unknown_keyspace`, or `limit` beyond 1,024 quotas. After
+    /// `unavailable` nothing has changed; after `unknown` the quota may be set.
     pub async fn set_quota(&self, scope: &QuotaScope, bytes: u64) -> Result<Vec<QuotaInfo>, Error> {
         self.quota_request(
             QuotaRequest::Set { scope: scope.clone(), bytes: Some(bytes) },
@@ -267,7 +275,8 @@ impl Client {
     /// Returns the state of a key on every replica, and the hints kept for replicas.
     ///
     /// # Errors
-    /// `unknown_keyspace`, `keyspace_gone`, `config` (the address does not fit the keyspace), or no node responded.
+    /// `unknown_keyspace`, `keyspace_gone`, `config` (the address does not fit the keyspace), or no
+    /// node responded.
     pub async fn explain(&self, address: &Address) -> Result<Explanation, Error> {
         let place = self.key(address).await?.place;
         let response = self.engine.ask_cluster(ClusterRequest::Explain { place }).await?;
@@ -278,8 +287,8 @@ impl Client {
         }
     }
 
-    /// Changes the layout. Returns once a majority has stored the change; data moves afterwards, see
-    /// `layouts`.
+    /// Changes the layout. Returns once a majority has stored the change; data moves afterwards,
+    /// see `layouts`.
     ///
     /// # Errors
     /// `layout_refused`, `bad_request`, `unknown` (then call `layouts`), or no node responded.
@@ -294,9 +303,9 @@ impl Client {
         )
     }
 
-    /// Drains a node: it hands over the hints that it keeps for others, and refuses client requests until it
-    /// is restarted. Repeat the call until `members` in the response shows the node as `Parted`; then it can be
-    /// stopped.
+    /// Drains a node: it hands over the hints that it keeps for others, and refuses client requests
+    /// until it is restarted. Repeat the call until `members` in the response shows the node as
+    /// `Parted`; then it can be stopped.
     ///
     /// # Errors
     /// No node responded that can reach the drained node.
@@ -309,8 +318,8 @@ impl Client {
         }
     }
 
-    /// Registers a new access token and returns its text. The cluster keeps only a hash, so the text cannot
-    /// be read again. `expires_at`: `None` for never.
+    /// Registers a new access token and returns its text. The cluster keeps only a hash, so the
+    /// text cannot be read again. `expires_at`: `None` for never.
     ///
     /// # Errors
     /// `bad_request`, `limit`, `unknown` (then create another one), or no node responded.
@@ -326,8 +335,8 @@ impl Client {
         Ok(token)
     }
 
-    /// Registers a credential, such as a backend's signing key (see `signing`). It is valid once a majority
-    /// has stored it.
+    /// Registers a credential, such as a backend's signing key (see `signing`). It is valid once a
+    /// majority has stored it.
     ///
     /// # Errors
     /// `bad_request`, `limit`, `unknown`, or no node responded.
@@ -354,8 +363,8 @@ impl Client {
         )
     }
 
-    /// Revokes a credential. Returns once a majority has stored that; nodes that are not reachable now learn
-    /// of it later.
+    /// Revokes a credential. Returns once a majority has stored that; nodes that are not reachable
+    /// now learn of it later.
     ///
     /// # Errors
     /// `unknown_credential`, `unknown`, or no node responded.
@@ -378,12 +387,13 @@ impl Client {
         self.request_limits(AccessRequest::Limits, Repeat::Reads).await
     }
 
-    /// Changes the weight or the quotas of all tokens and signing keys with this name, and returns the new limits. Every
-    /// reachable node then applies them, also to open connections (docs/operations/tenants.md).
+    /// Changes the weight or the quotas of all tokens and signing keys with this name, and returns
+    /// the new limits. Every reachable node then applies them, also to open connections
+    /// (docs/operations/tenants.md).
     ///
     /// # Errors
-    /// `bad_request`: no credential has this name, or a value is out of range. `forbidden` without `admin:*`,
-    /// `unavailable` without a majority. After `unknown`, repeat the call.
+    /// `bad_request`: no credential has this name, or a value is out of range. `forbidden` without
+    /// `admin:*`, `unavailable` without a majority. After `unknown`, repeat the call.
     pub async fn set_limits(
         &self,
         name: &str,
@@ -425,12 +435,12 @@ impl Client {
 }
 
 impl Keyspace {
-    /// Creates an index, or returns the one with this name and definition. Nodes build it afterwards; see `indexes`.
-    /// The name has 1 to 64 of `A-Z a-z 0-9 _ - .`.
+    /// Creates an index, or returns the one with this name and definition. Nodes build it
+    /// afterwards; see `indexes`. The name has 1 to 64 of `A-Z a-z 0-9 _ - .`.
     ///
     /// # Errors
-    /// `bad_request`: the paths or the name are invalid, or the name is taken. `limit`: there are 8 indexes. `forbidden` without `admin`. After `unknown`,
-    /// call it again.
+    /// `bad_request`: the paths or the name are invalid, or the name is taken. `limit`: there are 8
+    /// indexes. `forbidden` without `admin`. After `unknown`, call it again.
     pub async fn create_index(&self, name: &str, spec: IndexSpec) -> Result<IndexInfo, Error> {
         let all = self
             .index_request(IndexRequest::Create { name: name.into(), spec }, Repeat::CountsOnce)
@@ -440,7 +450,8 @@ impl Keyspace {
             .ok_or_else(|| not_a("list with the new index"))
     }
 
-    /// Returns the indexes whose rows the caller may read, sorted by name, with the progress of each node.
+    /// Returns the indexes whose rows the caller may read, sorted by name, with the progress of
+    /// each node.
     ///
     /// # Errors
     /// `unknown_keyspace`, or no node responded.
@@ -451,7 +462,8 @@ impl Keyspace {
     /// Drops an index.
     ///
     /// # Errors
-    /// `bad_request`: there is no such index. `forbidden` without `admin`. After `unknown`, call `indexes`.
+    /// `bad_request`: there is no such index. `forbidden` without `admin`. After `unknown`, call
+    /// `indexes`.
     pub async fn drop_index(&self, name: &str) -> Result<(), Error> {
         self.index_request(IndexRequest::Drop { name: name.into() }, Repeat::CountsAgain)
             .await

@@ -1,7 +1,8 @@
 //! Reads a partition for a backup: all of it, or the keys that have changed since the last backup.
 //!
 //! Source: docs/design/backups.md.
-//! Shape of a position: MessagePack of a position in the change feed of each replica, as the text of a cursor.
+//! Shape of a position: MessagePack of a position in the change feed of each replica, as the text
+//! of a cursor.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,10 +19,12 @@ use super::operate::not_a;
 use super::{Client, Keyspace, Row, Scan};
 use crate::error::Error;
 
-/// One partition of a keyspace, as a backup reads it. This needs the right to read the whole keyspace.
+/// One partition of a keyspace, as a backup reads it. This needs the right to read the whole
+/// keyspace.
 ///
-/// The first backup takes the `position`, and then runs a `scan` with it. The next one asks for the `changes` since that
-/// position, and reads each of these keys with `get`. All errors are listed in docs/reference/errors.md.
+/// The first backup takes the `position`, and then runs a `scan` with it. The next one asks for the
+/// `changes` since that position, and reads each of these keys with `get`. All errors are listed in
+/// docs/reference/errors.md.
 #[derive(Clone, Debug)]
 pub struct PartitionReader {
     scan: Scan,
@@ -30,7 +33,8 @@ pub struct PartitionReader {
     r: Option<u8>,
 }
 
-/// How far a backup has come in the change feeds of a partition's replicas. The default has no replica.
+/// How far a backup has come in the change feeds of a partition's replicas. The default has no
+/// replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupPosition(Vec<FeedPosition>);
 
@@ -41,16 +45,19 @@ pub struct PartitionChanges {
     pub keys: BTreeSet<(Bytes, Bytes)>,
     /// The position of a backup that has read these keys with it.
     pub position: BackupPosition,
-    /// Whether no acknowledged write from before the call is left. Otherwise more changes follow `position`.
+    /// Whether no acknowledged write from before the call is left. Otherwise more changes follow
+    /// `position`.
     pub finished: bool,
 }
 
 impl Client {
-    /// Lets new transactions in these keyspaces wait for up to three seconds, or ends that pause. Other requests go on.
-    /// A node can miss the command, so only [`PartitionReader::has_intents`] shows that it has worked.
+    /// Lets new transactions in these keyspaces wait for up to three seconds, or ends that pause.
+    /// Other requests go on. A node can miss the command, so only [`PartitionReader::has_intents`]
+    /// shows that it has worked.
     ///
     /// # Errors
-    /// `forbidden` without a token that may read each keyspace. `overloaded`: the last pause is too recent.
+    /// `forbidden` without a token that may read each keyspace. `overloaded`: the last pause is too
+    /// recent.
     pub async fn pause_transactions(
         &self,
         keyspaces: Vec<KeyspaceName>,
@@ -69,7 +76,8 @@ impl Client {
 }
 
 impl Keyspace {
-    /// Returns the reader of the partition with this index, below 256. It needs `r` replicas, or a read quorum.
+    /// Returns the reader of the partition with this index, below 256. It needs `r` replicas, or a
+    /// read quorum.
     #[must_use]
     pub fn partition_reader(&self, index: u16, r: Option<u8>) -> PartitionReader {
         let scan = r.into_iter().fold(self.scan_partition(index), Scan::r);
@@ -86,8 +94,9 @@ impl PartitionReader {
         Ok(BackupPosition(self.list(BackupRequest::Changes, None).await?.next))
     }
 
-    /// Returns the keys that have changed since a position, as far as they fit into about `bytes_max` of memory. Returns
-    /// `None` if too few replicas can tell; the partition must then be scanned.
+    /// Returns the keys that have changed since a position, as far as they fit into about
+    /// `bytes_max` of memory. Returns `None` if too few replicas can tell; the partition must then
+    /// be scanned.
     ///
     /// # Errors
     /// `unavailable`: too few replicas respond.
@@ -96,7 +105,8 @@ impl PartitionReader {
         since: &BackupPosition,
         bytes_max: usize,
     ) -> Result<Option<PartitionChanges>, Error> {
-        // A key that changes again moves to the end of a feed. So the feeds are read beyond this position, to their ends.
+        // A key that changes again moves to the end of a feed. So the feeds are read beyond this
+        // position, to their ends.
         let present = self.position().await?;
         let mut cursor = since.within(&present);
         let mut keys = BTreeSet::new();
@@ -128,8 +138,8 @@ impl PartitionReader {
         Ok(None)
     }
 
-    /// Returns whether a transaction may have prepared a key since a position. A backup has only whole transactions if this
-    /// is false for all its partitions, after its last read.
+    /// Returns whether a transaction may have prepared a key since a position. A backup has only
+    /// whole transactions if this is false for all its partitions, after its last read.
     ///
     /// # Errors
     /// `unavailable`: too few replicas respond.
@@ -137,16 +147,19 @@ impl PartitionReader {
         Ok(self.list(BackupRequest::CheckIntents, Some(since.0.clone())).await?.next.is_empty())
     }
 
-    /// Returns a scan that reads all replicas of a position. Without one of them, a page fails or is not complete.
+    /// Returns a scan that reads all replicas of a position. Without one of them, a page fails or
+    /// is not complete.
     #[must_use]
     pub fn scan(&self, position: &BackupPosition) -> Scan {
         self.scan.clone().pinned(position.nodes())
     }
 
-    /// Reads a key from all replicas of a position. An absent key has no row, or one without content.
+    /// Reads a key from all replicas of a position. An absent key has no row, or one without
+    /// content.
     ///
     /// # Errors
-    /// `unavailable`: one of them does not respond. The backup can go on `within` the present position.
+    /// `unavailable`: one of them does not respond. The backup can go on `within` the present
+    /// position.
     pub async fn get(
         &self,
         position: &BackupPosition,
@@ -245,7 +258,8 @@ impl FromStr for BackupPosition {
 
 /// Memory of a listed key without its names.
 const KEY_BYTES: usize = 100;
-/// Bytes that count for each page, so that a listing also ends if writers of other keyspaces stay ahead of it.
+/// Bytes that count for each page, so that a listing also ends if writers of other keyspaces stay
+/// ahead of it.
 const PAGE_BYTES: usize = 16 << 10;
 
 #[cfg(test)]

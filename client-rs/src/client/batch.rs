@@ -1,9 +1,11 @@
-//! Batches: many independent operations in few requests, each with its own result. A batch is not atomic.
+//! Batches: many independent operations in few requests, each with its own result. A batch is not
+//! atomic.
 //!
-//! Shape: keys of operations that depend on the current state are read first, in one request. Then all
-//! operations are bound and sent. If a counter operation must wait for an earlier one of the same batch, it
-//! is sent with the next request. Operations that crowded keys refuse are sent again at once, without the session.
-//! A write that must see an earlier one of its document waits for the next *round*, which reads the key again.
+//! Shape: keys of operations that depend on the current state are read first, in one request. Then
+//! all operations are bound and sent. If a counter operation must wait for an earlier one of the
+//! same batch, it is sent with the next request. Operations that crowded keys refuse are sent again
+//! at once, without the session. A write that must see an earlier one of its document waits for the
+//! next *round*, which reads the key again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,7 +80,8 @@ impl Batch {
         self.items.push(Item { key: key.clone(), operation, observed });
     }
 
-    /// Adds an operation that is based on `snapshot`, and keeps its lifetime as [`Snapshot::operate`] does.
+    /// Adds an operation that is based on `snapshot`, and keeps its lifetime as
+    /// [`Snapshot::operate`] does.
     pub fn operate_on(&mut self, key: &Key, snapshot: &Snapshot, operation: Operation) {
         let observed = Some(Arc::clone(snapshot.observed()));
         self.items.push(Item {
@@ -125,12 +128,14 @@ impl Batch {
             .collect())
     }
 
-    /// Returns the positions of the items of each round. A write that reads its key comes a round after the earlier writes of
-    /// that key, once there is a patch, a whole write or an edit of a field among them. A patch that reads its key may be repeated at the end of
-    /// its round, so no later write of the key joins it. Each area has its own rounds, because other nodes serve it.
+    /// Returns the positions of the items of each round. A write that reads its key comes a round
+    /// after the earlier writes of that key, once there is a patch, a whole write or an edit of a
+    /// field among them. A patch that reads its key may be repeated at the end of its round, so no
+    /// later write of the key joins it. Each area has its own rounds, because other nodes serve it.
     fn rounds(&self) -> Vec<Vec<usize>> {
         let mut rounds = BTreeMap::<(usize, u8), Vec<usize>>::new();
-        // For each written key: its latest round, whether it has a patch there, and whether that round is closed.
+        // For each written key: its latest round, whether it has a patch there, and whether that
+        // round is closed.
         let mut latest = BTreeMap::<&Place, (usize, bool, bool)>::new();
         for (at, Item { key, operation, observed }) in self.items.iter().enumerate() {
             let Some(operation) = operation else {
@@ -171,7 +176,8 @@ impl Batch {
         let session = engine.session(engine.deadline(self.deadline)).await?;
         self.send_open(round, verdicts).await?;
 
-        // A session ends early when the calendar catches up after an outage. The refused operations have stored nothing.
+        // A session ends early when the calendar catches up after an outage. The refused operations
+        // have stored nothing.
         let has_ended = |verdict: &mut Result<_, _>| {
             matches!(verdict, Err(Error::Request(RequestError::SessionExpired)))
         };
@@ -184,7 +190,8 @@ impl Batch {
             }
         }
 
-        // Another client may have changed a type or a counter since the read. Only an addition may pass later writes of its key.
+        // Another client may have changed a type or a counter since the read. Only an addition may
+        // pass later writes of its key.
         for at in unread {
             if let (Item { key, operation: Some(operation), .. }, Some(Err(Error::Request(error)))) =
                 (&self.items[at], &verdicts[at])
@@ -300,7 +307,8 @@ impl Batch {
             return self.let_nodes_mint(left, operate, &session, verdicts).await;
         }
 
-        // Bind as many operations as fit into one request. None overtakes a postponed one of its key.
+        // Bind as many operations as fit into one request. None overtakes a postponed one of its
+        // key.
         let mut sent = Vec::new();
         let mut open = Vec::<OpenGuard>::new();
         let mut later = Vec::<usize>::new();
@@ -339,8 +347,8 @@ impl Batch {
         }
 
         if let (true, Some(at)) = (open.is_empty(), later.first()) {
-            // Another call's operation on the key is still open, so nothing could be bound. Wait for it with
-            // the first operation.
+            // Another call's operation on the key is still open, so nothing could be bound. Wait
+            // for it with the first operation.
             return self.write_one(*at, verdicts).await.map(|()| later.split_off(1));
         }
 
@@ -357,7 +365,8 @@ impl Batch {
         let mut superseded = Vec::new();
         for ((at, mut open), response) in sent.into_iter().zip(open).zip(responses) {
             let Item { key, operation, .. } = &self.items[at];
-            // A put that is dated again would win over the later ones of its key, so they are repeated after it.
+            // A put that is dated again would win over the later ones of its key, so they are
+            // repeated after it.
             let must_follow = response.is_ok()
                 && superseded.contains(&&key.place)
                 && operation.as_ref().is_some_and(|operation| !operation.binds_counters());
@@ -368,7 +377,8 @@ impl Batch {
                 _ => None,
             };
             superseded.extend(matches!(next, Some(Fallback::DateAfter(_))).then_some(&key.place));
-            // The outcome of a write that must keep its date stays unknown, and its caller can repeat it.
+            // The outcome of a write that must keep its date stays unknown, and its caller can
+            // repeat it.
             if must_follow || next.is_some_and(|next| next != Fallback::KeepDate) {
                 crowded.push(at);
             }
@@ -390,7 +400,8 @@ impl Batch {
         Ok(())
     }
 
-    /// Sends as many operations as possible, without binding them: nodes mint their dots. Returns the rest.
+    /// Sends as many operations as possible, without binding them: nodes mint their dots. Returns
+    /// the rest.
     async fn let_nodes_mint(
         &self,
         left: &[usize],
@@ -481,7 +492,8 @@ fn is_for_another_response(error: &Error) -> bool {
     matches!(error, Error::Request(RequestError::Limit { limit, .. }) if limit == "batch_response")
 }
 
-/// Fails an attempt whose node could serve no item. Nothing was stored, and another region may serve them.
+/// Fails an attempt whose node could serve no item. Nothing was stored, and another region may
+/// serve them.
 fn served(response: ClientResponse) -> Result<ClientResponse, End> {
     if let ClientResponse::Batch(all) = &response
         && let Some(Err(first)) = all.first()
@@ -506,8 +518,8 @@ fn responses(
     Ok(responses.into_iter().map(|response| response.map_err(Error::Request)).collect())
 }
 
-/// Closes a bound operation with the response from its batch. A refusal is not final if another attempt of the batch
-/// may have been stored.
+/// Closes a bound operation with the response from its batch. A refusal is not final if another
+/// attempt of the batch may have been stored.
 fn close(
     open: &mut OpenGuard,
     response: Result<ClientResponse, Error>,
@@ -525,6 +537,6 @@ fn close(
     Err(if unknown { Error::unknown(Some(&open.operation), &error) } else { error })
 }
 
-/// Most bytes of operations in one request: half of what a node accepts, because a single operation may be as
-/// long as an object.
+/// Most bytes of operations in one request: half of what a node accepts, because a single operation
+/// may be as long as an object.
 const BYTES_MAX: usize = 8 << 20;

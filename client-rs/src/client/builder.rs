@@ -61,13 +61,14 @@ impl Builder {
         Self { access_token: Some(TokenSource::Fixed(token.into())), ..self }
     }
 
-    /// Sets a function that fetches access tokens, for example short-lived tokens signed by a backend. The
-    /// client calls it at the start, before a token with a known end expires, and after a refusal. If it
-    /// fails, requests fail with `unauthenticated` and its error.
+    /// Sets a function that fetches access tokens, for example short-lived tokens signed by a
+    /// backend. The client calls it at the start, before a token with a known end expires, and
+    /// after a refusal. If it fails, requests fail with `unauthenticated` and its error.
     ///
     /// ```no_run
     /// # async fn ask_backend() -> Result<String, std::io::Error> { Ok(String::new()) }
-    /// let builder = shoal_client::Client::builder().access_tokens(|| async { ask_backend().await });
+    /// let builder =
+    ///     shoal_client::Client::builder().access_tokens(|| async { ask_backend().await });
     /// ```
     #[must_use]
     pub fn access_tokens<F, E>(self, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
@@ -94,45 +95,49 @@ impl Builder {
         Self { session: Some(session), ..self }
     }
 
-    /// Lets nodes mint the dots of writes. Such a write may count twice, and the client does not retry it
-    /// once it may have been stored. Only for programs that cannot keep any state; all others should use a
-    /// session.
+    /// Lets nodes mint the dots of writes. Such a write may count twice, and the client does not
+    /// retry it once it may have been stored. Only for programs that cannot keep any state; all
+    /// others should use a session.
     #[must_use]
     pub fn sessionless(self) -> Self {
         Self { sessionless: true, ..self }
     }
 
-    /// Lets writes exceed the limits of objects, and put a second type beside the first, as concurrent writes can. Only
-    /// for restoring a backup. The client uses a session, and its writes fail with `forbidden` without the grant `admin:*`.
+    /// Lets writes exceed the limits of objects, and put a second type beside the first, as
+    /// concurrent writes can. Only for restoring a backup. The client uses a session, and its
+    /// writes fail with `forbidden` without the grant `admin:*`.
     #[must_use]
     pub fn restoring(self) -> Self {
         Self { restoring: true, sessionless: false, ..self }
     }
 
-    /// Uses only the nodes in the URL, not those that the client learns of. For use behind a tunnel, or to
-    /// test one node's view.
+    /// Uses only the nodes in the URL, not those that the client learns of. For use behind a
+    /// tunnel, or to test one node's view.
     #[must_use]
     pub fn unrouted(self) -> Self {
         Self { unrouted: true, ..self }
     }
 
-    /// Uses this region instead of the nearest one, for the keyspaces that are stored in it. If the cluster has no such region, the
-    /// client logs a warning; without failover, `Client::keyspace` fails with `config`. It has no effect with `unrouted`.
+    /// Uses this region instead of the nearest one, for the keyspaces that are stored in it. If the
+    /// cluster has no such region, the client logs a warning; without failover, `Client::keyspace`
+    /// fails with `config`. It has no effect with `unrouted`.
     #[must_use]
     pub fn region(mut self, name: impl Into<String>) -> Self {
         self.regions.preferred = Some(name.into());
         self
     }
 
-    /// Sets whether the client moves to another region when all replicas of a key in its own have failed; by default it does.
-    /// After a move, reads at `Level::Local` can miss recent writes of other clients.
+    /// Sets whether the client moves to another region when all replicas of a key in its own have
+    /// failed; by default it does. After a move, reads at `Level::Local` can miss recent writes of
+    /// other clients.
     #[must_use]
     pub fn failover(mut self, is_allowed: bool) -> Self {
         self.regions.is_fixed = !is_allowed;
         self
     }
 
-    /// Sets the level of all reads, writes and scans that name none, instead of that of their keyspace.
+    /// Sets the level of all reads, writes and scans that name none, instead of that of their
+    /// keyspace.
     #[must_use]
     pub fn level(self, level: Level) -> Self {
         Self { level: Some(level), ..self }

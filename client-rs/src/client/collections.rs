@@ -21,7 +21,8 @@ pub struct CollectionList {
 }
 
 impl Subtree {
-    /// Lists the collections of the subtree whose whole names begin with `prefix`, with their sizes. This reads all of their content.
+    /// Lists the collections of the subtree whose whole names begin with `prefix`, with their
+    /// sizes. This reads all of their content.
     ///
     /// # Errors
     /// `forbidden`: the token may not read the root. For others see docs/reference/errors.md.
@@ -34,11 +35,12 @@ impl Subtree {
 }
 
 impl Keyspace {
-    /// Lists the collections whose names begin with `prefix`, with their sizes. This reads all of their content.
+    /// Lists the collections whose names begin with `prefix`, with their sizes. This reads all of
+    /// their content.
     ///
     /// # Errors
-    /// `config`: the layout is `key`. `forbidden`: the token may not read the whole keyspace. For others see
-    /// docs/reference/errors.md.
+    /// `config`: the layout is `key`. `forbidden`: the token may not read the whole keyspace. For
+    /// others see docs/reference/errors.md.
     pub async fn collections(&self, prefix: impl Into<Bytes>) -> Result<CollectionList, Error> {
         self.expect_layout(KeyspaceLayout::Collection)?;
         self.collections_below(None, prefix.into()).await

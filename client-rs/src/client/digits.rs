@@ -1,9 +1,11 @@
 //! Keeps the digits of numbers that were read as `f64`, and are written back unchanged.
 //!
-//! Shape: a number is unchanged if the read had the same `f64` under the same names. Positions in arrays do not matter, so elements
-//! can move. Numbers that share an `f64` are matched in their order.
+//! Shape: a number is unchanged if the read had the same `f64` under the same names. Positions in
+//! arrays do not matter, so elements can move. Numbers that share an `f64` are matched in their
+//! order.
 //! Source: docs/reference/rules/documents.md#values-that-are-not-json.
-//! Invariant: a number of any other type is written as it is, because its caller can see all its digits.
+//! Invariant: a number of any other type is written as it is, because its caller can see all its
+//! digits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,7 +19,8 @@ use shoal_protocol::object::{ContentType, Value};
 use crate::error::Error;
 use crate::value::{json_text, wrong};
 
-/// Encodes `value` as JSON, with the digits that its unchanged numbers have in the values that were `read`.
+/// Encodes `value` as JSON, with the digits that its unchanged numbers have in the values that were
+/// `read`.
 pub(super) fn json_after<T: Serialize + ?Sized>(
     read: &[Value],
     value: &T,

@@ -20,9 +20,11 @@ use super::{Batch, Key, Snapshot};
 use crate::error::Error;
 use crate::value::{self, IntoElement, json_text};
 
-/// A document. Each write shows whole or not at all, and has at most 256 fields, nested ones included.
+/// A document. Each write shows whole or not at all, and has at most 256 fields, nested ones
+/// included.
 ///
-/// A consistent keyspace keeps each document as one value: write it through [`Versioned`](super::Versioned).
+/// A consistent keyspace keeps each document as one value: write it through
+/// [`Versioned`](super::Versioned).
 #[derive(Clone, Debug)]
 pub struct Document {
     pub(super) key: Key,
@@ -30,8 +32,9 @@ pub struct Document {
 
 /// Changes of several fields of a document.
 ///
-/// In a path, a dot separates fields, and a backslash escapes a dot, a comma or a backslash. Only changes of a set can share a
-/// path, and no path can lie inside another one. An invalid patch fails when it is used, and nothing is sent.
+/// In a path, a dot separates fields, and a backslash escapes a dot, a comma or a backslash. Only
+/// changes of a set can share a path, and no path can lie inside another one. An invalid patch
+/// fails when it is used, and nothing is sent.
 #[derive(Clone, Debug, Default)]
 pub struct Patch {
     parts: Vec<(Path, Operation)>,
@@ -54,11 +57,12 @@ impl Document {
         self.key.read().await?.document()
     }
 
-    /// Creates the document, or replaces all that the key holds now. To replace only what an earlier read returned, use
-    /// [`Snapshot::put_document`].
+    /// Creates the document, or replaces all that the key holds now. To replace only what an
+    /// earlier read returned, use [`Snapshot::put_document`].
     ///
     /// # Errors
-    /// `bad_request` if `document` is not a JSON object. For others see docs/reference/errors.md; `unknown` contains the bound operation.
+    /// `bad_request` if `document` is not a JSON object. For others see docs/reference/errors.md;
+    /// `unknown` contains the bound operation.
     pub async fn put<T: Serialize + ?Sized>(&self, document: &T) -> Result<Written, Error> {
         self.key.operate(whole(document)?).await
     }
@@ -66,8 +70,8 @@ impl Document {
     /// Changes some fields. This creates an absent document, except under `delete_wins`.
     ///
     /// # Errors
-    /// `not_found` under `delete_wins`; `wrong_type` if the key holds a plain value. For others see docs/reference/errors.md; `unknown`
-    /// contains the bound operation.
+    /// `not_found` under `delete_wins`; `wrong_type` if the key holds a plain value. For others see
+    /// docs/reference/errors.md; `unknown` contains the bound operation.
     pub async fn patch(&self, patch: Patch) -> Result<Written, Error> {
         self.key.operate(patch.into_operation()?).await
     }
@@ -94,13 +98,15 @@ impl Patch {
         Self::default()
     }
 
-    /// Adds a JSON merge patch (RFC 7396): objects are merged, `null` removes a field, and other values replace theirs.
+    /// Adds a JSON merge patch (RFC 7396): objects are merged, `null` removes a field, and other
+    /// values replace theirs.
     #[must_use]
     pub fn merge<T: Serialize + ?Sized>(self, patch: &T) -> Self {
         self.with(|| Ok(parts(&[], &merge_patch(&json_text(patch)?)?)))
     }
 
-    /// Writes a field; `None` is stored as `null`. Of a struct or map, each field is written, and other fields stay.
+    /// Writes a field; `None` is stored as `null`. Of a struct or map, each field is written, and
+    /// other fields stay.
     #[must_use]
     pub fn put<T: Serialize + ?Sized>(self, path: &str, value: &T) -> Self {
         self.with(|| match json_text(value)? {
@@ -117,13 +123,15 @@ impl Patch {
         self.operate(path, Operation::Delete)
     }
 
-    /// Adds to a counter or whole number; a missing field counts as 0. Concurrent additions all count.
+    /// Adds to a counter or whole number; a missing field counts as 0. Concurrent additions all
+    /// count.
     #[must_use]
     pub fn add(self, path: &str, by: i64) -> Self {
         self.operate(path, Operation::CounterAdd { by })
     }
 
-    /// Adds an element to a set, or appends it to an array of texts and whole numbers that lacks it.
+    /// Adds an element to a set, or appends it to an array of texts and whole numbers that lacks
+    /// it.
     #[must_use]
     pub fn set_add(self, path: &str, element: impl IntoElement) -> Self {
         self.operate(path, Operation::SetAdd { element: element.into_element() })
@@ -160,8 +168,9 @@ impl Patch {
 }
 
 impl Snapshot {
-    /// Returns the content as a document; `None` if the key is absent. Counters are numbers, sets arrays, and flags booleans.
-    /// A field with siblings shows one of them; [`value::plain`] lists all.
+    /// Returns the content as a document; `None` if the key is absent. Counters are numbers, sets
+    /// arrays, and flags booleans. A field with siblings shows one of them; [`value::plain`] lists
+    /// all.
     ///
     /// # Errors
     /// `value` if the content cannot be read as `T`.
@@ -169,8 +178,8 @@ impl Snapshot {
         value::decode_document(self.view())
     }
 
-    /// Replaces the document that was read. Later additions to its counters and sets stay, and so do new fields.
-    /// It keeps its lifetime, unless the handle names another.
+    /// Replaces the document that was read. Later additions to its counters and sets stay, and so
+    /// do new fields. It keeps its lifetime, unless the handle names another.
     ///
     /// # Errors
     /// As for [`Document::put`].

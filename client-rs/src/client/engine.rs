@@ -1,7 +1,8 @@
-//! The engine: it carries a request from its first attempt to its response, and keeps the session that all
-//! requests share.
+//! The engine: it carries a request from its first attempt to its response, and keeps the session
+//! that all requests share.
 //!
-//! `retry` decides and `transport` sends; the engine adds timers and locks. No lock is held across an await.
+//! `retry` decides and `transport` sends; the engine adds timers and locks. No lock is held across
+//! an await.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -196,8 +197,8 @@ impl Engine {
         locked(&self.session).take()?.suspend()
     }
 
-    /// Sends a request over connections of `grant`'s session until there is a response or no further attempt
-    /// can help.
+    /// Sends a request over connections of `grant`'s session until there is a response or no
+    /// further attempt can help.
     pub(super) async fn send_request(
         &self,
         grant: SessionGrant,
@@ -206,8 +207,8 @@ impl Engine {
         self.reply_judged(grant, call, true, |result| result).await.map(|reply| reply.response)
     }
 
-    /// Does the same, but `judge` decides which results of an attempt count as the response, and so end the request.
-    /// `is_shown` is false for a read that only prepares a write.
+    /// Does the same, but `judge` decides which results of an attempt count as the response, and so
+    /// end the request. `is_shown` is false for a read that only prepares a write.
     pub(super) async fn reply_judged<T>(
         &self,
         grant: SessionGrant,
@@ -285,8 +286,8 @@ impl Engine {
         reply
     }
 
-    /// Reconnects to lost nodes in the background. Otherwise a request would have to wait to find out whether
-    /// a node is back.
+    /// Reconnects to lost nodes in the background. Otherwise a request would have to wait to find
+    /// out whether a node is back.
     pub(super) fn revive_lost(self: &Arc<Self>) {
         if !self.pool.has_due() {
             return;
@@ -331,7 +332,8 @@ impl Engine {
         });
     }
 
-    /// Starts attempts with `start`, as `attempts` decides, until one succeeds or no further one can help.
+    /// Starts attempts with `start`, as `attempts` decides, until one succeeds or no further one
+    /// can help.
     pub(super) async fn drive<T, F: Future<Output = Result<T, End>>>(
         &self,
         mut attempts: Attempts,
@@ -392,7 +394,8 @@ impl Engine {
         }
     }
 
-    /// Notes an unsuccessful attempt for the choice of the next node, for the routes and for `attempts`.
+    /// Notes an unsuccessful attempt for the choice of the next node, for the routes and for
+    /// `attempts`.
     fn note_end(&self, attempts: &mut Attempts, target: &Target, end: End) {
         let now = self.clock.instant();
         let mut rng = locked(&self.rng);
@@ -428,8 +431,8 @@ impl Engine {
         Attempts::new(repeat, self.clock.instant(), deadline, nodes_count)
     }
 
-    /// Returns the time limit for the node. It is a little shorter than the remaining time, so that the
-    /// node's response still arrives in time.
+    /// Returns the time limit for the node. It is a little shorter than the remaining time, so that
+    /// the node's response still arrives in time.
     pub(super) fn deadline_ms(&self, deadline: Instant) -> u32 {
         let left = deadline.since(self.clock.instant());
         let left = left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
@@ -437,8 +440,9 @@ impl Engine {
     }
 }
 
-/// Waits until one of the futures ends, and removes it. A `FuturesUnordered` would wake its task after each poll of a
-/// single future. A caller that polls many requests would then yield after every second one, and each would need a packet.
+/// Waits until one of the futures ends, and removes it. A `FuturesUnordered` would wake its task
+/// after each poll of a single future. A caller that polls many requests would then yield after
+/// every second one, and each would need a packet.
 async fn first_of<F: Future>(futures: &mut Vec<Pin<Box<F>>>) -> F::Output {
     poll_fn(|cx| {
         for at in 0..futures.len() {

@@ -86,8 +86,8 @@ impl Snapshot {
         self.view == View::Absent
     }
 
-    /// Returns whether the field at `path` has additions, or added or removed elements. They would also apply to a number or an
-    /// array that is added there as a sibling.
+    /// Returns whether the field at `path` has additions, or added or removed elements. They would
+    /// also apply to a number or an array that is added there as a sibling.
     #[must_use]
     pub fn has_edits(&self, path: &[String]) -> bool {
         self.observed().object.has_edits(path)
@@ -111,11 +111,12 @@ impl Snapshot {
         self.weak
     }
 
-    /// Applies an operation that is based on this state. Its values keep the `lifetime`, unless they or the handle name another.
+    /// Applies an operation that is based on this state. Its values keep the `lifetime`, unless
+    /// they or the handle name another.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if it changes fields of a
-    /// document that was absent.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation. Under `delete_wins`,
+    /// `not_found` if it changes fields of a document that was absent.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
         if self.is_absent() {
             self.key.check_target(self, &operation)?;
@@ -209,8 +210,8 @@ impl Entry {
         self.snapshot.context()
     }
 
-    /// Replaces the values that were read by `value` as JSON. It keeps their `expires_at`, unless the handle has
-    /// `expires_in`.
+    /// Replaces the values that were read by `value` as JSON. It keeps their `expires_at`, unless
+    /// the handle has `expires_in`.
     ///
     /// # Errors
     /// See docs/reference/errors.md; `unknown` contains the bound operation.

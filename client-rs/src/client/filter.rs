@@ -9,8 +9,9 @@ use crate::error::Error;
 
 /// Up to 16 conditions that must all hold: the `where` of a query.
 ///
-/// In a path, a dot separates fields, and a backslash escapes a dot, a comma or a backslash. An array or set meets a comparison if
-/// one of its elements does. The request that uses an invalid filter fails with `bad_query`.
+/// In a path, a dot separates fields, and a backslash escapes a dot, a comma or a backslash. An
+/// array or set meets a comparison if one of its elements does. The request that uses an invalid
+/// filter fails with `bad_query`.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
     conditions: Vec<(String, Test)>,
@@ -90,8 +91,8 @@ impl Filter {
 
     conditions!();
 
-    /// Requires that at least one branch holds: the operator `or`. A query can have it once, with up to 32 conditions
-    /// and 100 values, and none on `__key__`.
+    /// Requires that at least one branch holds: the operator `or`. A query can have it once, with
+    /// up to 32 conditions and 100 values, and none on `__key__`.
     #[must_use]
     pub fn any_of(mut self, branches: impl IntoIterator<Item = Self>) -> Self {
         self.alternatives.push(branches.into_iter().collect());

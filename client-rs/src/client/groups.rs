@@ -17,8 +17,8 @@ use crate::error::Error;
 use crate::retry::Repeat;
 
 impl Client {
-    /// Creates a group of a kind in the policy. A user becomes its admin. The group of a service, which needs `write:access`,
-    /// has no members.
+    /// Creates a group of a kind in the policy. A user becomes its admin. The group of a service,
+    /// which needs `write:access`, has no members.
     ///
     /// # Errors
     /// `forbidden` or `limit`, by the policy's `create`. After `unknown`, see `my_groups`.
@@ -49,7 +49,8 @@ impl Client {
     /// Returns a group with its members; for admins and operators also with its invitations.
     ///
     /// # Errors
-    /// `forbidden` for a user that is no member. An operator gets `not_found` if the group does not exist.
+    /// `forbidden` for a user that is no member. An operator gets `not_found` if the group does not
+    /// exist.
     pub async fn show_group(&self, group: GroupId) -> Result<Group, Error> {
         let response = self.group_request(GroupRequest::Show { group }).await?;
         if let GroupResponse::Shown { group, .. } = response {
@@ -59,8 +60,8 @@ impl Client {
         }
     }
 
-    /// Returns a new secret, with which one user can join within 7 days by `GroupChange::Accept`. With `email`, the user must
-    /// have that verified address.
+    /// Returns a new secret, with which one user can join within 7 days by `GroupChange::Accept`.
+    /// With `email`, the user must have that verified address.
     ///
     /// # Errors
     /// As for `change_group`.
@@ -82,7 +83,8 @@ impl Client {
         self.change_group(group, invite).await.map(|()| secret)
     }
 
-    /// Adds a user without an invitation, or changes the role of a member. Adding needs the grant `write:access`.
+    /// Adds a user without an invitation, or changes the role of a member. Adding needs the grant
+    /// `write:access`.
     ///
     /// # Errors
     /// As for `change_group`. The admin of a group gets `unknown_member`, and must invite the user.
@@ -93,7 +95,8 @@ impl Client {
     /// Changes a group. New rights apply at once; old ones end within the policy's `revoke_within`.
     ///
     /// # Errors
-    /// Those of `GroupRefusal`, or `bad_request` for an unknown role. After `unknown`, call it again.
+    /// Those of `GroupRefusal`, or `bad_request` for an unknown role. After `unknown`, call it
+    /// again.
     pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<(), Error> {
         let key = IdempotencyKey {
             slot: u64::from_le_bytes(random()?),
@@ -105,7 +108,8 @@ impl Client {
             idempotency_key,
         };
         match self.group_request(request(Some(key))).await {
-            // No attempt was applied. A node finds a fitting key faster than a busy group outdates it.
+            // No attempt was applied. A node finds a fitting key faster than a busy group outdates
+            // it.
             Err(Error::Request(RequestError::IdempotencyKeyRefused { .. })) => {
                 self.group_request(request(None)).await.map(drop)
             }

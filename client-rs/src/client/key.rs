@@ -18,8 +18,8 @@ use crate::lifetime::check_within;
 use crate::session::{Intent, Observed};
 use crate::transport::locked;
 
-/// A key. Clones share the latest context: a read through one clone includes everything that another has read
-/// or written.
+/// A key. Clones share the latest context: a read through one clone includes everything that
+/// another has read or written.
 #[derive(Clone, Debug)]
 pub struct Key {
     pub(super) client: Client,
@@ -122,8 +122,8 @@ impl Key {
         Ok(Snapshot::new(self.clone(), read, engine.clock.now().wall))
     }
 
-    /// Reads the key and removes its content, of all types. To remove what an earlier read returned, use
-    /// `Snapshot::delete`.
+    /// Reads the key and removes its content, of all types. To remove what an earlier read
+    /// returned, use `Snapshot::delete`.
     ///
     /// # Errors
     /// See docs/reference/errors.md; `unknown` contains the bound operation.
@@ -139,12 +139,12 @@ impl Key {
         }
     }
 
-    /// Applies any operation. If it depends on the current state, reads the key first. A patch that meets another
-    /// type in one of its fields is repeated after a read.
+    /// Applies any operation. If it depends on the current state, reads the key first. A patch that
+    /// meets another type in one of its fields is repeated after a read.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if the operation changes
-    /// fields of an absent document.
+    /// See docs/reference/errors.md; `unknown` contains the bound operation. Under `delete_wins`,
+    /// `not_found` if the operation changes fields of an absent document.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
         let conflict = self.info.spec.conflict();
         let is_patch = matches!(operation, Operation::Patch(_));
@@ -163,7 +163,8 @@ impl Key {
             }
         }
         let read = match self.read_before_write().await {
-            // An earlier write is in a region that cannot be reached. This one becomes concurrent with it.
+            // An earlier write is in a region that cannot be reached. This one becomes concurrent
+            // with it.
             Err(Error::Request(RequestError::Stale { .. }))
                 if self.info.area.is_some() && !operation.has_removal() =>
             {
@@ -180,8 +181,8 @@ impl Key {
         self.operate_on_current(&read, operation).await
     }
 
-    /// Reads the key for a write. A weak or sloppy write gets `None` as soon as a node reports that it lacks a quorum,
-    /// or after half of its deadline.
+    /// Reads the key for a write. A weak or sloppy write gets `None` as soon as a node reports that
+    /// it lacks a quorum, or after half of its deadline.
     ///
     /// # Errors
     /// As for `read`.
@@ -204,8 +205,8 @@ impl Key {
         self.info.spec.is_relaxed_write(self.options.w, self.options.quorum)
     }
 
-    /// Applies an operation for which no quorum could be read: to what one replica has, or else as concurrent with all content. A removal
-    /// would then do nothing, so a node must bind it.
+    /// Applies an operation for which no quorum could be read: to what one replica has, or else as
+    /// concurrent with all content. A removal would then do nothing, so a node must bind it.
     async fn operate_unread(&self, operation: Operation) -> Result<Written, Error> {
         match Box::pin(self.r(1).read_before_write()).await? {
             Some(read) => Box::pin(self.apply(operation, read.observed())).await,
@@ -237,8 +238,9 @@ impl Key {
         Ok(check_within(read.observed().object.document_lifetime(conflict, wall), wanted)?)
     }
 
-    /// Applies an operation to a read that the caller has not seen. So a removal may take later additions, too. On a busy
-    /// crowded key it could not succeed otherwise. A patch also replaces the types that were written since.
+    /// Applies an operation to a read that the caller has not seen. So a removal may take later
+    /// additions, too. On a busy crowded key it could not succeed otherwise. A patch also replaces
+    /// the types that were written since.
     async fn operate_on_current(
         &self,
         read: &Snapshot,
@@ -299,7 +301,8 @@ impl Key {
         operation
     }
 
-    /// Adds the handle's expiry to register values without one, or else the expiry that `read` has shown.
+    /// Adds the handle's expiry to register values without one, or else the expiry that `read` has
+    /// shown.
     pub(super) fn timed_after(&self, read: &Snapshot, operation: Operation) -> Operation {
         let mut operation = self.timed(operation);
         if let Some(lifetime) = read.lifetime().filter(|_| !self.options.is_lifetime_new) {
@@ -339,39 +342,42 @@ pub(super) fn lacks_quorum(error: &Error) -> bool {
     matches!(error.code(), "unavailable" | "stale" | "timeout")
 }
 
-/// Returns whether a change of fields was refused for content that it would replace after a read: other types, or edits.
+/// Returns whether a change of fields was refused for content that it would replace after a read:
+/// other types, or edits.
 pub(super) fn is_cured_by_read(operation: &Operation, error: &RequestError) -> bool {
     matches!(operation, Operation::Patch(_) | Operation::MapUpdate { .. })
         && matches!(error, RequestError::CounterChanged | RequestError::WrongType { .. })
 }
 
-/// Options of requests for `Key` and every typed handle. Each method returns a changed copy. A new option is a
-/// field of `Options` and a method here; `Engine::get` or `session::Intent` puts it into the request.
+/// Options of requests for `Key` and every typed handle. Each method returns a changed copy. A new
+/// option is a field of `Options` and a method here; `Engine::get` or `session::Intent` puts it
+/// into the request.
 macro_rules! request_options {
     () => {
-        /// Makes reads wait for `r` replies. If that is less than the keyspace's `r`, results are marked
-        /// `weak`.
+        /// Makes reads wait for `r` replies. If that is less than the keyspace's `r`, results are
+        /// marked `weak`.
         #[must_use]
         pub fn r(&self, r: u8) -> Self {
             self.changed(|options| options.r = Some(r))
         }
 
-        /// Makes writes wait for `w` acknowledgements. If that is less than the keyspace's `w`, results are
-        /// marked `weak`.
+        /// Makes writes wait for `w` acknowledgements. If that is less than the keyspace's `w`,
+        /// results are marked `weak`.
         #[must_use]
         pub fn w(&self, w: u8) -> Self {
             self.changed(|options| options.w = Some(w))
         }
 
-        /// Sets the regions in which reads and writes need their quorum, instead of the keyspace's level.
+        /// Sets the regions in which reads and writes need their quorum, instead of the keyspace's
+        /// level.
         #[must_use]
         pub fn level(&self, level: ::shoal_protocol::region::Level) -> Self {
             self.changed(|options| options.level = Some(level))
         }
 
-        /// Allows fallback nodes to store writes for replicas that do not respond in time, whatever the
-        /// keyspace's setting. The result has the number of fallbacks used. Until they have handed the write
-        /// over, a read may miss it, even with r + w > n.
+        /// Allows fallback nodes to store writes for replicas that do not respond in time, whatever
+        /// the keyspace's setting. The result has the number of fallbacks used. Until they have
+        /// handed the write over, a read may miss it, even with r + w > n.
         #[must_use]
         pub fn sloppy(&self) -> Self {
             self.changed(|options| {
@@ -391,14 +397,15 @@ macro_rules! request_options {
             self.changed(|options| options.min_ctx = Some(context.clone()))
         }
 
-        /// Sets the lifetime of register values that are written from now on. The expiry of a value is fixed
-        /// when it is written.
+        /// Sets the lifetime of register values that are written from now on. The expiry of a value
+        /// is fixed when it is written.
         #[must_use]
         pub fn expires_in(&self, time: Duration) -> Self {
             self.changed(|options| options.expires_in = Some(time))
         }
 
-        /// Gives a write that is based on a read a new lifetime, as a plain put gets: the keyspace's `ttl`, or no end.
+        /// Gives a write that is based on a read a new lifetime, as a plain put gets: the
+        /// keyspace's `ttl`, or no end.
         #[must_use]
         pub fn new_lifetime(&self) -> Self {
             self.changed(|options| options.is_lifetime_new = true)

@@ -56,13 +56,15 @@ impl Keyspace {
 
     typed_keys!();
 
-    /// Scans the whole keyspace in the order of collections and keys. Each page asks all partitions.
+    /// Scans the whole keyspace in the order of collections and keys. Each page asks all
+    /// partitions.
     #[must_use]
     pub fn scan(&self) -> Scan {
         Scan::new(self.client.clone(), Arc::clone(&self.info), ScanScope::Keyspace)
     }
 
-    /// Scans the partition with this index, below 256. Scanning each of them is the cheapest way to read all rows.
+    /// Scans the partition with this index, below 256. Scanning each of them is the cheapest way to
+    /// read all rows.
     #[must_use]
     pub fn scan_partition(&self, index: u16) -> Scan {
         Scan::new(self.client.clone(), Arc::clone(&self.info), ScanScope::Partition(index))
@@ -131,7 +133,8 @@ impl Collection {
     }
 }
 
-/// What a grant to read a collection covers: `site:1` has itself, `site:1:ada` and `site:1/old`, but not `site:10`.
+/// What a grant to read a collection covers: `site:1` has itself, `site:1:ada` and `site:1/old`,
+/// but not `site:10`.
 #[derive(Clone, Debug)]
 pub struct Subtree {
     root: Collection,

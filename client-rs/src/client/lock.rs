@@ -1,8 +1,11 @@
-//! Locks: a key of a consistent keyspace that one holder has under a lease, which the client renews in the background.
+//! Locks: a key of a consistent keyspace that one holder has under a lease, which the client renews
+//! in the background.
 //!
-//! Source: docs/guides/consistent.md#locks; Kleppmann (2016), "How to do distributed locking", for fencing tokens.
-//! Invariant: the holder counts its lease from before it asked for it, so the lease ends here before it ends at any node. The
-//! clocks need not agree, but must run equally fast within a hundredth.
+//! Source: docs/guides/consistent.md#locks; Kleppmann (2016), "How to do distributed locking", for
+//! fencing tokens.
+//! Invariant: the holder counts its lease from before it asked for it, so the lease ends here
+//! before it ends at any node. The clocks need not agree, but must run equally fast within a
+//! hundredth.
 
 use std::future::pending;
 use std::pin::pin;
@@ -21,7 +24,8 @@ use super::{Versioned, WatchFrom};
 use crate::error::Error;
 use crate::value;
 
-/// A lock, with the settings of its leases. To elect one of several processes, let each `acquire` it with its address as `holder`.
+/// A lock, with the settings of its leases. To elect one of several processes, let each `acquire`
+/// it with its address as `holder`.
 #[derive(Clone, Debug)]
 pub struct Lock {
     key: Versioned,
@@ -29,11 +33,11 @@ pub struct Lock {
     length: Duration,
 }
 
-/// A lock that this client has acquired. Dropping it releases the lock in the background, as long as the runtime
-/// runs. So call `release` before the program ends.
+/// A lock that this client has acquired. Dropping it releases the lock in the background, as long
+/// as the runtime runs. So call `release` before the program ends.
 ///
-/// A process can stand still between a check of its lease and its next write. So pass `fence` with everything that the lock
-/// protects, for example with `Versioned::fenced`.
+/// A process can stand still between a check of its lease and its next write. So pass `fence` with
+/// everything that the lock protects, for example with `Versioned::fenced`.
 #[derive(Debug)]
 pub struct Lease {
     key: Versioned,
@@ -49,7 +53,8 @@ impl Lock {
         Self { key, holder: Value::json("null"), length: LENGTH_DEFAULT }
     }
 
-    /// Sets the length of the lease: 0.1 s to 24 h, by default 10 s. If the holder dies, the lock is free after this time.
+    /// Sets the length of the lease: 0.1 s to 24 h, by default 10 s. If the holder dies, the lock
+    /// is free after this time.
     #[must_use]
     pub fn hold_for(self, length: Duration) -> Self {
         Self { length, ..self }
@@ -63,10 +68,12 @@ impl Lock {
         Ok(Self { holder: value::json(holder)?, ..self })
     }
 
-    /// Acquires the lock if it is free. If the future is dropped, a lock that its request still gets is released.
+    /// Acquires the lock if it is free. If the future is dropped, a lock that its request still
+    /// gets is released.
     ///
     /// # Errors
-    /// `held`, or `exists` if the key has a value without a lease. After `unknown` the lock may stay taken for one lease.
+    /// `held`, or `exists` if the key has a value without a lease. After `unknown` the lock may
+    /// stay taken for one lease.
     pub async fn try_acquire(&self) -> Result<Lease, Error> {
         detached(self.clone().request()).await
     }
@@ -95,8 +102,9 @@ impl Lock {
         Ok(lease)
     }
 
-    /// Waits until the lock is free, and acquires it. It also waits while the cluster is unavailable; limit that with a timeout.
-    /// Those that wait get the lock in no particular order. The future can be dropped like that of `try_acquire`.
+    /// Waits until the lock is free, and acquires it. It also waits while the cluster is
+    /// unavailable; limit that with a timeout. Those that wait get the lock in no particular order.
+    /// The future can be dropped like that of `try_acquire`.
     ///
     /// # Errors
     /// `exists` if the key has a value without a lease, or an error that no retry solves.
@@ -104,8 +112,9 @@ impl Lock {
         self.acquire_until(pending()).await
     }
 
-    /// Does the same as `acquire`, but stops waiting when `stop` completes. A request that is in flight is finished first, and can
-    /// still get the lock. So a program that is about to end can release it.
+    /// Does the same as `acquire`, but stops waiting when `stop` completes. A request that is in
+    /// flight is finished first, and can still get the lock. So a program that is about to end can
+    /// release it.
     ///
     /// # Errors
     /// As for `acquire`. After `stop`, the error of the last attempt, such as `held`.
@@ -126,7 +135,8 @@ impl Lock {
         }
     }
 
-    /// Waits until a read finds no lease. A watch reports a release at once, and reads cover a watch that fails.
+    /// Waits until a read finds no lease. A watch reports a release at once, and reads cover a
+    /// watch that fails.
     async fn until_free(&self) -> Result<(), Error> {
         let mut changes = self.key.key().watch(WatchFrom::Now).await.ok();
         loop {
@@ -169,13 +179,14 @@ impl Lease {
         self.until.borrow().saturating_duration_since(Instant::now())
     }
 
-    /// Waits until this client cannot be sure any more that it holds the lock. The holder must then stop working.
+    /// Waits until this client cannot be sure any more that it holds the lock. The holder must then
+    /// stop working.
     pub async fn lost(&self) {
         self.ending_within(Duration::ZERO).await;
     }
 
-    /// Waits until at most `margin` remains, for work that needs this time to stop. Choose less than half of the lease's length,
-    /// because renewals begin when three quarters remain.
+    /// Waits until at most `margin` remains, for work that needs this time to stop. Choose less
+    /// than half of the lease's length, because renewals begin when three quarters remain.
     pub async fn ending_within(&self, margin: Duration) {
         let mut until = self.until.clone();
         loop {
@@ -226,7 +237,8 @@ async fn detached<T: Send + 'static>(
         .unwrap_or_else(|error| Err(Error::unknown(None, &error.to_string())))
 }
 
-/// Renews a lease whenever a quarter of it has passed, until it is lost. The client's deadline does not apply.
+/// Renews a lease whenever a quarter of it has passed, until it is lost. The client's deadline does
+/// not apply.
 async fn renew(key: Versioned, fence: Version, length: Duration, until: watch::Sender<Instant>) {
     loop {
         let end = *until.borrow();
@@ -254,7 +266,8 @@ fn may_pass(error: &Error) -> bool {
 
 /// Guess: longer than the usual pauses of processes and networks.
 const LENGTH_DEFAULT: Duration = Duration::from_secs(10);
-/// Time after which a renewal of a long lease begins again. Guess: far longer than the slowest useful round.
+/// Time after which a renewal of a long lease begins again. Guess: far longer than the slowest
+/// useful round.
 const RENEWAL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// Pause after an error that may pass.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);

@@ -1,7 +1,8 @@
 //! Reads and writes of single keys: binding, sending and closing operations.
 //!
 //! A write that its key refuses goes on in the form that `crate::write` names.
-//! The futures of the less usual ways are boxed, because every request would otherwise copy their size.
+//! The futures of the less usual ways are boxed, because every request would otherwise copy their
+//! size.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +39,8 @@ pub(super) struct Options {
     pub(super) expires_in: Option<Duration>,
     /// Whether writes ignore the lifetime of the read that they are based on.
     pub(super) is_lifetime_new: bool,
-    /// Whether a read ends at the first `unavailable`, because its caller can go on with one replica.
+    /// Whether a read ends at the first `unavailable`, because its caller can go on with one
+    /// replica.
     pub(super) can_fall_back: bool,
     /// Whether a read only prepares a write.
     pub(super) is_for_write: bool,
@@ -130,7 +132,8 @@ impl Engine {
         self.let_a_node_mint(key, request, self.deadline(key.options.deadline)).await
     }
 
-    /// Sends a bound operation. `again`: an earlier attempt may have been stored, so a refusal becomes `unknown`.
+    /// Sends a bound operation. `again`: an earlier attempt may have been stored, so a refusal
+    /// becomes `unknown`.
     pub(super) async fn send_bound(
         &self,
         operation: &BoundOperation,
@@ -183,7 +186,8 @@ impl Engine {
         })
     }
 
-    /// Applies an operation in the current session, or in the next one if that is refused. Nothing was stored then.
+    /// Applies an operation in the current session, or in the next one if that is refused. Nothing
+    /// was stored then.
     async fn apply_in_session(
         &self,
         key: &Key,

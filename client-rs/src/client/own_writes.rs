@@ -1,8 +1,10 @@
-//! The contexts of a client's recent writes. Reads name them, so that they show these writes in another region, too.
-//! A scan cannot name them, so the client first *carries* them to its region: it reads their keys there, which repairs them.
+//! The contexts of a client's recent writes. Reads name them, so that they show these writes in
+//! another region, too. A scan cannot name them, so the client first *carries* them to its region:
+//! it reads their keys there, which repairs them.
 //!
-//! Shape: two generations of `KEYS_MAX` keys; the older one is *forgotten* when the newer one is full. A region that may lack a
-//! forgotten write is read at the level `each`. A cluster without regions leaves all this empty.
+//! Shape: two generations of `KEYS_MAX` keys; the older one is *forgotten* when the newer one is
+//! full. A region that may lack a forgotten write is read at the level `each`. A cluster without
+//! regions leaves all this empty.
 //! Source: docs/design/regions.md#clients.
 
 use std::collections::BTreeMap;
@@ -188,7 +190,8 @@ impl OwnWrites {
         })
     }
 
-    /// Returns the result of a raised read, or `stale` if its level was too high. If all regions respond, old writes have crossed.
+    /// Returns the result of a raised read, or `stale` if its level was too high. If all regions
+    /// respond, old writes have crossed.
     pub(super) fn conclude(
         &self,
         read: &RaisedRead,
@@ -296,8 +299,8 @@ fn stale_end() -> End {
 }
 
 impl Engine {
-    /// Carries the writes that a scan must show to the region of `target`. Those that cannot be fetched fail it once, or
-    /// the last writes to a lost region would stop all queries.
+    /// Carries the writes that a scan must show to the region of `target`. Those that cannot be
+    /// fetched fail it once, or the last writes to a lost region would stop all queries.
     pub(super) async fn carry_own_writes(
         &self,
         target: &Target,
@@ -376,9 +379,11 @@ impl Key {
     }
 }
 
-/// Keys of one generation. Guess: a second of writes of a busy client, which is the usual bound of the lag.
+/// Keys of one generation. Guess: a second of writes of a busy client, which is the usual bound of
+/// the lag.
 const KEYS_MAX: usize = 10_000;
-/// Keys that one request carries. Guess: enough to hide the round trip, and few enough to end well within a deadline.
+/// Keys that one request carries. Guess: enough to hide the round trip, and few enough to end well
+/// within a deadline.
 const CARRIED_KEYS_MAX: usize = 250;
 /// Anti-entropy has delivered a write by then, unless a region is away.
 const KEPT_FOR: Duration = Duration::from_secs(600);

@@ -1,4 +1,5 @@
-//! The access policy of the cluster, and the identity of this client under it (docs/guides/login.md).
+//! The access policy of the cluster, and the identity of this client under it
+//! (docs/guides/login.md).
 
 use shoal_protocol::access::CallerInfo;
 use shoal_protocol::client::{
@@ -13,12 +14,12 @@ use crate::error::Error;
 use crate::retry::Repeat;
 
 impl Client {
-    /// Replaces the policy. Returns once a majority and every reachable node have stored it. If the policy has issuers or groups, the
-    /// keyspace `access` is created first, unless it exists.
+    /// Replaces the policy. Returns once a majority and every reachable node have stored it. If the
+    /// policy has issuers or groups, the keyspace `access` is created first, unless it exists.
     ///
     /// # Errors
-    /// `forbidden` without `admin:*`. `bad_request`: `access` is not a consistent keyspace with layout `key`. After
-    /// `unavailable` the old policy holds; after `unknown`, call `policy`.
+    /// `forbidden` without `admin:*`. `bad_request`: `access` is not a consistent keyspace with
+    /// layout `key`. After `unavailable` the old policy holds; after `unknown`, call `policy`.
     pub async fn apply_policy(&self, policy: &Policy) -> Result<(), Error> {
         if !policy.file().issuer.is_empty() || !policy.file().group.is_empty() {
             match self.show_keyspace(ACCESS_KEYSPACE).await {
@@ -45,7 +46,8 @@ impl Client {
         Policy::from_json(&json).map_err(|error| Error::Config { reason: error.to_string() })
     }
 
-    /// Returns the name and the address of a user. The profile has only the id if no node has stored one.
+    /// Returns the name and the address of a user. The profile has only the id if no node has
+    /// stored one.
     ///
     /// # Errors
     /// `forbidden` without `read:access`, `unknown_keyspace` without a policy, or `unavailable`.

@@ -1,9 +1,11 @@
 //! Sends reads and writes of consistent keyspaces to the proposer of their key.
 //!
-//! Shape: the request goes to the first replica in the order that all nodes use. If that one is silent, the next one is asked as
-//! well. All attempts of a write have one idempotency key, so the write counts once.
+//! Shape: the request goes to the first replica in the order that all nodes use. If that one is
+//! silent, the next one is asked as well. All attempts of a write have one idempotency key, so the
+//! write counts once.
 //! Source: docs/design/conditional-writes.md#idempotency-keys.
-//! Invariant: a write gets a new idempotency key only if no attempt with the old one can have been applied.
+//! Invariant: a write gets a new idempotency key only if no attempt with the old one can have been
+//! applied.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,8 +29,8 @@ use crate::error::Error;
 use crate::retry::Repeat;
 use crate::transport::{Target, locked};
 
-/// The sequence slots of one client. Writes to a key that follow each other use the same sequence slot, so the key
-/// needs only one stored result for them.
+/// The sequence slots of one client. Writes to a key that follow each other use the same sequence
+/// slot, so the key needs only one stored result for them.
 #[derive(Debug)]
 pub(super) struct SequenceSlots {
     first: u64,

@@ -1,11 +1,12 @@
 //! The queues of counter operations: one for each key, in order of arrival.
 //!
-//! Shape: a session binds a counter operation only when its earlier ones on that key have a verdict. The operation that
-//! has the `SendPermit` of a key is sent, and the others wait. An addition takes the waiting additions to its counter
-//! along as *riders*: they are sent as one, and all get its verdict.
+//! Shape: a session binds a counter operation only when its earlier ones on that key have a
+//! verdict. The operation that has the `SendPermit` of a key is sent, and the others wait. An
+//! addition takes the waiting additions to its counter along as *riders*: they are sent as one, and
+//! all get its verdict.
 //! Source: docs/design/requests.md#busy-counters.
-//! Invariants: a key has a queue exactly while its permit exists. No addition passes an operation that is not an
-//! addition. A rider gets its verdict before its own deadline.
+//! Invariants: a key has a queue exactly while its permit exists. No addition passes an operation
+//! that is not an addition. A rider gets its verdict before its own deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -86,8 +87,8 @@ impl CounterQueues {
         ended.unwrap_or_else(|_| Called::Ended(Err(stopped())))
     }
 
-    /// Adds the operation to the queue of its key, and returns its sequence number; `None` if it has the permit at
-    /// once.
+    /// Adds the operation to the queue of its key, and returns its sequence number; `None` if it
+    /// has the permit at once.
     fn enter(
         &self,
         intent: &Intent<'_>,
@@ -120,8 +121,8 @@ impl CounterQueues {
 }
 
 impl SendPermit {
-    /// Takes the waiting additions that can be sent together with `intent`, which ends at `deadline`. Returns their sum
-    /// with it; `None` if there are none.
+    /// Takes the waiting additions that can be sent together with `intent`, which ends at
+    /// `deadline`. Returns their sum with it; `None` if there are none.
     pub(super) fn gather(
         &self,
         intent: &Intent<'_>,
@@ -206,5 +207,6 @@ impl Addition {
     }
 }
 
-/// A rider ends with the addition that takes it along. That may cost it up to a tenth of its remaining time.
+/// A rider ends with the addition that takes it along. That may cost it up to a tenth of its
+/// remaining time.
 const TIME_LOST_PART: u32 = 10;

@@ -23,7 +23,8 @@ impl Engine {
         candidates
     }
 
-    /// Returns the nodes for a request. If it can fail over to another region, also returns how many nodes come before that.
+    /// Returns the nodes for a request. If it can fail over to another region, also returns how
+    /// many nodes come before that.
     pub(super) fn nodes_for(&self, call: &Call, actor: Actor) -> (Candidates, Option<usize>) {
         let Some(keyspace) = keyspace_of(&call.request) else { return (self.any_nodes(), None) };
         let class = call
@@ -34,8 +35,8 @@ impl Engine {
         let mut candidates =
             self.routes.candidates_in(Some(class), call.partition.map(|partition| partition.index));
 
-        // Prefer the nearest replicas, and of those the one with the fewest open requests. A watch stays at one node,
-        // which knows what it has sent.
+        // Prefer the nearest replicas, and of those the one with the fewest open requests. A watch
+        // stays at one node, which knows what it has sent.
         let is_watch = matches!(call.request, ClientRequest::Data(DataRequest::Watch(_)));
         candidates.targets[..candidates.replicas_count].sort_by_cached_key(|target| {
             let (distance, open_count) = self.pool.cost(target, actor);
@@ -70,7 +71,8 @@ impl Engine {
         self.pool.regions().first(&area, self.clock.instant()).cloned().unwrap_or_default()
     }
 
-    /// Chooses the region for a keyspace before its first request. Otherwise that would go to any configured address.
+    /// Chooses the region for a keyspace before its first request. Otherwise that would go to any
+    /// configured address.
     pub(super) async fn choose_region(&self, info: &KeyspaceInfo) -> Result<(), Error> {
         if info.area.is_some() {
             self.own_writes.enable();
@@ -100,7 +102,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Connects to two nodes in each region of a class that was never reached, until the nearest of them has responded.
+    /// Connects to two nodes in each region of a class that was never reached, until the nearest of
+    /// them has responded.
     pub(super) async fn measure_regions(&self, class: ReplicationClass) {
         let Some(grant) = locked(&self.session).as_ref().map(|session| session.grant()) else {
             return;

@@ -1,7 +1,7 @@
 //! Scans and queries: pages and streams of rows.
 //!
-//! Consistent per key, not a snapshot (docs/design/requests.md#scans). A page says whether it is `complete`;
-//! a stream says so at its end.
+//! Consistent per key, not a snapshot (docs/design/requests.md#scans). A page says whether it is
+//! `complete`; a stream says so at its end.
 
 mod aggregate;
 mod select;
@@ -41,10 +41,11 @@ use crate::error::Error;
 use crate::retry::Repeat;
 use crate::value;
 
-/// A scan with its settings. Conditions on fields or an `order` make it a query; [`Filter`] describes their paths.
+/// A scan with its settings. Conditions on fields or an `order` make it a query; [`Filter`]
+/// describes their paths.
 ///
-/// Rows come in the order of the field of `order`, else of the only field with a range condition, else of the bytes of
-/// collection and key.
+/// Rows come in the order of the field of `order`, else of the only field with a range condition,
+/// else of the bytes of collection and key.
 #[derive(Clone, Debug)]
 pub struct Scan {
     client: Client,
@@ -221,13 +222,15 @@ impl Scan {
         Self { limit: Some(rows), ..self }
     }
 
-    /// Sets the number of rows in one request: 1 to 10,000, by default 500, or 2,000 for a whole keyspace.
+    /// Sets the number of rows in one request: 1 to 10,000, by default 500, or 2,000 for a whole
+    /// keyspace.
     #[must_use]
     pub fn page_rows(self, rows: u32) -> Self {
         self.with(|request| request.limit = rows.clamp(1, SCAN_LIMIT_MAX))
     }
 
-    /// Continues where another scan with the same settings stopped, in any client. A cursor can be stored as text.
+    /// Continues where another scan with the same settings stopped, in any client. A cursor can be
+    /// stored as text.
     #[must_use]
     pub fn cursor(self, cursor: Cursor) -> Self {
         self.with(|request| request.cursor = Some(cursor.0))
@@ -261,11 +264,12 @@ impl Scan {
         Self { pinned: Some(replicas), ..self }
     }
 
-    /// Returns the next rows, from one request. A page may be empty although the scan is not finished.
-    /// Continue with `cursor`.
+    /// Returns the next rows, from one request. A page may be empty although the scan is not
+    /// finished. Continue with `cursor`.
     ///
     /// # Errors
-    /// `bad_query`; `unavailable` without `r` replicas; `needs_index` if there are too many rows to sort. For others see docs/reference/errors.md.
+    /// `bad_query`; `unavailable` without `r` replicas; `needs_index` if there are too many rows to
+    /// sort. For others see docs/reference/errors.md.
     pub async fn page(&self) -> Result<Page, Error> {
         let Page { rows, cursor, complete, left_out, index, examined } =
             self.encoded_page().await?;
@@ -273,7 +277,8 @@ impl Scan {
         Ok(Page { rows, cursor, complete, left_out, index, examined })
     }
 
-    /// Like `page`, but leaves it to the caller to `decode` one row at a time. Decoded maps take many times their bytes.
+    /// Like `page`, but leaves it to the caller to `decode` one row at a time. Decoded maps take
+    /// many times their bytes.
     ///
     /// # Errors
     /// As for `page`.
@@ -283,7 +288,8 @@ impl Scan {
         Ok(Page { rows, cursor: cursor.map(Cursor), complete, left_out, index, examined })
     }
 
-    /// Decodes a row of `encoded_page`. Returns `None` if it has expired since, and the error `protocol` if it is damaged.
+    /// Decodes a row of `encoded_page`. Returns `None` if it has expired since, and the error
+    /// `protocol` if it is damaged.
     #[must_use]
     pub fn decode(&self, row: client::Row) -> Option<Result<Row, Error>> {
         self.row(row).map(|row| Some(row).filter(|row| row.view != Some(View::Absent))).transpose()
@@ -295,13 +301,14 @@ impl Scan {
         Rows::new(self, Self::decode)
     }
 
-    /// Deletes the rows, page by page, and returns their number; `count` tells it beforehand. Each key is read first, so
-    /// content that is written after that read stays.
+    /// Deletes the rows, page by page, and returns their number; `count` tells it beforehand. Each
+    /// key is read first, so content that is written after that read stays.
     ///
     /// # Errors
     /// `config` for a query, because its rows can stop matching before they are deleted.
-    /// For others see docs/reference/errors.md. Some rows may be deleted then; call it again to delete the rest. If a key is refused for its size or its
-    /// cost, the keys after it are still deleted.
+    /// For others see docs/reference/errors.md. Some rows may be deleted then; call it again to
+    /// delete the rest. If a key is refused for its size or its cost, the keys after it are still
+    /// deleted.
     pub async fn delete(self) -> Result<Count, Error> {
         if self.query()?.reads_fields() {
             return Err(Error::Config {
@@ -448,7 +455,8 @@ impl Scan {
         let (lifetime, view) =
             skim.map_or((None, None), |skim| (skim.lifetime, Some(skim.into_view())));
 
-        // A skim does not find every fault, and a backup must not replace a good copy by a wrong one.
+        // A skim does not find every fault, and a backup must not replace a good copy by a wrong
+        // one.
         let needs_object =
             view.is_some() && (self.pinned.is_some() || self.info.spec.kind.has_versions());
         let object = needs_object.then(|| decode(&row.object)).transpose()?;
@@ -506,7 +514,8 @@ impl<R> Rows<R> {
         self.complete
     }
 
-    /// Returns the position after the pages received so far, which may include rows that were not taken yet.
+    /// Returns the position after the pages received so far, which may include rows that were not
+    /// taken yet.
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         self.scan.request.cursor.clone().map(Cursor)

@@ -1,7 +1,7 @@
 //! A session that several calls use at the same time.
 //!
-//! Invariant: every bound operation is closed, also when its caller stops waiting: as unknown if it was sent,
-//! otherwise as refused.
+//! Invariant: every bound operation is closed, also when its caller stops waiting: as unknown if it
+//! was sent, otherwise as refused.
 
 use std::sync::{Arc, Mutex};
 
@@ -55,7 +55,8 @@ impl SharedSession {
             .is_some_and(|session| session.date_after(clock.now(), place, hlc))
     }
 
-    /// Binds an operation, after waiting for earlier ones that must be closed first. The client can change its `region` meanwhile.
+    /// Binds an operation, after waiting for earlier ones that must be closed first. The client can
+    /// change its `region` meanwhile.
     pub(super) async fn bind(
         self: &Arc<Self>,
         clock: &Clock,

@@ -1,9 +1,9 @@
 //! Access tokens for an application's users, signed by its backend.
 //!
-//! Shape: an Ed25519 key is registered once, with the grants it may give (`Client::register`, `shoal
-//! signing-key create`). Then the backend signs a token for each user, and the cluster stores nothing about
-//! them. The text of a key is a JSON Web Key (RFC 8037), that of a token a JSON Web Token (RFC 7519), so any
-//! language has a library for both.
+//! Shape: an Ed25519 key is registered once, with the grants it may give (`Client::register`,
+//! `shoal signing-key create`). Then the backend signs a token for each user, and the cluster
+//! stores nothing about them. The text of a key is a JSON Web Key (RFC 8037), that of a token a
+//! JSON Web Token (RFC 7519), so any language has a library for both.
 //! Source: docs/design/security.md#access.
 
 use std::fmt;
@@ -67,8 +67,8 @@ impl SigningKey {
         }
     }
 
-    /// Returns the key as text. Every program with this text can act as any user, so protect it like a
-    /// password.
+    /// Returns the key as text. Every program with this text can act as any user, so protect it
+    /// like a password.
     #[must_use]
     pub fn to_jwk(&self) -> String {
         let x = URL_SAFE_NO_PAD.encode(self.public);
@@ -94,8 +94,8 @@ impl SigningKey {
         Self { audience: Some(audience.into()), ..self }
     }
 
-    /// Signs a token for `user` with these grants and this lifetime. A few minutes are enough: clients fetch
-    /// the next token in time.
+    /// Signs a token for `user` with these grants and this lifetime. A few minutes are enough:
+    /// clients fetch the next token in time.
     ///
     /// # Panics
     /// Never panics: all parts can be encoded.

@@ -1,5 +1,5 @@
-//! Tests of the client with a cluster in memory and a paused clock: nodes that do not respond, refuse, or
-//! disappear.
+//! Tests of the client with a cluster in memory and a paused clock: nodes that do not respond,
+//! refuse, or disappear.
 
 mod backups;
 mod batches;

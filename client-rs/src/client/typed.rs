@@ -1,7 +1,7 @@
 //! Typed handles: access to a key, or to a place inside a map, as one type.
 //!
-//! Operations that depend on the current state (remove, clear, reset, disable, delete) read first, with the
-//! handle's `r`.
+//! Operations that depend on the current state (remove, clear, reset, disable, delete) read first,
+//! with the handle's `r`.
 
 mod collections;
 mod register;
@@ -22,7 +22,8 @@ use super::operate::Options;
 /// Methods of both keyspaces and collections.
 macro_rules! typed_keys {
     () => {
-        /// Starts a query, which is a `scan` with conditions: `find().eq("done", false).order("due").limit(20)`.
+        /// Starts a query, which is a `scan` with conditions:
+        /// `find().eq("done", false).order("due").limit(20)`.
         #[must_use]
         pub fn find(&self) -> Scan {
             self.scan()
@@ -115,7 +116,8 @@ macro_rules! handle {
                 Self { key: self.key.changed(change), path: self.path.clone() }
             }
 
-            /// The future does not borrow the handle, so `join!(map.flag("a").enable(), ...)` compiles.
+            /// The future does not borrow the handle, so `join!(map.flag("a").enable(), ...)`
+            /// compiles.
             fn operate(
                 &self,
                 operation: shoal_protocol::object::Operation,

@@ -33,8 +33,9 @@ use crate::watching::WatchEvent;
 
 /// A key of a consistent keyspace.
 ///
-/// Each write returns `Error::Unmet` if its condition does not hold, and then nothing has changed. The client repeats a write
-/// until its deadline, and it counts once. After `unknown`, read the key to see whether the write was made.
+/// Each write returns `Error::Unmet` if its condition does not hold, and then nothing has changed.
+/// The client repeats a write until its deadline, and it counts once. After `unknown`, read the key
+/// to see whether the write was made.
 #[derive(Clone, Debug)]
 pub struct Versioned {
     key: Key,
@@ -67,14 +68,15 @@ impl Versioned {
         Self { key: self.key.deadline(deadline), fence: self.fence }
     }
 
-    /// Makes writes carry the fencing token of a lock. The key refuses them once it was written with a greater one.
+    /// Makes writes carry the fencing token of a lock. The key refuses them once it was written
+    /// with a greater one.
     #[must_use]
     pub fn fenced(&self, fence: Version) -> Self {
         Self { key: self.key.clone(), fence: Some(fence) }
     }
 
-    /// Makes puts and patches set the lifetime of the value. Without this, a put gets the keyspace's `ttl` or no end, and a patch
-    /// keeps the expiry. An addition always keeps it.
+    /// Makes puts and patches set the lifetime of the value. Without this, a put gets the
+    /// keyspace's `ttl` or no end, and a patch keeps the expiry. An addition always keeps it.
     #[must_use]
     pub fn expires_in(&self, time: Duration) -> Self {
         Self { key: self.key.expires_in(time), fence: self.fence }
@@ -139,8 +141,8 @@ impl Versioned {
         Ok(self.apply(Change::Put { value, condition }).await?.version)
     }
 
-    /// Applies a JSON merge patch (RFC 7396) if the value matches `filter`, and returns the new version. With an empty filter,
-    /// it creates an absent key.
+    /// Applies a JSON merge patch (RFC 7396) if the value matches `filter`, and returns the new
+    /// version. With an empty filter, it creates an absent key.
     ///
     /// # Errors
     /// `unmatched`, `absent`, `not_json`, `too_large` or `bad_query`; see `Versioned` for others.
@@ -177,11 +179,13 @@ impl Versioned {
         self.apply(Change::Delete { condition }).await.map(drop)
     }
 
-    /// Reads the value, and replaces it by the result of `change`. If another write comes in between, it begins again, so
-    /// `change` can be called several times. Returns the value that was written.
+    /// Reads the value, and replaces it by the result of `change`. If another write comes in
+    /// between, it begins again, so `change` can be called several times. Returns the value that
+    /// was written.
     ///
     /// # Errors
-    /// `changed`, `exists` or `absent` if other writes came in between until the deadline; see `Versioned` for others.
+    /// `changed`, `exists` or `absent` if other writes came in between until the deadline; see
+    /// `Versioned` for others.
     pub async fn update<T: Serialize + DeserializeOwned>(
         &self,
         mut change: impl FnMut(Option<T>) -> T,
@@ -204,8 +208,9 @@ impl Versioned {
         }
     }
 
-    /// Adds to a whole number, and returns the result. An absent key counts as 0. A subtraction must not lead below `bounds`,
-    /// nor an addition above them: `stock.add(-3, 0..)`. Concurrent additions never need a second attempt.
+    /// Adds to a whole number, and returns the result. An absent key counts as 0. A subtraction
+    /// must not lead below `bounds`, nor an addition above them: `stock.add(-3, 0..)`. Concurrent
+    /// additions never need a second attempt.
     ///
     /// # Errors
     /// `too_little`, `too_much` or `not_a_number`; see `Versioned` for others.
@@ -215,7 +220,8 @@ impl Versioned {
         done.number.ok_or_else(|| super::operate::not_a("number"))
     }
 
-    /// Takes the next `count` numbers of a sequence that begins with 1. No other caller gets any of them.
+    /// Takes the next `count` numbers of a sequence that begins with 1. No other caller gets any of
+    /// them.
     ///
     /// # Errors
     /// See `add`.
@@ -224,10 +230,12 @@ impl Versioned {
         Ok(end - i64::from(count)..end)
     }
 
-    /// Replaces the fencing token `wrong`, with which the key was written by mistake, by the token of `fenced`. The value stays.
+    /// Replaces the fencing token `wrong`, with which the key was written by mistake, by the token
+    /// of `fenced`. The value stays.
     ///
     /// # Errors
-    /// `fenced`: the key has another token, which is greater. `bad_request`: `fenced` was not called.
+    /// `fenced`: the key has another token, which is greater. `bad_request`: `fenced` was not
+    /// called.
     pub async fn refence(&self, wrong: Version) -> Result<(), Error> {
         self.apply(Change::Refence { wrong }).await.map(drop)
     }
@@ -241,7 +249,8 @@ impl Versioned {
         self.key.client.engine.decide(&self.key, change, self.fence).await
     }
 
-    /// Returns a stream of the current state and of later ones, in order. It may skip states, but never the last one.
+    /// Returns a stream of the current state and of later ones, in order. It may skip states, but
+    /// never the last one.
     ///
     /// # Errors
     /// As for [`Key::watch`].
@@ -312,8 +321,8 @@ impl Current {
         self.lease
     }
 
-    /// Writes `value` as JSON if the key is still as it was read, and returns the new version. The value keeps its expiry, unless the
-    /// handle has `expires_in` or `new_lifetime`.
+    /// Writes `value` as JSON if the key is still as it was read, and returns the new version. The
+    /// value keeps its expiry, unless the handle has `expires_in` or `new_lifetime`.
     ///
     /// # Errors
     /// `changed`, `absent` or `exists`; see `Versioned` for others.
@@ -348,5 +357,6 @@ fn inclusive(bounds: &impl RangeBounds<i64>) -> (Option<i64>, Option<i64>) {
     (end(bounds.start_bound(), 1), end(bounds.end_bound(), -1))
 }
 
-/// `update` and `transaction` pause for this part of the usual time, because a conflict is no sign of overload: from 1 ms to 80 ms.
+/// `update` and `transaction` pause for this part of the usual time, because a conflict is no sign
+/// of overload: from 1 ms to 80 ms.
 const PAUSE_PART: u32 = 25;

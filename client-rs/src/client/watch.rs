@@ -1,7 +1,8 @@
 //! Watches: streams of changes. If the node of a watch fails, the watch continues at another one.
 //!
-//! `watching` decides what to ask; this module sends the requests. A request that waits for a change goes to
-//! one node at a time: silence is normal, so it is not sent to a second node as well.
+//! `watching` decides what to ask; this module sends the requests. A request that waits for a
+//! change goes to one node at a time: silence is normal, so it is not sent to a second node as
+//! well.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -30,10 +31,12 @@ use crate::watching::WatchEvent;
 use crate::watching::position::WatchPosition;
 use crate::watching::watcher::{PartRequest, WatchFrom, WatchSender, Watcher};
 
-/// A stream of changes of a key, a collection, a subtree or a keyspace. It may skip or repeat states, but never misses the last one.
+/// A stream of changes of a key, a collection, a subtree or a keyspace. It may skip or repeat
+/// states, but never misses the last one.
 ///
-/// While no node can serve the watch, it yields the reason (such as `unavailable` or `connect`) once in each period of the
-/// client's deadline, and goes on if it is read further. It ends after any other error, such as `keyspace_gone` or `limit`.
+/// While no node can serve the watch, it yields the reason (such as `unavailable` or `connect`)
+/// once in each period of the client's deadline, and goes on if it is read further. It ends after
+/// any other error, such as `keyspace_gone` or `limit`.
 pub struct Watch {
     client: Client,
     info: Arc<KeyspaceInfo>,
@@ -53,9 +56,9 @@ struct NativeSender {
 }
 
 impl Keyspace {
-    /// Watches all keys of the keyspace, of either layout. The changes of different collections arrive in no particular
-    /// order, and with layout `key` so do those of different keys. Nodes count this as one watch for each of the 256
-    /// partitions.
+    /// Watches all keys of the keyspace, of either layout. The changes of different collections
+    /// arrive in no particular order, and with layout `key` so do those of different keys. Nodes
+    /// count this as one watch for each of the 256 partitions.
     ///
     /// # Errors
     /// As for [`Collection::watch`]. `forbidden`: the token may not read the whole keyspace.
@@ -70,8 +73,8 @@ impl Collection {
     /// Watches all keys of the collection.
     ///
     /// # Errors
-    /// `config`: the position belongs to another watch. `limit`: no node has capacity for another watch. `unavailable`,
-    /// `connect` or `timeout`: no node returned a start position.
+    /// `config`: the position belongs to another watch. `limit`: no node has capacity for another
+    /// watch. `unavailable`, `connect` or `timeout`: no node returned a start position.
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
         let (client, info) = self.keyspace().parts();
         let place = Place { keyspace: info.id, collection: self.name().clone(), key: Bytes::new() };
@@ -80,7 +83,8 @@ impl Collection {
 }
 
 impl Subtree {
-    /// Watches all keys of the subtree, also in collections that are created later. Order and cost are those of [`Keyspace::watch`].
+    /// Watches all keys of the subtree, also in collections that are created later. Order and cost
+    /// are those of [`Keyspace::watch`].
     ///
     /// # Errors
     /// As for [`Collection::watch`].
@@ -104,8 +108,8 @@ impl Key {
 }
 
 impl Watch {
-    /// Fetches the start position before returning. So the stream has all changes from then on, even if it is
-    /// read later.
+    /// Fetches the start position before returning. So the stream has all changes from then on,
+    /// even if it is read later.
     async fn begin(
         client: Client,
         info: Arc<KeyspaceInfo>,
@@ -127,8 +131,8 @@ impl Watch {
         })
     }
 
-    /// Returns the position after the events so far. Store it when their work is done, and continue with
-    /// [`WatchFrom::Position`]. The last few events may then be repeated.
+    /// Returns the position after the events so far. Store it when their work is done, and continue
+    /// with [`WatchFrom::Position`]. The last few events may then be repeated.
     #[must_use]
     pub fn position(&self) -> WatchPosition {
         if self.ready.is_empty() && !self.has_ended {

@@ -1,9 +1,12 @@
-//! Closes a connection whose packets no longer reach its node, as after a NAT has changed the client's port.
+//! Closes a connection whose packets no longer reach its node, as after a NAT has changed the
+//! client's port.
 //!
-//! Shape: QUIC acknowledges packets at once, however long a request takes. If it does not, a second handshake probes the node.
+//! Shape: QUIC acknowledges packets at once, however long a request takes. If it does not, a second
+//! handshake probes the node.
 //! Source: docs/decisions/0059-locks.md.
-//! Invariant: a connection is closed only if its node responds to the probe and not on the connection. So a node that only
-//! pauses keeps its connections, and the outcomes of their requests stay known.
+//! Invariant: a connection is closed only if its node responds to the probe and not on the
+//! connection. So a node that only pauses keeps its connections, and the outcomes of their requests
+//! stay known.
 
 use std::time::Duration;
 
@@ -83,7 +86,8 @@ async fn monitor(connection: Connection, endpoint: Endpoint, config: ClientConfi
 
 /// Several times the longest delay of an acknowledgement, which is 25 ms.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Silence before a probe. Guess: a few retransmissions, and longer than the usual pauses of a busy node.
+/// Silence before a probe. Guess: a few retransmissions, and longer than the usual pauses of a busy
+/// node.
 const SILENCE_MAX: Duration = Duration::from_millis(300);
 /// Time for one probe, and so the interval between two.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,10 +1,10 @@
-//! Pinned trust: the certificate chain of a node must contain the CA with the hash from the URL, and that CA
-//! must have signed the node's certificate.
+//! Pinned trust: the certificate chain of a node must contain the CA with the hash from the URL,
+//! and that CA must have signed the node's certificate.
 //!
-//! Shape: a node sends [its certificate, intermediate ones, CA]. The CA is found by its SHA-256. Then the
-//! ordinary verifier runs with this CA as the only root, and checks the name that every node's certificate
-//! has. Expiry dates matter only for certificates from files: those derived from the cluster secret do not
-//! expire in practice (docs/design/security.md#certificates).
+//! Shape: a node sends [its certificate, intermediate ones, CA]. The CA is found by its SHA-256.
+//! Then the ordinary verifier runs with this CA as the only root, and checks the name that every
+//! node's certificate has. Expiry dates matter only for certificates from files: those derived from
+//! the cluster secret do not expire in practice (docs/design/security.md#certificates).
 
 use std::sync::Arc;
 

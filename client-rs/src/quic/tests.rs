@@ -25,8 +25,8 @@ impl Ca {
         CaPin(Sha256::digest(&self.der).into())
     }
 
-    /// Starts a server with a certificate for `name` and the certificates of `shown` after it. It echoes the
-    /// first stream.
+    /// Starts a server with a certificate for `name` and the certificates of `shown` after it. It
+    /// echoes the first stream.
     fn serve(&self, name: &str, shown: &[&Self]) -> SocketAddr {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec![name.to_owned()]).unwrap();

@@ -1,11 +1,12 @@
 //! The attempts of one request.
 //!
-//! Shape: the caller calls `step`, starts the attempt that it asks for, reports the result with `ended`, and
-//! calls `step` again. If an attempt gets no response and the request can safely be sent twice, a second
-//! attempt runs beside it (a hedge). Every node is tried once before the first pause.
-//! Invariants: no attempt starts after the deadline. A refusal is returned only if no other attempt can have
-//! been stored; otherwise the result is "may have happened". A request that could count twice is not repeated
-//! once it may have been stored.
+//! Shape: the caller calls `step`, starts the attempt that it asks for, reports the result with
+//! `ended`, and calls `step` again. If an attempt gets no response and the request can safely be
+//! sent twice, a second attempt runs beside it (a hedge). Every node is tried once before the first
+//! pause.
+//! Invariants: no attempt starts after the deadline. A refusal is returned only if no other attempt
+//! can have been stored; otherwise the result is "may have happened". A request that could count
+//! twice is not repeated once it may have been stored.
 
 use std::time::Duration;
 
@@ -80,8 +81,8 @@ pub struct Attempts {
     not_before: Instant,
     /// Time at which the latest attempt began, or the budget refused another one.
     silent_since: Instant,
-    /// Whether the next attempt adds load: it repeats work that a live node may still be doing or has
-    /// refused.
+    /// Whether the next attempt adds load: it repeats work that a live node may still be doing or
+    /// has refused.
     costs_budget: bool,
     /// Whether the running attempts wait for nodes that seem dead. A hedge then adds no load.
     is_avoided: bool,
@@ -128,8 +129,8 @@ impl Attempts {
         Self { may_have_happened: true, ..self }
     }
 
-    /// Tries each node once, without hedging. This is for a request that may be served late on purpose: its deadline is too far
-    /// away to report a failure only then.
+    /// Tries each node once, without hedging. This is for a request that may be served late on
+    /// purpose: its deadline is too far away to report a failure only then.
     #[must_use]
     pub fn one_by_one(self) -> Self {
         Self { hedge_after: Duration::MAX, ..self.once_each() }
@@ -229,13 +230,14 @@ impl Attempts {
             }
             End::Responded(error) => {
                 self.sent = true;
-                // A node that reaches too few replicas, or does not serve now, has done no work. So trying
-                // the next node adds no load.
+                // A node that reaches too few replicas, or does not serve now, has done no work. So
+                // trying the next node adds no load.
                 let did_nothing = matches!(
                     error,
                     RequestError::Unavailable { .. } | RequestError::NotServing { .. }
                 ) || error.is_watch_limit();
-                // The client is meant to slow down, not to move its load to another node. The quota bounds its retries.
+                // The client is meant to slow down, not to move its load to another node. The quota
+                // bounds its retries.
                 is_throttled = error.is_rate_limit();
                 self.costs_budget =
                     !is_throttled && (!did_nothing || self.failures >= self.nodes_count);
@@ -256,7 +258,8 @@ impl Attempts {
 
     /// Keeps the most useful response: a final error is preferred to a retryable one.
     fn note(&mut self, error: RequestError) {
-        // The node already waited until its deadline before it reported a stale read, so do not retry.
+        // The node already waited until its deadline before it reported a stale read, so do not
+        // retry.
         let comes_back = error.is_retryable() && !matches!(error, RequestError::Stale { .. });
         if !comes_back && !error.is_watch_limit() {
             self.final_response = true;
@@ -488,8 +491,8 @@ mod tests {
     }
 
     proptest! {
-        /// Compares the result with a simple record of all attempts: a request that may be stored is never
-        /// reported as failed.
+        /// Compares the result with a simple record of all attempts: a request that may be stored
+        /// is never reported as failed.
         #[test]
         fn a_request_that_may_be_stored_is_never_reported_as_failed(
             ends in proptest::collection::vec((end(), 0u64..400), 1..60),

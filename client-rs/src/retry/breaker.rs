@@ -1,9 +1,9 @@
-//! A circuit breaker for each node: after several failures in a row the node is not used for a while, and
-//! then probed.
+//! A circuit breaker for each node: after several failures in a row the node is not used for a
+//! while, and then probed.
 //!
-//! Shape: closed -> (failures) -> open until a time -> one probe -> closed, or open for longer. The breaker
-//! only orders nodes. It never forbids the last one: the client never gives up a configured node
-//! (docs/design/requests.md#retries).
+//! Shape: closed -> (failures) -> open until a time -> one probe -> closed, or open for longer. The
+//! breaker only orders nodes. It never forbids the last one: the client never gives up a configured
+//! node (docs/design/requests.md#retries).
 
 use rand_core::Rng;
 use shoal_protocol::time::Instant;
@@ -18,8 +18,8 @@ pub struct Breaker {
 }
 
 impl Breaker {
-    /// Returns whether a request may use the node now. After the pause, only the first caller may, as a
-    /// probe.
+    /// Returns whether a request may use the node now. After the pause, only the first caller may,
+    /// as a probe.
     pub fn admit(&mut self, now: Instant, rng: &mut impl Rng) -> bool {
         match self.open_until {
             None => true,

@@ -1,8 +1,8 @@
 //! Retry budget: retries may add a tenth of the requests as load, plus a small reserve.
 //!
-//! Units: thousandths of a retry. Repeating work that a live node refused or did not respond to costs one retry.
-//! Trying another node after a lost connection, or after a node that could not serve, costs nothing, because
-//! the first node does no work any more.
+//! Units: thousandths of a retry. Repeating work that a live node refused or did not respond to
+//! costs one retry. Trying another node after a lost connection, or after a node that could not
+//! serve, costs nothing, because the first node does no work any more.
 
 /// Tokens for retries, earned by requests.
 #[derive(Clone, Debug)]
@@ -35,7 +35,8 @@ impl Default for RetryBudget {
 const COST: u32 = 1_000;
 /// 10 % (docs/design/requests.md#retries).
 const EARNED: u32 = COST / 10;
-/// Twenty retries, so that the first requests of a client can wait for a cluster that is being formed.
+/// Twenty retries, so that the first requests of a client can wait for a cluster that is being
+/// formed.
 const TOKENS_MAX: u32 = 20 * COST;
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! The places with values that are dated ahead of the session's clock.
 //!
-//! Invariant: such a date raises later writes to its own place only. Otherwise a client with a fast clock would
-//! decide which writes of others win, at keys that it may not even write to.
+//! Invariant: such a date raises later writes to its own place only. Otherwise a client with a fast
+//! clock would decide which writes of others win, at keys that it may not even write to.
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
 use shoal_protocol::time::Hlc;
 
-/// The latest date at each place, from the highest to the lowest. If there are too many places, those with the
-/// lowest dates are forgotten, because the session's clock passes these first.
+/// The latest date at each place, from the highest to the lowest. If there are too many places,
+/// those with the lowest dates are forgotten, because the session's clock passes these first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Ahead(Vec<(Place, Hlc)>);
@@ -28,7 +28,8 @@ impl Ahead {
     }
 }
 
-/// Most places remembered. Guess: more than a client reads within a minute that were written with a fast clock.
+/// Most places remembered. Guess: more than a client reads within a minute that were written with a
+/// fast clock.
 const PLACES_MAX: usize = 64;
 
 #[cfg(test)]

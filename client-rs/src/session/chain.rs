@@ -1,9 +1,11 @@
 //! The previous dot of the session on each key.
 //!
-//! Shape: keys are known by a hash, so that a session can remember many. Two keys with one hash share their last dot, and
-//! each change between them leaves a gap. So the hash has a secret key: other clients can choose the names of keys.
-//! Invariant: `prev` is never below the true previous dot. A forgotten key gets `dot - 1`. That leaves a gap in the key's context,
-//! but never claims an event that was not seen (docs/design/data-model.md#binding).
+//! Shape: keys are known by a hash, so that a session can remember many. Two keys with one hash
+//! share their last dot, and each change between them leaves a gap. So the hash has a secret key:
+//! other clients can choose the names of keys.
+//! Invariant: `prev` is never below the true previous dot. A forgotten key gets `dot - 1`. That
+//! leaves a gap in the key's context, but never claims an event that was not seen
+//! (docs/design/data-model.md#binding).
 
 use std::hash::Hasher;
 
@@ -12,8 +14,8 @@ use shoal_protocol::client::SessionGrant;
 use shoal_protocol::sorted::SortedMap;
 use siphasher::sip::SipHasher13;
 
-/// Last dot by place. If there are more than `PLACES_MAX` places, the ones not written for the longest time
-/// are forgotten.
+/// Last dot by place. If there are more than `PLACES_MAX` places, the ones not written for the
+/// longest time are forgotten.
 #[derive(Clone, Debug)]
 pub(super) struct Chain {
     /// The proof of the session, which other clients never see.
@@ -51,7 +53,8 @@ impl Chain {
         }
         self.count += usize::from(self.by_hash.insert(self.hash(place), dot).is_none());
         if self.count > PLACES_MAX {
-            // All dots are different, so this removes at least half of the places, and happens rarely.
+            // All dots are different, so this removes at least half of the places, and happens
+            // rarely.
             self.by_hash.retain(|_, last| *last + PLACES_MAX as u64 / 2 > dot);
             self.count = self.by_hash.len();
             self.has_forgotten = true;

@@ -1,9 +1,10 @@
-//! A stored session: the command line keeps it in a file between two processes, the browser client in its
-//! database.
+//! A stored session: the command line keeps it in a file between two processes, the browser client
+//! in its database.
 //!
-//! Rule: only one process may use a stored session at a time. It must remove the session from the store
-//! before the first operation, and store the new state at the end. If the process dies in between, there is
-//! no stored session, and the next process requests a new one. So no dot is used twice and no total is lost.
+//! Rule: only one process may use a stored session at a time. It must remove the session from the
+//! store before the first operation, and store the new state at the end. If the process dies in
+//! between, there is no stored session, and the next process requests a new one. So no dot is used
+//! twice and no total is lost.
 //! Shape: a version byte, then MessagePack.
 
 use serde::{Deserialize, Serialize};
@@ -52,8 +53,8 @@ impl StoredSession {
         }
     }
 
-    /// Returns the session with its open operations. Only for a caller that stored all bound operations as
-    /// well and continues to send them.
+    /// Returns the session with its open operations. Only for a caller that stored all bound
+    /// operations as well and continues to send them.
     #[must_use]
     pub fn reopen(mut self) -> Session {
         let open: SortedMap<u64, Open> = std::mem::take(&mut self.open).into_iter().collect();
@@ -75,7 +76,8 @@ impl StoredSession {
         }
     }
 
-    /// Encodes the session for a file. The bytes contain the session's proof, so keep the file private.
+    /// Encodes the session for a file. The bytes contain the session's proof, so keep the file
+    /// private.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION];

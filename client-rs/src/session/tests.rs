@@ -1,5 +1,5 @@
-//! Compares the session with a model: one replica for each key, and a record of what each operation may have
-//! done. The histories have random operations, results of attempts, and order of verdicts.
+//! Compares the session with a model: one replica for each key, and a record of what each operation
+//! may have done. The histories have random operations, results of attempts, and order of verdicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -453,8 +453,8 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [200, 2_000, 20_000])))]
 
-    /// Every successful operation counts exactly once, a refused one not at all, and an unknown one at most
-    /// once.
+    /// Every successful operation counts exactly once, a refused one not at all, and an unknown one
+    /// at most once.
     #[test]
     fn counters_are_exact_for_any_results_of_attempts(history in moves()) {
         let mut session = session();

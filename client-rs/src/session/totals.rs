@@ -1,7 +1,7 @@
 //! The running totals of the session, by key and path of the counter.
 //!
-//! Invariant: a total is never forgotten during the session; without capacity for another one, the session is
-//! over. So a missing path means that the session never added to it.
+//! Invariant: a total is never forgotten during the session; without capacity for another one, the
+//! session is over. So a missing path means that the session never added to it.
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
@@ -15,10 +15,11 @@ pub(super) struct TotalsTable(SortedMap<(Place, Path), Running>);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Running {
     pub(super) totals: Totals,
-    /// The dot of the patch that has added last, while its outcome is not known. A further total would deliver that addition
-    /// without the other parts of the patch.
+    /// The dot of the patch that has added last, while its outcome is not known. A further total
+    /// would deliver that addition without the other parts of the patch.
     pub(super) patch: Option<u64>,
-    /// The hash of the region for which the patches in the totals were bound; 0 without patches or regions. Another region may lack them.
+    /// The hash of the region for which the patches in the totals were bound; 0 without patches or
+    /// regions. Another region may lack them.
     #[serde(default)]
     pub(super) region: u32,
 }

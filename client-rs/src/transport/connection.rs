@@ -1,11 +1,11 @@
 //! One connection: many requests over one long-lived stream.
 //!
-//! Shape: callers append frames to one buffer and wake the writer, which sends everything gathered in one
-//! write. The reader passes each response to the caller with its request id. Limits: callers wait while there
-//! are `IN_FLIGHT_KIB_MAX` of in-flight requests; a frame that is too large for every node is refused before
-//! it is sent.
-//! Invariant: if a request was put into the buffer and has no response when the connection ends, it is reported
-//! as `Lost`, never as `NotSent`.
+//! Shape: callers append frames to one buffer and wake the writer, which sends everything gathered
+//! in one write. The reader passes each response to the caller with its request id. Limits: callers
+//! wait while there are `IN_FLIGHT_KIB_MAX` of in-flight requests; a frame that is too large for
+//! every node is refused before it is sent.
+//! Invariant: if a request was put into the buffer and has no response when the connection ends, it
+//! is reported as `Lost`, never as `NotSent`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -139,7 +139,8 @@ impl Connection {
         locked(&self.shared.state).closed
     }
 
-    /// Stops new requests, because the access token is no longer valid. Running requests can finish.
+    /// Stops new requests, because the access token is no longer valid. Running requests can
+    /// finish.
     pub(crate) fn retire(&self) {
         self.retired.store(true, Ordering::Relaxed);
     }
@@ -321,7 +322,8 @@ async fn next_frame(
     }
 }
 
-/// Most KiB of in-flight requests on a connection. Both the client and the node keep them in memory.
+/// Most KiB of in-flight requests on a connection. Both the client and the node keep them in
+/// memory.
 const IN_FLIGHT_KIB_MAX: usize = 64 << 10;
 /// KiB counted for the smallest request, so that at most 16,384 are in flight.
 const REQUEST_KIB_MIN: u32 = 4;

@@ -1,11 +1,12 @@
 //! Connections to several nodes, and the recent failures of each.
 //!
-//! Shape: one connection for each pair of node and session. A connection belongs to one session, so an
-//! operation bound by an earlier session needs its own. If several callers need a new connection, one of them
-//! opens it and the others wait. Nodes check the access token only when a connection begins. So another token
-//! needs another connection; running requests finish on the old one.
-//! Invariant: every configured address is tried in the end. If its breaker is open, it is only tried after the
-//! others.
+//! Shape: one connection for each pair of node and session. A connection belongs to one session, so
+//! an operation bound by an earlier session needs its own. If several callers need a new
+//! connection, one of them opens it and the others wait. Nodes check the access token only when a
+//! connection begins. So another token needs another connection; running requests finish on the old
+//! one.
+//! Invariant: every configured address is tried in the end. If its breaker is open, it is only
+//! tried after the others.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -66,7 +67,8 @@ struct Node {
     breaker: Breaker,
     /// Id of the node that responded at this address.
     id: Option<NodeId>,
-    /// As the latest connection has measured it. A node counts as near until then, so that it is tried.
+    /// As the latest connection has measured it. A node counts as near until then, so that it is
+    /// tried.
     distance: Distance,
     slots: BTreeMap<Actor, Arc<Slot>>,
 }
@@ -138,8 +140,9 @@ impl Pool {
         Ok(connection)
     }
 
-    /// Sends a request to the node. Sets `left` once the request may reach it. If the node refuses the access
-    /// token, it has done nothing; so if there can be a newer token, the request is sent again with that.
+    /// Sends a request to the node. Sets `left` once the request may reach it. If the node refuses
+    /// the access token, it has done nothing; so if there can be a newer token, the request is sent
+    /// again with that.
     pub(crate) async fn call(
         &self,
         target: &Target,
@@ -187,7 +190,8 @@ impl Pool {
         locked(&self.nodes).get(address).and_then(|node| node.id)
     }
 
-    /// Returns the distance of the node, and the number of in-flight requests to it on connections of `actor`.
+    /// Returns the distance of the node, and the number of in-flight requests to it on connections
+    /// of `actor`.
     pub(crate) fn cost(&self, target: &Target, actor: Actor) -> (Distance, usize) {
         let mut nodes = locked(&self.nodes);
         let Some(node) = nodes.get_mut(target.name()) else { return (Distance::NEAR, 0) };
@@ -216,8 +220,8 @@ impl Pool {
             .any(|at| at <= self.clock.instant())
     }
 
-    /// Returns whether an avoided node may be tried again and has no connection of `actor`. Returns true to
-    /// only one caller, which must then try the node.
+    /// Returns whether an avoided node may be tried again and has no connection of `actor`. Returns
+    /// true to only one caller, which must then try the node.
     pub(crate) fn is_lost(
         &self,
         target: &Target,
@@ -358,6 +362,6 @@ enum Failed {
     NoStream(DialError),
 }
 
-/// Time limit for one address, from resolving the name to the welcome. A working node responds within a few
-/// round trips.
+/// Time limit for one address, from resolving the name to the welcome. A working node responds
+/// within a few round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

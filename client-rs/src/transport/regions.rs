@@ -1,9 +1,11 @@
 //! The order in which a client uses regions. No I/O.
 //!
-//! Shape: the configured region comes first, and then the others by their round trips. A region that has failed a request
-//! which another one then served is *left*: it comes last until `RETURN_AFTER` has passed without a further failure.
+//! Shape: the configured region comes first, and then the others by their round trips. A region
+//! that has failed a request which another one then served is *left*: it comes last until
+//! `RETURN_AFTER` has passed without a further failure.
 //! Source: docs/design/regions.md#clients.
-//! Invariant: the nodes outside of a confined area are no candidates, so that its data is not sent to them.
+//! Invariant: the nodes outside of a confined area are no candidates, so that its data is not sent
+//! to them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,7 +83,8 @@ impl RegionOrder {
         }
     }
 
-    /// Sorts the replicas by their regions, and so the other nodes. Without failover, only the first region remains.
+    /// Sorts the replicas by their regions, and so the other nodes. Without failover, only the
+    /// first region remains.
     pub(crate) fn arrange(&self, candidates: &mut Candidates, now: Instant) {
         let Candidates { targets, replicas_count, area } = candidates;
         let key = |region: &String| {
@@ -105,7 +108,8 @@ impl RegionOrder {
         area.iter().min_by_key(|region| self.rank(region, now))
     }
 
-    /// Notes that `region` has served a request for which the earlier ones of `targets` were preferred.
+    /// Notes that `region` has served a request for which the earlier ones of `targets` were
+    /// preferred.
     pub(crate) fn move_to(&mut self, region: &str, targets: &[Arc<Target>], now: Instant) {
         for passed in targets.iter().take_while(|target| target.region != region) {
             self.left_until.insert(passed.region.clone(), now + RETURN_AFTER);
@@ -127,7 +131,9 @@ impl RegionOrder {
     }
 }
 
-/// How much shorter its round trip must be for a region to pass one that was reached earlier. Guess: above the noise of a handshake.
+/// How much shorter its round trip must be for a region to pass one that was reached earlier.
+/// Guess: above the noise of a handshake.
 const MARGIN: Duration = Duration::from_millis(10);
-/// How long a region that was left must not fail. Guess: it has then received most of the writes that it has missed.
+/// How long a region that was left must not fail. Guess: it has then received most of the writes
+/// that it has missed.
 const RETURN_AFTER: Duration = Duration::from_secs(60);

@@ -1,8 +1,9 @@
-//! Routes: which nodes hold a key. They are the preference lists of each replication class, as a node reported them.
+//! Routes: which nodes hold a key. They are the preference lists of each replication class, as a
+//! node reported them.
 //!
-//! A route is only a hint: any node can handle any request, and a replica just saves one hop. So old routes
-//! are acceptable. They are requested again in the background after `FRESH_FOR`, or when one of their nodes
-//! could not be reached.
+//! A route is only a hint: any node can handle any request, and a replica just saves one hop. So
+//! old routes are acceptable. They are requested again in the background after `FRESH_FOR`, or when
+//! one of their nodes could not be reached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -67,7 +68,8 @@ impl RouteTable {
         now: Instant,
     ) {
         let seeds = || self.seeds.iter().flat_map(|seed| &seed.addresses);
-        // An address where a node has responded before certainly works from here, so it comes first.
+        // An address where a node has responded before certainly works from here, so it comes
+        // first.
         let proven: Vec<(Option<NodeId>, &String)> =
             seeds().map(|seed| (pool.id_at(seed), seed)).collect();
         let target_of = |node: &NodeEndpoint| {
@@ -104,15 +106,16 @@ impl RouteTable {
         locked(&self.in_flight).remove(&class);
     }
 
-    /// Returns whether the caller should fetch the routes of `class` now. True for only one caller at a time.
+    /// Returns whether the caller should fetch the routes of `class` now. True for only one caller
+    /// at a time.
     pub(crate) fn wants(&self, class: ReplicationClass, now: Instant) -> bool {
         let since = locked(&self.classes).get(&class).and_then(|known| known.since);
         let fresh = since.is_some_and(|since| now.since(since) < FRESH_FOR);
         !fresh && locked(&self.in_flight).insert(class)
     }
 
-    /// Notes that a node could not be reached, so the routes may be outdated. Repeated failures do not cause
-    /// a fetch each time.
+    /// Notes that a node could not be reached, so the routes may be outdated. Repeated failures do
+    /// not cause a fetch each time.
     pub(crate) fn doubt(&self, now: Instant) {
         for known in locked(&self.classes).values_mut() {
             if now.since(known.learned) >= DOUBTED_AFTER {
@@ -121,8 +124,8 @@ impl RouteTable {
         }
     }
 
-    /// Returns the nodes for a request to `partition`: its replicas in order, then all other nodes, then the
-    /// configured addresses.
+    /// Returns the nodes for a request to `partition`: its replicas in order, then all other nodes,
+    /// then the configured addresses.
     pub(crate) fn candidates(&self, partition: Option<Partition>) -> Candidates {
         self.candidates_in(
             partition.map(|partition| partition.class),

@@ -1,7 +1,8 @@
 //! Access tokens of the client: a fixed one, or the latest from a function that fetches new ones.
 //!
-//! Shape: each new connection asks for the token to present. A new one is fetched if there is none, if the
-//! last one will soon expire (a signed token has its end in `exp`, RFC 7519), or if a node refused it.
+//! Shape: each new connection asks for the token to present. A new one is fetched if there is none,
+//! if the last one will soon expire (a signed token has its end in `exp`, RFC 7519), or if a node
+//! refused it.
 //! Invariant: if many callers need a new token at once, it is fetched only once.
 
 use std::fmt;

@@ -1,4 +1,5 @@
-//! Finds the numbers that JSON cannot express. `serde_json` writes NaN and the infinities as `null`, without an error.
+//! Finds the numbers that JSON cannot express. `serde_json` writes NaN and the infinities as
+//! `null`, without an error.
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::{Error, Result};

@@ -1,7 +1,8 @@
 //! The position of a watch, which all clients write as the same text.
 //!
-//! Shape: a watch consists of *parts*, each at a stage of `Watching`: one for a key or a collection, and one for each partition
-//! of a subtree or a keyspace. The text is MessagePack in base64url. A long one is compressed with zlib first, and marked by `COMPRESSED`.
+//! Shape: a watch consists of *parts*, each at a stage of `Watching`: one for a key or a
+//! collection, and one for each partition of a subtree or a keyspace. The text is MessagePack in
+//! base64url. A long one is compressed with zlib first, and marked by `COMPRESSED`.
 
 use std::fmt;
 use std::io::Read;
@@ -21,7 +22,8 @@ use crate::error::Error;
 
 /// The position of a watch, from which any client can continue it at any node.
 ///
-/// `to_string` and `parse` convert it to and from one word that is safe in URLs. That of a subtree or a keyspace is some kilobytes long.
+/// `to_string` and `parse` convert it to and from one word that is safe in URLs. That of a subtree
+/// or a keyspace is some kilobytes long.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchPosition {
     name: KeyspaceName,
@@ -32,13 +34,15 @@ pub struct WatchPosition {
 }
 
 impl WatchPosition {
-    /// Returns the position before the first request. With `wants_rows`, the watch reports the current content first.
+    /// Returns the position before the first request. With `wants_rows`, the watch reports the
+    /// current content first.
     pub(super) fn new(name: KeyspaceName, place: Place, below: bool, wants_rows: bool) -> Self {
         let parts_count = if below { PARTITIONS_COUNT } else { 1 };
         Self { name, place, stages: vec![Stage::Beginning { wants_rows }; parts_count.into()] }
     }
 
-    /// Returns whether both watches have the same address. They can still be of two keyspaces with one name.
+    /// Returns whether both watches have the same address. They can still be of two keyspaces with
+    /// one name.
     pub(super) fn has_address_of(&self, other: &Self) -> bool {
         self.name == other.name
             && self.place == Place { keyspace: self.place.keyspace, ..other.place.clone() }
@@ -85,7 +89,8 @@ fn bytes_of(text: &str) -> Option<Vec<u8>> {
 }
 
 const COMPRESSED: &str = "z.";
-/// The position of a collection is written for each change, and is too short to pay for setting up a compressor.
+/// The position of a collection is written for each change, and is too short to pay for setting up
+/// a compressor.
 const PLAIN_BYTES_MAX: usize = 1 << 10;
 /// Space for the marks of 16 replicas in each partition.
 const POSITION_BYTES_MAX: u64 = 128 << 10;

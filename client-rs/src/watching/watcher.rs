@@ -1,12 +1,16 @@
-//! Runs a watch of a key, a collection, a subtree or a keyspace, for the native client and for HTTP. A `WatchSender` performs the requests.
+//! Runs a watch of a key, a collection, a subtree or a keyspace, for the native client and for
+//! HTTP. A `WatchSender` performs the requests.
 //!
-//! Shape: each part of the position has at most one request in flight. First all parts take their cursors. Then `LISTING_MAX` at a
-//! time list their content, and follow their changes afterwards; `CaughtUp` comes after the last listing. Parts that are not
-//! listed yet fetch their changes now and then, so that their cursors do not grow old. If one part has lost changes, all start again,
+//! Shape: each part of the position has at most one request in flight. First all parts take their
+//! cursors. Then `LISTING_MAX` at a time list their content, and follow their changes afterwards;
+//! `CaughtUp` comes after the last listing. Parts that are not listed yet fetch their changes now
+//! and then, so that their cursors do not grow old. If one part has lost changes, all start again,
 //! because the reader of `Restarted` cannot know which keys belong to that part.
-//! A failed request is repeated, and its error is reported once it has lasted for the sender's patience.
-//! Invariants: a position never passes an event that was not returned. No row is returned before all parts have cursors: a reader
-//! can be ahead of its stored position, and must still hear that such a row was deleted. Source: docs/design/requests.md#watches.
+//! A failed request is repeated, and its error is reported once it has lasted for the sender's
+//! patience.
+//! Invariants: a position never passes an event that was not returned. No row is returned before
+//! all parts have cursors: a reader can be ahead of its stored position, and must still hear that
+//! such a row was deleted. Source: docs/design/requests.md#watches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -35,7 +39,8 @@ pub enum WatchFrom {
     Now,
     /// First report the current content, then `CaughtUp`, then changes.
     Current,
-    /// Continue an earlier watch. It begins with `Restarted` if the position is too old, or of a former keyspace with this name.
+    /// Continue an earlier watch. It begins with `Restarted` if the position is too old, or of a
+    /// former keyspace with this name.
     Position(WatchPosition),
 }
 
@@ -47,13 +52,15 @@ pub struct Watcher<S: WatchSender> {
     position: WatchPosition,
     must_restart: bool,
     in_flight: FuturesUnordered<BoxFuture<'static, PartResponse<S::Error>>>,
-    /// The parts without a request in flight. Each has the time from which it fetches its changes if it cannot be listed.
+    /// The parts without a request in flight. Each has the time from which it fetches its changes
+    /// if it cannot be listed.
     idle: BTreeMap<u16, Instant>,
     /// The parts whose request in flight is for a cursor or a page.
     preparing: BTreeSet<u16>,
     /// The parts whose last request has failed.
     failing: BTreeMap<u16, FailedRequests>,
-    /// The cursors of the listed parts, with their receipts. The position has none, because its reader can be ahead of it.
+    /// The cursors of the listed parts, with their receipts. The position has none, because its
+    /// reader can be ahead of it.
     receipts: BTreeMap<u16, Bytes>,
     began: Instant,
 }
@@ -101,7 +108,8 @@ struct FailedRequests {
 }
 
 impl<S: WatchSender> Watcher<S> {
-    /// Watches `place` in the keyspace `name`. With `below`, that is the subtree of its collection, or without one the whole keyspace.
+    /// Watches `place` in the keyspace `name`. With `below`, that is the subtree of its collection,
+    /// or without one the whole keyspace.
     ///
     /// # Errors
     /// `config`: the position belongs to another watch.
@@ -161,7 +169,8 @@ impl<S: WatchSender> Watcher<S> {
         Ok(())
     }
 
-    /// Polls for the events of the next response; there may be none. The watch can be polled again after an error.
+    /// Polls for the events of the next response; there may be none. The watch can be polled again
+    /// after an error.
     pub fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, S::Error>> {
         if std::mem::take(&mut self.must_restart) {
             return Poll::Ready(Ok(self.restart()));
@@ -295,10 +304,12 @@ const fn is_listed(stage: &Stage) -> bool {
 const BEGINNING_MAX: usize = 32;
 /// Parts that list their content at the same time. Each page reserves memory at a node.
 const LISTING_MAX: usize = 4;
-/// How long a node waits for a change before it responds that there was none. A watch that is dropped counts at its node
-/// until then, so only one that has lasted waits up to four times as long.
+/// How long a node waits for a change before it responds that there was none. A watch that is
+/// dropped counts at its node until then, so only one that has lasted waits up to four times as
+/// long.
 const WAIT: Duration = Duration::from_secs(15);
-/// How often a quiet part that is not listed yet fetches its changes. A cursor of an expiring keyspace lasts half a minute.
+/// How often a quiet part that is not listed yet fetches its changes. A cursor of an expiring
+/// keyspace lasts half a minute.
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
 /// The deadline of such a request. The part cannot be listed meanwhile.
 const REFRESH_WAIT: Duration = Duration::from_secs(2);
@@ -315,7 +326,8 @@ mod tests {
     use super::*;
     use crate::transport::locked;
 
-    /// A keyspace with one row in each partition. Its first requests for changes get these responses; later ones wait.
+    /// A keyspace with one row in each partition. Its first requests for changes get these
+    /// responses; later ones wait.
     struct Scripted(std::sync::Mutex<Vec<ClientResponse>>);
 
     impl WatchSender for Scripted {

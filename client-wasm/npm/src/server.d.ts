@@ -625,7 +625,9 @@ export type Profile = Readonly<{
  *
  * ```js
  * const key = new SigningKey(process.env.SHOAL_SIGNING_KEY);
- * app.get('/token', async (request, response) => response.send(await key.sign(request.user, [grant`write:app/user:${request.user}`])));
+ * app.get('/token', async (request, response) => {
+ *   response.send(await key.sign(request.user, [grant`write:app/user:${request.user}`]));
+ * });
  * ```
  *
  * In the page:

@@ -1,7 +1,9 @@
-//! Combines operations that wait in the outbox: a hundred clicks without a connection become one request.
+//! Combines operations that wait in the outbox: a hundred clicks without a connection become one
+//! request.
 //!
-//! Rule: the later operation has seen the earlier one, and no other client has. So only the last of several values
-//! is sent, and additions are summed. Patches are combined only if they have the same fields.
+//! Rule: the later operation has seen the earlier one, and no other client has. So only the last of
+//! several values is sent, and additions are summed. Patches are combined only if they have the
+//! same fields.
 
 use shoal_protocol::object::{Operation, Patch};
 
@@ -30,7 +32,8 @@ pub(super) fn combined(earlier: &Operation, later: &Operation) -> Option<Operati
             for ((path, earlier), (other, later)) in a.parts().zip(b.parts()) {
                 parts.push((path.clone(), combined(earlier, later).filter(|_| path == other)?));
             }
-            // Additions with lifetimes have further dots. They stay apart, because the field may expire between them.
+            // Additions with lifetimes have further dots. They stay apart, because the field may
+            // expire between them.
             Patch::new(parts)
                 .ok()
                 .map(Operation::Patch)

@@ -1,9 +1,12 @@
-//! Crowded keys: writes that a node refuses because their key has no capacity for this session are sent without it.
+//! Crowded keys: writes that a node refuses because their key has no capacity for this session are
+//! sent without it.
 //!
-//! Shape: the bound entries of a place become *sessionless* together, once all of them were refused. If a node takes
-//! one of them instead, the session is in the key, and the others are sent again as they are. Sessionless entries go
-//! out one after the other. Each response has the delta that a replica has minted, so the next entry can remove it.
-//! Invariant: an entry is sent without its session only after that stage is durable. So it is never reported as exact.
+//! Shape: the bound entries of a place become *sessionless* together, once all of them were
+//! refused. If a node takes one of them instead, the session is in the key, and the others are sent
+//! again as they are. Sessionless entries go out one after the other. Each response has the delta
+//! that a replica has minted, so the next entry can remove it.
+//! Invariant: an entry is sent without its session only after that stage is durable. So it is never
+//! reported as exact.
 //! Source: docs/decisions/0048.
 
 use std::time::Duration;
@@ -60,9 +63,9 @@ impl Replica {
         self.outbox.frozen(place).cloned().or_else(|| self.held.seen(place))
     }
 
-    /// Keeps the server's state of `place` in the views as it is, until its first entry has a response. A subscription
-    /// may bring the effect of that entry earlier, under an actor that this replica cannot recognize. It would show
-    /// twice.
+    /// Keeps the server's state of `place` in the views as it is, until its first entry has a
+    /// response. A subscription may bring the effect of that entry earlier, under an actor that
+    /// this replica cannot recognize. It would show twice.
     pub(super) fn freeze(&mut self, place: &Place) {
         let is_partial = self.held.is_told(place).is_some() && !self.held.knows(place);
         if let Some(seen) = self.held.seen(place).filter(|_| !is_partial) {

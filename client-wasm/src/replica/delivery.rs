@@ -1,7 +1,7 @@
 //! Delivery: which outbox entries are ready, in flight, or waiting for another attempt.
 //!
-//! Invariant: an entry is *in doubt* as soon as an attempt may have reached a node, until a node reports its
-//! outcome. An entry in doubt is never reported as refused.
+//! Invariant: an entry is *in doubt* as soon as an attempt may have reached a node, until a node
+//! reports its outcome. An entry in doubt is never reported as refused.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ pub(super) struct Delivery {
     online: SortedSet<EntryId>,
     /// Entries whose request is a read, which puts nothing in doubt.
     reading: SortedSet<EntryId>,
-    /// Entries of collections that were unavailable. They get at most half of the requests in flight.
+    /// Entries of collections that were unavailable. They get at most half of the requests in
+    /// flight.
     stalled: SortedSet<EntryId>,
     /// Those of them that are ready, and have let the others pass.
     passed: SortedSet<EntryId>,
@@ -75,8 +76,8 @@ impl Delivery {
         self.is_connected = true;
     }
 
-    /// Marks the requests in flight as doubtful, because nodes may have received them. The next connection
-    /// sends them and all paused entries again without delay.
+    /// Marks the requests in flight as doubtful, because nodes may have received them. The next
+    /// connection sends them and all paused entries again without delay.
     pub(super) fn disconnected(&mut self) {
         self.is_connected = false;
         self.online = SortedSet::new();
@@ -109,7 +110,8 @@ impl Delivery {
         was_online
     }
 
-    /// Begins to read the key of an entry, unless that has begun. It goes on until the entry is withdrawn.
+    /// Begins to read the key of an entry, unless that has begun. It goes on until the entry is
+    /// withdrawn.
     pub(super) fn read(&mut self, id: EntryId) {
         if self.reading.insert(id) {
             self.ready.insert(id);
@@ -125,8 +127,8 @@ impl Delivery {
         self.ready.insert(id);
     }
 
-    /// Returns the next entry to send, and puts it in flight. `None`: nothing is ready, or too much is in
-    /// flight.
+    /// Returns the next entry to send, and puts it in flight. `None`: nothing is ready, or too much
+    /// is in flight.
     pub(super) fn next(&mut self) -> Option<(RequestId, EntryId)> {
         if !self.is_connected || self.flying.len() >= FLYING_MAX {
             return None;
@@ -165,7 +167,8 @@ impl Delivery {
         if let Some(id) = self.landed(request) {
             self.pause(now, id, Duration::ZERO);
         }
-        // Another entry must not take its place on the connection that ends, because it would then be in doubt.
+        // Another entry must not take its place on the connection that ends, because it would then
+        // be in doubt.
         self.is_connected = false;
     }
 
@@ -234,6 +237,6 @@ impl Delivery {
     }
 }
 
-/// Most writes in flight at once. A node accepts at most 64 gaps in one actor's events on an object, and writes
-/// that arrive out of order make gaps.
+/// Most writes in flight at once. A node accepts at most 64 gaps in one actor's events on an
+/// object, and writes that arrive out of order make gaps.
 const FLYING_MAX: usize = 32;

@@ -1,10 +1,13 @@
-//! Writes of documents: they read their key from a node if the replica's own state does not suffice.
+//! Writes of documents: they read their key from a node if the replica's own state does not
+//! suffice.
 //!
-//! Shape: such an entry is *unread* while it waits for that read: from the start if the replica does not hold the key or is offline, or
-//! after a node has refused it for content that its writer had not seen. A write of this connection then replaces all that the read
-//! shows. Any other is an offline write, which keeps its date and replaces only what is older (docs/design/fields.md#offline-writes).
-//! Invariants: an entry that may have been stored is never bound again. No entry is bound behind the write of a
-//! document, so binding that one again keeps the order.
+//! Shape: such an entry is *unread* while it waits for that read: from the start if the replica
+//! does not hold the key or is offline, or after a node has refused it for content that its writer
+//! had not seen. A write of this connection then replaces all that the read shows. Any other is an
+//! offline write, which keeps its date and replaces only what is older
+//! (docs/design/fields.md#offline-writes).
+//! Invariants: an entry that may have been stored is never bound again. No entry is bound behind
+//! the write of a document, so binding that one again keeps the order.
 
 use std::time::Duration;
 
@@ -32,7 +35,8 @@ pub(super) struct Reads {
 }
 
 impl Replica {
-    /// Handles a refusal that a read can cure, if the entry writes a document. Returns whether it did.
+    /// Handles a refusal that a read can cure, if the entry writes a document. Returns whether it
+    /// did.
     pub(super) fn read_again(&mut self, now: Now, id: EntryId, error: &RequestError) -> bool {
         let Some(entry) = self.outbox.entry(id) else { return false };
         // An addition to a field must reset the earlier ones of its session that have expired.
@@ -104,7 +108,8 @@ impl Replica {
         let mut verdict =
             rebase().map_err(|error| RequestError::BadRequest { reason: error.to_string() });
 
-        // An offline patch of a document that its device showed is concurrent with a delete, and is no error.
+        // An offline patch of a document that its device showed is concurrent with a delete, and is
+        // no error.
         if is_online || entry.changes.first().is_some_and(Path::is_empty) {
             found.merge_into(&entry.acked.object);
             verdict =
@@ -118,7 +123,8 @@ impl Replica {
         self.outbox.rebase(id, entry);
     }
 
-    /// Lets the unread entries of `place` replace its older content in views, as they will after their reads.
+    /// Lets the unread entries of `place` replace its older content in views, as they will after
+    /// their reads.
     pub(super) fn preview_unread(&mut self, place: &Place) {
         if let Some(state) = self.held.seen(place) {
             self.outbox.base_unread_on(place, &state.object);

@@ -1,7 +1,9 @@
-//! Dropped keyspaces: held collections continue in the *successor*, the next keyspace with the same name.
+//! Dropped keyspaces: held collections continue in the *successor*, the next keyspace with the same
+//! name.
 //!
-//! Rule: an operation for the old keyspace never reaches its successor (docs/design/data-model.md#keyspaces).
-//! Writes that had not arrived are given up, and the application gets their values from the outbox.
+//! Rule: an operation for the old keyspace never reaches its successor
+//! (docs/design/data-model.md#keyspaces). Writes that had not arrived are given up, and the
+//! application gets their values from the outbox.
 
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::error::RequestError;
@@ -12,7 +14,8 @@ use super::journal::Record;
 use super::{Collection, Effect, EntryId, Replica};
 
 impl Replica {
-    /// Stores the settings of a keyspace. If its name belonged to another keyspace before, that one was dropped.
+    /// Stores the settings of a keyspace. If its name belonged to another keyspace before, that one
+    /// was dropped.
     pub(super) fn know(&mut self, info: KeyspaceInfo, out: &mut Vec<Effect>) {
         let id = info.id;
         let before = self.keyspaces.iter().find(|known| known.name == info.name && known.id != id);
@@ -34,7 +37,8 @@ impl Replica {
         }
     }
 
-    /// Handles a dropped keyspace without a successor. Its held collections become empty, and wait for one.
+    /// Handles a dropped keyspace without a successor. Its held collections become empty, and wait
+    /// for one.
     pub(super) fn dropped(&mut self, now: Instant, id: KeyspaceId, out: &mut Vec<Effect>) {
         self.give_up_all(id, out);
         for collection in self.held_of(id) {
@@ -43,7 +47,8 @@ impl Replica {
         }
     }
 
-    /// Gives up all writes to a keyspace, except those in flight: the node's response will decide about them.
+    /// Gives up all writes to a keyspace, except those in flight: the node's response will decide
+    /// about them.
     fn give_up_all(&mut self, keyspace: KeyspaceId, out: &mut Vec<Effect>) {
         let is_there = |id: &EntryId| {
             let is_in =

@@ -25,22 +25,25 @@ pub(super) struct Entry {
     pub(super) hlc: Hlc,
     /// The server's state that the writer had read.
     pub(super) seen: Seen,
-    /// Writes of this replica that were acknowledged while the entry waited. Later entries of its place have
-    /// seen them, too.
+    /// Writes of this replica that were acknowledged while the entry waited. Later entries of its
+    /// place have seen them, too.
     pub(super) acked: Seen,
     pub(super) stage: Stage,
     /// `None` unless the entry writes a document.
     pub(super) reads: Option<Reads>,
-    /// The fields in which the entry also replaces older content, if it is delivered as an offline write.
+    /// The fields in which the entry also replaces older content, if it is delivered as an offline
+    /// write.
     pub(super) changes: Vec<Path>,
-    /// The removal of that content, and of the session's expired additions. `seen` has its proof once the entry has read.
+    /// The removal of that content, and of the session's expired additions. `seen` has its proof
+    /// once the entry has read.
     pub(super) overtaken: Object,
     /// The local writes that get the entry's outcome.
     pub(super) writes: Vec<WriteId>,
     /// The name outlives the id in `place` if the keyspace is dropped.
     pub(super) keyspace: KeyspaceName,
-    /// Whether nodes have refused every attempt, the last one for a quota. So a reload does not put the entry in doubt, and
-    /// it outlives its session. The next attempt waits until this is durably false.
+    /// Whether nodes have refused every attempt, the last one for a quota. So a reload does not put
+    /// the entry in doubt, and it outlives its session. The next attempt waits until this is
+    /// durably false.
     pub(super) is_unstored: bool,
     /// As in `LocalWrite`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,8 +73,8 @@ pub enum Failure {
 }
 
 impl Entry {
-    /// Returns the entry's change of its place: its delta, or a preview if it is not bound yet. `before` is the
-    /// joint effect of the earlier entries.
+    /// Returns the entry's change of its place: its delta, or a preview if it is not bound yet.
+    /// `before` is the joint effect of the earlier entries.
     pub(super) fn effect(&self, before: &Object) -> Result<Object, BindError> {
         match &self.stage {
             Stage::Bound(bound) => Ok(delta(bound)),
@@ -95,7 +98,8 @@ impl Entry {
         Ok(delta)
     }
 
-    /// Lets the entry's read alone decide which fields have expired. They may have been prolonged since they were `seen`.
+    /// Lets the entry's read alone decide which fields have expired. They may have been prolonged
+    /// since they were `seen`.
     pub(super) fn forget_lifetimes(&self, seen: &mut Object) {
         if self.reads.is_some_and(|reads| reads.count > 0) {
             seen.merge_into(&Object::of_context(seen.lifetime_dots(&self.operation)));

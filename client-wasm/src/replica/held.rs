@@ -1,13 +1,14 @@
-//! The part of the server's state that this replica holds: collections, their rows, and how complete each
-//! collection is.
+//! The part of the server's state that this replica holds: collections, their rows, and how
+//! complete each collection is.
 //!
-//! Shape: a row is the merge of all states and acknowledged deltas of one key that reached this replica. A row
-//! that comes only from the replica's own writes lacks what others wrote. It is not *told*, and counts as the
-//! key's state only when a listing has covered it. Rows stay encoded (`pages`) until a write or a merge needs
-//! them. Objects that the application read one by one, from collections that are
-//! not held, are kept apart: they only serve later writes that replace them.
-//! Invariant: a key is reported as absent only if a listing has covered it, or if a node has sent the key's
-//! empty state.
+//! Shape: a row is the merge of all states and acknowledged deltas of one key that reached this
+//! replica. A row that comes only from the replica's own writes lacks what others wrote. It is not
+//! *told*, and counts as the key's state only when a listing has covered it. Rows stay encoded
+//! (`pages`) until a write or a merge needs them. Objects that the application read one by one,
+//! from collections that are not held, are kept apart: they only serve later writes that replace
+//! them.
+//! Invariant: a key is reported as absent only if a listing has covered it, or if a node has sent
+//! the key's empty state.
 
 use std::cell::RefCell;
 use std::cmp::{max, min};
@@ -103,7 +104,8 @@ pub(super) struct Held {
     pub(super) pages: Pages,
     /// Objects of keys that are not held, the oldest first.
     fetched: Vec<(Place, Seen)>,
-    /// The contexts of the latest acknowledged writes to keyspaces with regions, the oldest first. Another region may lack them.
+    /// The contexts of the latest acknowledged writes to keyspaces with regions, the oldest first.
+    /// Another region may lack them.
     pub(super) written: Vec<(Place, EncodedContext)>,
     /// The last object that was decoded, with its bytes. One write needs its row several times.
     decoded: RefCell<(Bytes, Object)>,
@@ -123,7 +125,8 @@ impl Held {
             .is_some_and(|progress| progress.listed.contains(&place.key))
     }
 
-    /// Returns whether this replica knows the server's state at `place`, which may be that the key is absent.
+    /// Returns whether this replica knows the server's state at `place`, which may be that the key
+    /// is absent.
     pub(super) fn knows(&self, place: &Place) -> bool {
         self.is_listed(place) || self.is_told(place) == Some(true)
     }
@@ -169,7 +172,8 @@ impl Held {
         Some(seen)
     }
 
-    /// Merges the state of a key that a node sent. It is not decoded if there is nothing to merge it with.
+    /// Merges the state of a key that a node sent. It is not decoded if there is nothing to merge
+    /// it with.
     pub(super) fn learn(
         &mut self,
         place: &Place,
@@ -191,7 +195,8 @@ impl Held {
         self.merge(place, &object, proof, Some(horizon));
     }
 
-    /// Merges newer server state into the state that is already here. A whole state has a `horizon`, a delta has none.
+    /// Merges newer server state into the state that is already here. A whole state has a
+    /// `horizon`, a delta has none.
     pub(super) fn merge(
         &mut self,
         place: &Place,

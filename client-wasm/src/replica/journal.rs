@@ -1,8 +1,9 @@
-//! The journal: the changes that are not durable yet, and the effects that must wait until they are.
+//! The journal: the changes that are not durable yet, and the effects that must wait until they
+//! are.
 //!
-//! Shape: there is one commit at a time. Later changes go into the next one, which writes the state that each
-//! changed record has then. So a burst of changes needs few commits. A crash leaves the state after one of them, in
-//! which rows, outbox and session fit together.
+//! Shape: there is one commit at a time. Later changes go into the next one, which writes the state
+//! that each changed record has then. So a burst of changes needs few commits. A crash leaves the
+//! state after one of them, in which rows, outbox and session fit together.
 
 use std::time::Duration;
 
@@ -83,7 +84,8 @@ pub(super) struct Promises {
     pub(super) outcomes: Vec<(WriteId, Outcome)>,
     /// Bound entries that may be sent then.
     pub(super) bound: Vec<(EntryId, Dot)>,
-    /// Entries that may be sent then, and need no new witness: sessionless ones, and those that were over a quota.
+    /// Entries that may be sent then, and need no new witness: sessionless ones, and those that
+    /// were over a quota.
     pub(super) ready: Vec<EntryId>,
 }
 
@@ -116,7 +118,8 @@ impl Journal {
         self.current.take().unwrap_or_default()
     }
 
-    /// Ends a failed commit, which changed nothing. All its changes go into the next one, after a pause.
+    /// Ends a failed commit, which changed nothing. All its changes go into the next one, after a
+    /// pause.
     pub(super) fn failed(&mut self, now: Instant) {
         if let Some(failed) = self.current.take() {
             let later = std::mem::replace(&mut self.next, failed);

@@ -1,11 +1,12 @@
-//! The session that binds this replica's operations, and the check that the store is not an older copy.
+//! The session that binds this replica's operations, and the check that the store is not an older
+//! copy.
 //!
-//! Rule: a session must never use a dot twice. So before a bound operation is sent, the host also stores the
-//! session's last dot outside of the database (`Witness`). If the store is behind the witness, the store was
-//! rolled back or copied, and the replica gives up its session.
-//! Limit: the check fails if store and witness were rolled back or copied together. Then the replica notices
-//! the problem only when a node sends an object with a later dot of its session. Until then it may use dots
-//! twice.
+//! Rule: a session must never use a dot twice. So before a bound operation is sent, the host also
+//! stores the session's last dot outside of the database (`Witness`). If the store is behind the
+//! witness, the store was rolled back or copied, and the replica gives up its session.
+//! Limit: the check fails if store and witness were rolled back or copied together. Then the
+//! replica notices the problem only when a node sends an object with a later dot of its session.
+//! Until then it may use dots twice.
 
 use serde::{Deserialize, Serialize};
 use shoal_client::session::{
@@ -34,8 +35,8 @@ pub struct Witness {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredIdentity {
     session: Option<StoredSession>,
-    /// The session that the witness named when this record was written. If the witness now names neither this
-    /// session nor `session`, the store is an older copy.
+    /// The session that the witness named when this record was written. If the witness now names
+    /// neither this session nor `session`, the store is an older copy.
     witnessed: Option<Actor>,
     correction_ms: i64,
     /// The entry in that witness. If the witness is lost, later ones must still cover it.
@@ -58,8 +59,8 @@ pub(super) struct Minter {
 }
 
 impl Minter {
-    /// Restores the stored session. If the witness shows that the store is an older copy, there is no session,
-    /// and the returned id is that of the last outbox entry that may have been sent.
+    /// Restores the stored session. If the witness shows that the store is an older copy, there is
+    /// no session, and the returned id is that of the last outbox entry that may have been sent.
     pub(super) fn load(
         stored: StoredIdentity,
         witness: Option<Witness>,
@@ -101,8 +102,8 @@ impl Minter {
         WallTime(wall.0.saturating_add_signed(self.correction_ms))
     }
 
-    /// Notes that a node's time was `told` when the browser's clock showed `own`. Returns whether the correction has
-    /// changed.
+    /// Notes that a node's time was `told` when the browser's clock showed `own`. Returns whether
+    /// the correction has changed.
     pub(super) const fn correct(&mut self, own: WallTime, told: WallTime) -> bool {
         let is_wrong = self.time(own).0.abs_diff(told.0) > TOLERATED_MS;
         if is_wrong {
@@ -137,8 +138,8 @@ impl Minter {
         self.is_full = false;
     }
 
-    /// Returns whether `context` has dots of this session that this replica never minted. Then a copy of
-    /// the replica uses the same session.
+    /// Returns whether `context` has dots of this session that this replica never minted. Then a
+    /// copy of the replica uses the same session.
     pub(super) fn is_doubled_in(&self, context: &Context) -> bool {
         self.session
             .as_ref()
@@ -174,8 +175,9 @@ impl Minter {
             quorum: None,
             level: entry.level,
         };
-        // Between concurrent values, the time of writing decides, not the time of binding. But a date in the future
-        // is from a clock that was set wrongly, and a node would refuse it. Later writes must follow the new date.
+        // Between concurrent values, the time of writing decides, not the time of binding. But a
+        // date in the future is from a clock that was set wrongly, and a node would refuse it.
+        // Later writes must follow the new date.
         let plausible =
             |hlc: Hlc| if hlc.is_implausible(wall) { Hlc::default().next(wall) } else { hlc };
         let hlc = plausible(*hlc).max(plausible(observed.object.hlc_before(operation)));
@@ -202,12 +204,14 @@ impl Minter {
         self.session.as_mut().map_or(Verdict::Unknown, |session| session.verdict(dot, verdict))
     }
 
-    /// Continues without a witness. From then on, a missing witness does not show that the store is old.
+    /// Continues without a witness. From then on, a missing witness does not show that the store is
+    /// old.
     pub(super) const fn forget_witness(&mut self) {
         self.witnessed = None;
     }
 
-    /// Returns the witness for the stored operations `bound` of this session, if it is newer than `last`.
+    /// Returns the witness for the stored operations `bound` of this session, if it is newer than
+    /// `last`.
     pub(super) fn witness_after(
         &mut self,
         last: Option<Witness>,
@@ -230,5 +234,6 @@ impl Minter {
     }
 }
 
-/// Largest error of the browser's clock that is not corrected, in ms. Guess: a node's message takes less time.
+/// Largest error of the browser's clock that is not corrected, in ms. Guess: a node's message takes
+/// less time.
 const TOLERATED_MS: u64 = 1_000;

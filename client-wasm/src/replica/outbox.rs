@@ -1,10 +1,11 @@
 //! The outbox: local writes that no node has acknowledged, in the order in which they were written.
 //!
-//! Shape: an entry waits as an operation, together with the state that it had seen. When a session can send it,
-//! it is bound: its bytes are fixed. An entry that was given up no longer shows in any view, but stays until
-//! the application discards it.
-//! Each place has a queue of open entries and an *overlay*, the joint effect of these entries on the place.
-//! Waiting entries take part in it with a preview, under an actor that never leaves this replica.
+//! Shape: an entry waits as an operation, together with the state that it had seen. When a session
+//! can send it, it is bound: its bytes are fixed. An entry that was given up no longer shows in any
+//! view, but stays until the application discards it.
+//! Each place has a queue of open entries and an *overlay*, the joint effect of these entries on
+//! the place. Waiting entries take part in it with a preview, under an actor that never leaves this
+//! replica.
 //! Invariant: an operation has seen every open operation before it in its queue.
 
 use serde::{Deserialize, Serialize};
@@ -51,8 +52,9 @@ pub(super) struct Outbox {
     entries: SortedMap<EntryId, Entry>,
     queues: SortedMap<Place, Queue>,
     waiting: SortedSet<EntryId>,
-    /// Waiting entries that may be ready to be bound: all of them when a connection begins; later the first one
-    /// of a place, whenever an earlier entry of that place is bound or leaves the queue.
+    /// Waiting entries that may be ready to be bound: all of them when a connection begins; later
+    /// the first one of a place, whenever an earlier entry of that place is bound or leaves the
+    /// queue.
     due: SortedSet<EntryId>,
     failed: SortedSet<EntryId>,
     bytes_count: usize,
@@ -66,8 +68,8 @@ pub(super) struct Outbox {
 struct Queue {
     open: SortedSet<EntryId>,
     overlay: Object,
-    /// Entries that left the queue since it was last empty. A bound entry that has to be bound again must have
-    /// seen those before it.
+    /// Entries that left the queue since it was last empty. A bound entry that has to be bound
+    /// again must have seen those before it.
     acked: Vec<(EntryId, Seen)>,
     /// The server's state from before the first entry was sent without a session.
     frozen: Option<Seen>,
@@ -78,8 +80,8 @@ struct Queue {
 pub(super) struct Left {
     /// The local writes that get the entry's outcome.
     pub(super) writes: Vec<WriteId>,
-    /// The next entry of the place that is not bound. It now contains the writes acknowledged before it, so it must be
-    /// stored again.
+    /// The next entry of the place that is not bound. It now contains the writes acknowledged
+    /// before it, so it must be stored again.
     pub(super) heir: Option<EntryId>,
 }
 
@@ -128,7 +130,8 @@ impl Outbox {
         self.due.pop_first()
     }
 
-    /// Considers every waiting entry again, because a connection begins. Those that the last one has not sent are offline writes now.
+    /// Considers every waiting entry again, because a connection begins. Those that the last one
+    /// has not sent are offline writes now.
     pub(super) fn connected(&mut self) {
         self.due = self.waiting.clone();
         for (_, entry) in self.entries.iter_mut() {
@@ -187,8 +190,9 @@ impl Outbox {
         entry.preview(self.overlay(&entry.place).unwrap_or(&nothing))
     }
 
-    /// Adds an entry. If the last entry of its place still waits and has the same kind of operation, the two
-    /// are combined. A retry takes the place of another entry, so the limits do not apply to it.
+    /// Adds an entry. If the last entry of its place still waits and has the same kind of
+    /// operation, the two are combined. A retry takes the place of another entry, so the limits do
+    /// not apply to it.
     pub(super) fn push(&mut self, entry: Entry, is_retry: bool) -> Result<EntryId, WriteError> {
         // Combine the entry with the last one of its key, if that one is not bound yet.
         let last = self.queues.get(&entry.place).and_then(|queue| queue.open.last().copied());
@@ -368,7 +372,8 @@ impl Outbox {
         self.leave(id, &entry.place, &acked, entry.writes)
     }
 
-    /// Returns a later entry that is not bound yet, and deletes or replaces the whole object of `id`.
+    /// Returns a later entry that is not bound yet, and deletes or replaces the whole object of
+    /// `id`.
     pub(super) fn replacement_of(&self, id: EntryId) -> Option<EntryId> {
         let replaces = |entry: &Entry| {
             let is_whole = matches!(&entry.operation, Operation::Patch(patch) if patch.is_whole());
@@ -410,7 +415,8 @@ impl Outbox {
         Some(entry)
     }
 
-    /// Takes `id` out of its queue. The next entry that is not bound gets `acked`, as it has seen these writes.
+    /// Takes `id` out of its queue. The next entry that is not bound gets `acked`, as it has seen
+    /// these writes.
     fn leave(&mut self, id: EntryId, place: &Place, acked: &Seen, writes: Vec<WriteId>) -> Left {
         self.waiting.remove(&id);
         self.due.remove(&id);
@@ -474,10 +480,12 @@ impl Outbox {
     }
 }
 
-/// Most local writes combined into one entry. Every commit of the entry stores all their ids. Guess.
+/// Most local writes combined into one entry. Every commit of the entry stores all their ids.
+/// Guess.
 const COMBINED_MAX: usize = 64;
-/// Most local writes that a reading names. A tab recognizes its own latest write among them, unless other tabs
-/// wrote as many since.
+/// Most local writes that a reading names. A tab recognizes its own latest write among them, unless
+/// other tabs wrote as many since.
 const LAST_WRITES: usize = 16;
-/// The actor of previews. No event under it is ever sent. It never ends, because the floor of a key would hide its events.
+/// The actor of previews. No event under it is ever sent. It never ends, because the floor of a key
+/// would hide its events.
 pub(super) const PREVIEW: Actor = Actor(0).until(Day(Day::LAST.0 + 1));

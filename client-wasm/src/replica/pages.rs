@@ -1,8 +1,9 @@
 //! The rows of all held collections, encoded, in pages of neighbouring keys.
 //!
-//! Shape: the leaves of a B+ tree. A page is named by its *start*, and has the rows of its collection from there up
-//! to the next page, in key order. A row is three lengths (32 bits each, little-endian), and then its key, its object
-//! and its proofs. A page is one record of the store, and `npm/src/values/pages.js` reads the same bytes.
+//! Shape: the leaves of a B+ tree. A page is named by its *start*, and has the rows of its
+//! collection from there up to the next page, in key order. A row is three lengths (32 bits each,
+//! little-endian), and then its key, its object and its proofs. A page is one record of the store,
+//! and `npm/src/values/pages.js` reads the same bytes.
 //! Invariant: the bytes of a page never change. A change makes a copy, so pages can be shared.
 //! Source: docs/decisions/0089.
 
@@ -15,7 +16,8 @@ use shoal_protocol::sorted::SortedMap;
 
 use super::{Collection, KeyRange};
 
-/// Immutable bytes in the memory of the host. In a browser, the engine and the page's queries share one copy.
+/// Immutable bytes in the memory of the host. In a browser, the engine and the page's queries share
+/// one copy.
 #[cfg(target_arch = "wasm32")]
 pub type Blob = js_sys::Uint8Array;
 /// Immutable bytes in the memory of the host.
@@ -38,7 +40,8 @@ pub(super) struct Pages {
 struct Draft {
     start: Place,
     bytes: Vec<u8>,
-    /// Offset of the row that was changed last. Keys mostly arrive in order, so a search can begin there.
+    /// Offset of the row that was changed last. Keys mostly arrive in order, so a search can begin
+    /// there.
     hint: usize,
 }
 
@@ -208,7 +211,8 @@ fn row_at(page: &[u8], at: usize) -> Option<(EncodedRow<'_>, usize)> {
     Some(([key, object, proofs], page.len() - rest.len()))
 }
 
-/// Size above which a page is split. Chromium moves records of more than 64 KiB to files of their own.
+/// Size above which a page is split. Chromium moves records of more than 64 KiB to files of their
+/// own.
 const PAGE_BYTES_MAX: usize = if cfg!(test) { 200 } else { 48 << 10 };
 
 #[cfg(test)]

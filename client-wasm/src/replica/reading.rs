@@ -1,4 +1,5 @@
-//! Reads: they show the server's state, as far as it is held here, merged with the effects of the open writes.
+//! Reads: they show the server's state, as far as it is held here, merged with the effects of the
+//! open writes.
 
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
@@ -12,7 +13,8 @@ use shoal_protocol::time::WallTime;
 use super::seen::Seen;
 use super::{Blob, Collection, EntryId, Failure, KeyRange, Replica, WriteId};
 
-/// This replica does not know the key: it is not held, or its range has not arrived completely. Ask a node.
+/// This replica does not know the key: it is not held, or its range has not arrived completely. Ask
+/// a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not available offline")]
 pub struct NotAvailableOffline;
@@ -52,7 +54,8 @@ impl Replica {
         self.held.knows(place).then(|| self.fetched(place)).ok_or(NotAvailableOffline)
     }
 
-    /// Reads a key of a held collection if it has open writes. All other keys show what their page has.
+    /// Reads a key of a held collection if it has open writes. All other keys show what their page
+    /// has.
     #[must_use]
     pub fn read_pending(&self, place: &Place) -> Option<Reading> {
         (self.outbox.is_open(place) && self.held.holds(place)).then(|| self.fetched(place))
@@ -103,7 +106,8 @@ impl Replica {
         self.held.held_keys(collection)
     }
 
-    /// Returns the held keys of a collection with counters that the session has added to, or with writes that a region may lack.
+    /// Returns the held keys of a collection with counters that the session has added to, or with
+    /// writes that a region may lack.
     #[must_use]
     pub fn own_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
         let mut keys = SortedSet::new();
@@ -167,7 +171,8 @@ impl Replica {
         self.held.collections.keys()
     }
 
-    /// Returns the number of writes that no node has acknowledged yet, without those that were given up.
+    /// Returns the number of writes that no node has acknowledged yet, without those that were
+    /// given up.
     #[must_use]
     pub fn pending_count(&self) -> usize {
         self.outbox.open_count()
@@ -208,8 +213,8 @@ impl Replica {
         }
     }
 
-    /// Returns the session to present to a node; `None` to get a new one. An expired session is still presented
-    /// while its bound writes are not acknowledged.
+    /// Returns the session to present to a node; `None` to get a new one. An expired session is
+    /// still presented while its bound writes are not acknowledged.
     #[must_use]
     pub fn session(&self, wall: WallTime) -> Option<SessionGrant> {
         let is_needed =

@@ -44,8 +44,9 @@ impl Replica {
         self.held.disconnected();
     }
 
-    /// Gives up the session. Entries that may have been sent under it are given up, too, and so is every entry up
-    /// to `doubtful`. Bound entries that were not sent wait to be bound again. Sessionless entries need no session.
+    /// Gives up the session. Entries that may have been sent under it are given up, too, and so is
+    /// every entry up to `doubtful`. Bound entries that were not sent wait to be bound again.
+    /// Sessionless entries need no session.
     pub(super) fn lose_session(&mut self, doubtful: EntryId, out: &mut Vec<Effect>) {
         let open: Vec<EntryId> = self.outbox.open().collect();
         for id in open {
@@ -169,8 +170,8 @@ impl Replica {
         }
     }
 
-    /// Keeps a write until there is room for it. It does not hold up the delete of its key, unless it may be stored: a delete
-    /// can remove only what a node has acknowledged.
+    /// Keeps a write until there is room for it. It does not hold up the delete of its key, unless
+    /// it may be stored: a delete can remove only what a node has acknowledged.
     fn over_quota(&mut self, now: Now, id: EntryId) {
         self.delivery.waive_winning(id);
         let is_unstored = !self.delivery.may_have_happened(id);
@@ -192,20 +193,23 @@ impl Replica {
         }
     }
 
-    /// Returns whether writes wait for the next session, and no earlier write can close the gaps before this one. Other
-    /// writers of a shared key can cause such gaps, which must not stop the writes to all keys.
+    /// Returns whether writes wait for the next session, and no earlier write can close the gaps
+    /// before this one. Other writers of a shared key can cause such gaps, which must not stop the
+    /// writes to all keys.
     fn holds_up_renewal(&self, now: Now, id: EntryId) -> bool {
         let is_first = |entry: &Entry| self.outbox.bound_at(&entry.place).first() == Some(&id);
         self.needs_session(now) && self.outbox.entry(id).is_some_and(is_first)
     }
 
-    /// Gives up a write that nodes will never accept. It is `Uncertain` if an earlier attempt may have been stored.
+    /// Gives up a write that nodes will never accept. It is `Uncertain` if an earlier attempt may
+    /// have been stored.
     pub(super) fn refused(&mut self, id: EntryId, error: RequestError, out: &mut Vec<Effect>) {
         let refused = self.close(id) == Verdict::Refused;
         self.give_up(id, if refused { Failure::Refused(error) } else { Failure::Uncertain }, out);
     }
 
-    /// Tells the session that a node has refused an entry. Returns the verdict that may be reported.
+    /// Tells the session that a node has refused an entry. Returns the verdict that may be
+    /// reported.
     pub(super) fn close(&mut self, id: EntryId) -> Verdict {
         let verdict =
             if self.delivery.may_have_happened(id) { Verdict::Unknown } else { Verdict::Refused };
@@ -251,10 +255,11 @@ impl Replica {
     ) {
         let mut place = collection.start();
         for Row { key, object, context: proof, .. } in rows {
-            // An unreadable row is skipped. Otherwise it would end the subscription again and again.
+            // An unreadable row is skipped. Otherwise it would end the subscription again and
+            // again.
             let (Ok(context), Some(proof)) = (Object::context_in(&object), proof) else { continue };
-            // A copy of this replica has used the same session. All writes up to the last one in the loaded store may
-            // have been sent by both.
+            // A copy of this replica has used the same session. All writes up to the last one in
+            // the loaded store may have been sent by both.
             if self.minter.is_doubled_in(&context) {
                 self.lose_session(self.loaded, out);
                 self.disconnected();
@@ -315,8 +320,8 @@ impl Replica {
         }
     }
 
-    /// Sets the range of a collection. A narrower one keeps its subscription. Any other is listed again, because the cursor
-    /// has passed the changes of its new keys.
+    /// Sets the range of a collection. A narrower one keeps its subscription. Any other is listed
+    /// again, because the cursor has passed the changes of its new keys.
     pub(super) fn hold(&mut self, collection: Collection, range: KeyRange, out: &mut Vec<Effect>) {
         let known = self.held.collections.remove(&collection);
         let mut progress = known.filter(|progress| !progress.is_forbidden).unwrap_or_default();
@@ -360,8 +365,9 @@ impl Replica {
     }
 }
 
-/// Returns whether the same write may be accepted later. A full disk can get space again, and an offline write can
-/// be sent nowhere else. A node may not have heard of a new keyspace yet. The host leaves a wrong region.
+/// Returns whether the same write may be accepted later. A full disk can get space again, and an
+/// offline write can be sent nowhere else. A node may not have heard of a new keyspace yet. The
+/// host leaves a wrong region.
 fn is_passing(error: &RequestError) -> bool {
     let is_unheard_of = matches!(error, RequestError::KeyspaceGone { .. });
     error.is_retryable()
@@ -374,7 +380,9 @@ fn is_gapped(error: &RequestError) -> bool {
     matches!(error, RequestError::Limit { limit, .. } if limit == "ranges" || limit == "removals")
 }
 
-/// Pause after `KeyspaceGone`. Meanwhile `tab` looks the name up again, and the result decides. Guess.
+/// Pause after `KeyspaceGone`. Meanwhile `tab` looks the name up again, and the result decides.
+/// Guess.
 const LOOK_UP_PAUSE: Duration = Duration::from_secs(1);
-/// Pause after a storage quota has refused a write. Nodes take about this long to notice freed space.
+/// Pause after a storage quota has refused a write. Nodes take about this long to notice freed
+/// space.
 const QUOTA_PAUSE: Duration = Duration::from_secs(5);

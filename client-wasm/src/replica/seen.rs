@@ -1,7 +1,9 @@
-//! The part of the server's state that the writer of an operation had read, with the proofs that nodes require.
+//! The part of the server's state that the writer of an operation had read, with the proofs that
+//! nodes require.
 //!
-//! Shape: a part of the object, no larger than the operation can remove, and *proofs*. A proof is a sealed context
-//! from a node. It is stored with the events that it proves, because a client cannot open it.
+//! Shape: a part of the object, no larger than the operation can remove, and *proofs*. A proof is a
+//! sealed context from a node. It is stored with the events that it proves, because a client cannot
+//! open it.
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
@@ -20,8 +22,8 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Returns the part of `base` that `operation` can remove or depends on. With this part, the operation has the same effect as
-    /// with all of `base`.
+    /// Returns the part of `base` that `operation` can remove or depends on. With this part, the
+    /// operation has the same effect as with all of `base`.
     pub(super) fn by(
         operation: &Operation,
         hlc: Hlc,
@@ -59,8 +61,8 @@ impl Seen {
         self.proofs.join(&other.proofs);
     }
 
-    /// Removes the events of other sessions that no proof covers. Nodes refuse an operation that removes unproven
-    /// events.
+    /// Removes the events of other sessions that no proof covers. Nodes refuse an operation that
+    /// removes unproven events.
     pub(super) fn drop_unproven(&mut self, own: Actor) {
         let context = self.object.context();
         let own = context.of_actors(std::iter::once(own)).after(context.floor());
@@ -71,16 +73,16 @@ impl Seen {
     }
 }
 
-/// Sealed contexts of one place, the oldest first. Each has the latest event of some actor, or the highest floor. So
-/// their number does not grow with the number of writes.
+/// Sealed contexts of one place, the oldest first. Each has the latest event of some actor, or the
+/// highest floor. So their number does not grow with the number of writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Proofs(Vec<(Context, EncodedContext)>);
 
 impl Proofs {
     /// Adds the proof `sealed` for `context`, and drops those that the others make redundant.
     ///
-    /// No later state covers a row of an expiring keyspace that has ended. So the oldest proof also goes when there are
-    /// more than a request may have.
+    /// No later state covers a row of an expiring keyspace that has ended. So the oldest proof also
+    /// goes when there are more than a request may have.
     pub(super) fn add(&mut self, context: &Context, sealed: &EncodedContext) {
         if self.0.iter().any(|(known, _)| known.covers_all(context)) {
             return;

@@ -1,8 +1,8 @@
 //! Loads a replica from the records of its store, and writes these records.
 //!
-//! Shape: every value but a page is MessagePack, and `Record::Format` has the version of all values. A store with another
-//! version is not changed. The values contain the session's proof, so the store must be as private as the browser's
-//! profile.
+//! Shape: every value but a page is MessagePack, and `Record::Format` has the version of all
+//! values. A store with another version is not changed. The values contain the session's proof, so
+//! the store must be as private as the browser's profile.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,12 +26,14 @@ pub enum StoreError {
     /// A newer version has written the store. Use that version, or begin with an empty store.
     #[error("a newer version of this page has changed the store (format {found}): reload")]
     Newer { found: u16 },
-    /// An older version has written the store. Only that version can send the writes that wait in it.
+    /// An older version has written the store. Only that version can send the writes that wait in
+    /// it.
     #[error(
         "an older version of this page wrote the store (format {found}): let it send its writes, then call logout() and reload"
     )]
     Older { found: u16 },
-    /// A record cannot be decoded. Begin with an empty store. Writes that were not sent yet may be lost.
+    /// A record cannot be decoded. Begin with an empty store. Writes that were not sent yet may be
+    /// lost.
     #[error("a record of {table:?} is damaged")]
     Damaged {
         /// The table of the record.
@@ -40,9 +42,9 @@ pub enum StoreError {
 }
 
 impl Replica {
-    /// Loads a replica from all records of its store, in any order; a new store has none. `witness` is the argument
-    /// of the last `Effect::Keep`. If it shows that the store is an older copy, the session is given up, and so are
-    /// the writes that may have been sent. `seed` is random.
+    /// Loads a replica from all records of its store, in any order; a new store has none. `witness`
+    /// is the argument of the last `Effect::Keep`. If it shows that the store is an older copy, the
+    /// session is given up, and so are the writes that may have been sent. `seed` is random.
     ///
     /// # Errors
     /// See `StoreError`.
@@ -117,7 +119,8 @@ impl Replica {
         if let Some(doubtful) = doubtful {
             replica.lose_session(doubtful, out);
         } else {
-            // The page may have closed after the commit of a bound entry, and before the witness was stored.
+            // The page may have closed after the commit of a bound entry, and before the witness
+            // was stored.
             let bound: Vec<_> =
                 replica.outbox.iter().filter_map(|(id, entry)| Some((id, entry.dot()?))).collect();
             out.extend(replica.minter.witness_after(witness, &bound).map(Effect::Keep));

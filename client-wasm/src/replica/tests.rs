@@ -1,4 +1,5 @@
-//! Tests of single rules of the replica. The simulator checks them together, against real nodes (docs/decisions/0103).
+//! Tests of single rules of the replica. The simulator checks them together, against real nodes
+//! (docs/decisions/0103).
 
 mod browser;
 mod crowded;

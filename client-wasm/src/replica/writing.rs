@@ -26,7 +26,8 @@ impl Replica {
     ) {
         let id = write.id;
         let place = write.place.clone();
-        // A tab shows the replica's state a moment later. What has arrived in between must not make a document's write fail.
+        // A tab shows the replica's state a moment later. What has arrived in between must not make
+        // a document's write fail.
         let again = matches!(write.basis, Basis::Document(Some(_)))
             .then(|| LocalWrite { basis: Basis::Document(None), ..write.clone() });
         let is_retry = retried.is_some();
@@ -92,7 +93,8 @@ impl Replica {
             if is_told && spec.conflict().is_lww() {
                 changes = shown.changes(&operation, now.wall);
             } else if !is_told && reading.is_none() {
-                // A state that was fetched once may be outdated, and must not refuse a write that reads first.
+                // A state that was fetched once may be outdated, and must not refuse a write that
+                // reads first.
                 changes = vec![Path::new()];
                 shown = Object::default();
             }
@@ -151,7 +153,8 @@ impl Replica {
         }
 
         let mut states: SortedMap<Place, PlaceState> = SortedMap::new();
-        // A stalled write, as one at `each` after a failover, delays the next session. Other keys go on in this one.
+        // A stalled write, as one at `each` after a failover, delays the next session. Other keys
+        // go on in this one.
         while self.minter.may_bind(now.wall)
             || self.delivery.has_stalled() && self.minter.is_live(now.wall)
         {
@@ -206,7 +209,8 @@ impl Replica {
         self.renew(now, out);
     }
 
-    /// Requests a new session when the old one can bind nothing more and all its bound writes are acknowledged.
+    /// Requests a new session when the old one can bind nothing more and all its bound writes are
+    /// acknowledged.
     fn renew(&mut self, now: Now, out: &mut Vec<Effect>) {
         if self.needs_session(now) && !self.outbox.iter().any(|(_, entry)| entry.is_bound()) {
             self.disconnected();
@@ -226,14 +230,15 @@ impl Replica {
         self.delivery.forget(id);
         self.journal.note(Record::Entry(id));
         let left = self.outbox.fail(id, failure.clone());
-        // Report it only when it is durable. After a crash before that, the write would be open again.
+        // Report it only when it is durable. After a crash before that, the write would be open
+        // again.
         let told = left.writes.iter().map(|write| (*write, Outcome::GivenUp(failure.clone())));
         self.journal.next.outcomes.extend(told);
         self.note_heir(&left);
     }
 
-    /// Stores the entry that changed because another one left the queue. If it is sessionless and now the first, it is
-    /// sent after that.
+    /// Stores the entry that changed because another one left the queue. If it is sessionless and
+    /// now the first, it is sent after that.
     pub(super) fn note_heir(&mut self, left: &Left) {
         let Some(heir) = left.heir else { return };
         self.journal.note(Record::Entry(heir));

@@ -23,7 +23,8 @@ impl WebSandbox {
         ))
     }
 
-    /// Returns an array for each key of a keyspace: its collection, its name, and the parts of its reading.
+    /// Returns an array for each key of a keyspace: its collection, its name, and the parts of its
+    /// reading.
     #[must_use]
     pub fn readings(&self, keyspace: &str, wall: f64) -> Array {
         let rows = self.0.readings(keyspace).map(|(place, object, conflict)| {
@@ -49,8 +50,8 @@ impl WebSandbox {
         self.0.close(connection);
     }
 
-    /// Handles bytes from a client at the time `wall`, in milliseconds since 1970. Returns whether they follow
-    /// the protocol.
+    /// Handles bytes from a client at the time `wall`, in milliseconds since 1970. Returns whether
+    /// they follow the protocol.
     pub fn received(&mut self, connection: u32, bytes: &[u8], wall: f64) -> bool {
         self.0.received(connection, bytes, WallTime(wall as u64))
     }

@@ -1,7 +1,7 @@
 //! Keeps the keys and values of a confined keyspace from a node outside of its regions.
 //!
-//! Shape: such a request is *withheld*: a look-up of its keyspace is sent under its id, because the stored regions may be old.
-//! The response becomes the request's error.
+//! Shape: such a request is *withheld*: a look-up of its keyspace is sent under its id, because the
+//! stored regions may be old. The response becomes the request's error.
 //! Source: docs/design/regions.md#clients.
 
 use shoal_protocol::client::{ClientResponse, KeyspaceInfo};
@@ -20,7 +20,8 @@ pub(super) struct Residency {
 }
 
 impl Tab {
-    /// Notes the region of a new connection. Looks the confined keyspaces up again, because they may have left it.
+    /// Notes the region of a new connection. Looks the confined keyspaces up again, because they
+    /// may have left it.
     pub(super) fn enter_region(&mut self, region: String, out: &mut Vec<Action>) {
         self.replica.set_region(region.clone());
         self.residency = Residency { region, withheld: Vec::new() };
@@ -49,7 +50,8 @@ impl Tab {
 }
 
 impl Residency {
-    /// Returns the response that the sender of a request gets. After `KeyspaceGone`, it looks the keyspace up and tries again.
+    /// Returns the response that the sender of a request gets. After `KeyspaceGone`, it looks the
+    /// keyspace up and tries again.
     pub(super) fn on_response(
         &mut self,
         request: RequestId,

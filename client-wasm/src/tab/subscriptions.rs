@@ -1,8 +1,9 @@
 //! Subscriptions: one watch for each held collection, and what the host is told about it.
 //!
-//! Shape: a subscription sends one request after the other (`shoal_client::watching`). It is *live* when it has
-//! listed the collection, or has received the changes since its stored cursor. Until then its requests have a short
-//! deadline, because a node reports only at the deadline that nothing has changed.
+//! Shape: a subscription sends one request after the other (`shoal_client::watching`). It is *live*
+//! when it has listed the collection, or has received the changes since its stored cursor. Until
+//! then its requests have a short deadline, because a node reports only at the deadline that
+//! nothing has changed.
 //! Invariant: a cursor is never stored before the rows that came with it.
 
 use bytes::Bytes;
@@ -26,8 +27,8 @@ pub enum SubscriptionState {
     Behind,
     /// Changes arrive as they are made.
     Live,
-    /// No changes arrive. The tab tries again after a pause; after `Forbidden`, only on the next connection or
-    /// the next `Input::Hold`.
+    /// No changes arrive. The tab tries again after a pause; after `Forbidden`, only on the next
+    /// connection or the next `Input::Hold`.
     Failed(QueryError),
 }
 
@@ -40,11 +41,12 @@ pub(super) struct Subscription {
     is_live: bool,
     /// Whether it was live, and its last request has ended without a change.
     is_idle: bool,
-    /// Set while the whole collection is sent again: the held keys that have not come yet. Keys that are left
-    /// at the end no longer exist.
+    /// Set while the whole collection is sent again: the held keys that have not come yet. Keys
+    /// that are left at the end no longer exist.
     unnamed: Option<SortedSet<Bytes>>,
-    /// Keys that are read one by one if the listing lacks them. The listing may be older than a local write. It also has no
-    /// tombstones, which tell how much of the session's running totals was deleted.
+    /// Keys that are read one by one if the listing lacks them. The listing may be older than a
+    /// local write. It also has no tombstones, which tell how much of the session's running totals
+    /// was deleted.
     to_read: SortedSet<Bytes>,
     /// The one of these that the open request reads.
     reading: Option<Place>,
@@ -86,7 +88,8 @@ impl Tab {
         let held = self.replica.held_keys(collection);
         let own = self.replica.own_keys(collection);
         if let Some(subscription) = self.subscription(collection) {
-            // Only held keys can turn out to be gone. Without any, the listing can be interrupted and continue from its cursor.
+            // Only held keys can turn out to be gone. Without any, the listing can be interrupted
+            // and continue from its cursor.
             subscription.unnamed = (!held.is_empty()).then_some(held);
             subscription.to_read = own;
         }
@@ -175,8 +178,8 @@ impl Tab {
             out.push(Action::Subscription(collection.clone(), SubscriptionState::Behind));
         }
 
-        // While the whole collection is sent again, no cursor is stored, because the list `unnamed` is not
-        // stored either.
+        // While the whole collection is sent again, no cursor is stored, because the list `unnamed`
+        // is not stored either.
         let cursor =
             subscription.unnamed.is_none().then(|| codec::encode(&subscription.watching).freeze());
         let mut rows = Vec::with_capacity(events.len());
@@ -190,7 +193,8 @@ impl Tab {
                 end = Some(event);
             }
         }
-        // The cursor of a range also passes the changes of other keys. The next connection should not read these again.
+        // The cursor of a range also passes the changes of other keys. The next connection should
+        // not read these again.
         if !rows.is_empty() || is_partial && subscription.watching.is_waiting() {
             let cursor = cursor.filter(|_| end.is_none());
             self.handle(
@@ -257,13 +261,14 @@ impl Tab {
     }
 }
 
-/// Returns whether the node has sent all changes so far. Waiting for an empty response would never end in a busy collection.
+/// Returns whether the node has sent all changes so far. Waiting for an empty response would never
+/// end in a busy collection.
 const fn ends_backlog(response: &ClientResponse) -> bool {
     matches!(response, ClientResponse::Changes(changes) if changes.cursor.is_some() && !changes.has_more)
 }
 
-/// How long a node waits for a change before it responds that there was none. A subscription that is dropped counts at its node
-/// until then, so only an idle one waits three times as long.
+/// How long a node waits for a change before it responds that there was none. A subscription that
+/// is dropped counts at its node until then, so only an idle one waits three times as long.
 const WAIT_MS: u32 = 20_000;
 /// The same until a subscription is live. Guess: replicas need much less to report their changes.
 const CATCH_UP_MS: u32 = 1_000;

@@ -290,8 +290,8 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
     }
 }
 
-/// Returns a tab that holds a collection with one row and has sent one write, after the node has responded to both that
-/// the keyspace is gone.
+/// Returns a tab that holds a collection with one row and has sent one write, after the node has
+/// responded to both that the keyspace is gone.
 fn dropped() -> Rig {
     let mut rig = Rig::holding();
     let operation = Operation::CounterAdd { by: 4 };

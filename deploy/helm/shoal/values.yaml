@@ -7,25 +7,27 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# New nodes join by themselves. Before you decrease this, run `shoal cluster leave NAME --wait` for the last pods.
-# A node that has left needs `shoal cluster join NAME` to return.
+# New nodes join by themselves. Before you decrease this, run `shoal cluster leave NAME --wait` for
+# the last pods. A node that has left needs `shoal cluster join NAME` to return.
 replicas: 3
 
 # An existing Secret with the cluster secret under the key `cluster`. Default: the release's name.
 secretName: ""
 
 # What the replicas of a key are spread over. It applies when a node joins.
-#   zone  the label topology.kubernetes.io/zone of the pod's machine. Needs Kubernetes 1.35, or the feature gate
-#         PodTopologyLabelsAdmission.
+#   zone  the label topology.kubernetes.io/zone of the pod's machine. Needs Kubernetes 1.35, or the
+#         feature gate PodTopologyLabelsAdmission.
 #   host  the machine's name, for a cluster with fewer than three zones.
 failureDomain: zone
 
-# For a cluster in several regions, install one release in each (docs/operations/kubernetes.md#regions).
+# For a cluster in several regions, install one release in each
+# (docs/operations/kubernetes.md#regions).
 region: ""
 # Nodes of a running cluster that this release joins, as HOST:PORT. Name two or more.
 join: []
 
-# A node derives the sizes of its caches and queues from the memory limit (docs/operations/sizing.md).
+# A node derives the sizes of its caches and queues from the memory limit
+# (docs/operations/sizing.md).
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }
@@ -38,8 +40,8 @@ persistence:
 
 clusterDomain: cluster.local
 
-# Origins of web pages that may use the cluster, and further names of it, such as https://db.example.com.
-# Their hosts are added to the nodes' certificates.
+# Origins of web pages that may use the cluster, and further names of it, such as
+# https://db.example.com. Their hosts are added to the nodes' certificates.
 webOrigins: []
 
 # Further settings of the nodes (docs/reference/cli.md), such as `log_format: json`.
@@ -55,7 +57,8 @@ backup:
   # s3://BUCKET/PREFIX, or a directory below /backups, where `existingClaim` is mounted.
   repository: ""
   existingClaim: ""
-  # An existing Secret with SHOAL_URL, SHOAL_TOKEN and, for S3, the AWS_* variables. Default: RELEASE-backup.
+  # An existing Secret with SHOAL_URL, SHOAL_TOKEN and, for S3, the AWS_* variables. Default:
+  # RELEASE-backup.
   secretName: ""
   # One CronJob for each of these commands of `shoal backup`.
   create: { schedule: "17 * * * *", args: [] }

@@ -1,8 +1,9 @@
-//! A member that runs the crate `foca` 2.0, another SWIM implementation without I/O, in the same network.
+//! A member that runs the crate `foca` 2.0, another SWIM implementation without I/O, in the same
+//! network.
 //!
-//! It uses foca's configuration for local networks, which has the same period, timeout, indirect probes,
-//! suspicion and ticks as Shoal's without Lifeguard. Users of foca write their own codec; this one is as
-//! compact as Shoal's, with 8-byte ids.
+//! It uses foca's configuration for local networks, which has the same period, timeout, indirect
+//! probes, suspicion and ticks as Shoal's without Lifeguard. Users of foca write their own codec;
+//! this one is as compact as Shoal's, with 8-byte ids.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -75,7 +76,8 @@ impl FocaMember {
 impl Protocol for FocaMember {
     fn meet(&mut self, now: Instant, other: NodeId, out: &mut Vec<Effect>) {
         let mut runtime = AccumulatingRuntime::new();
-        // foca returns an error for input that it cannot use; the simulation ignores it, as a host would.
+        // foca returns an error for input that it cannot use; the simulation ignores it, as a host
+        // would.
         drop(self.foca.announce(Name { node: other.0, life: 0 }, &mut runtime));
         self.perform(now, runtime, out);
     }

@@ -1,7 +1,8 @@
 //! Membership benchmark: traffic and quality of failure detection, in a simulated network.
 //!
-//! Shape: each module runs one experiment and prints a table. Time is virtual, so the results are the same on
-//! every machine and depend only on the seeds. The crate `foca` runs in the same network for comparison.
+//! Shape: each module runs one experiment and prints a table. Time is virtual, so the results are
+//! the same on every machine and depend only on the seeds. The crate `foca` runs in the same
+//! network for comparison.
 //!
 //!     cargo bench -p shoal-gossip --bench membership                 a few minutes
 //!     cargo bench -p shoal-gossip --bench membership -- --quick      seconds, to see that it runs

@@ -2,9 +2,9 @@
 //!
 //! Shape: every received claim about a member goes through `hear`, in any kind of message.
 //! Source: SWIM §4.2.
-//! Invariants: a claim changes the list only if it wins over the believed one; a member is reported up only
-//! together with its current description. "Down" in another member's whole list leads to a probe, not to a
-//! verdict, because after a partition each side believes the other one down.
+//! Invariants: a claim changes the list only if it wins over the believed one; a member is reported
+//! up only together with its current description. "Down" in another member's whole list leads to a
+//! probe, not to a verdict, because after a partition each side believes the other one down.
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
@@ -35,8 +35,8 @@ impl From<Claim> for Told {
 }
 
 impl Gossip {
-    /// Applies one claim: believes it if it wins, fetches the member's description if it is missing, and notes
-    /// whether the member must be told what is believed of it.
+    /// Applies one claim: believes it if it wins, fetches the member's description if it is
+    /// missing, and notes whether the member must be told what is believed of it.
     pub(super) fn hear(&mut self, now: Instant, told: Told, way: Way, out: &mut Vec<Output>) {
         let claim = told.claim;
         if claim.node == self.own.node() {
@@ -55,7 +55,8 @@ impl Gossip {
             let rises = claim.state.is_live() && !believed.state.is_live();
             if way == Way::PushPull && claim.state == Liveness::Down && believed.state.is_live() {
                 self.probes.hurry(claim.node);
-            // A member is reported up only with its description. Until that arrives, the old claim stays.
+            // A member is reported up only with its description. Until that arrives, the old claim
+            // stays.
             } else if !(lacks && rises) {
                 self.believe(now, claim, description, out);
             }
@@ -75,8 +76,8 @@ impl Gossip {
 
         let is_stale = !claim.overrides(&believed) && believed.state == Liveness::Down;
         if is_stale && way == Way::PushPull && claim.state.is_live() {
-            // The member may be alive on the other side of a partition that has ended. The ping first tells
-            // it that it is believed down here, so that it can refute.
+            // The member may be alive on the other side of a partition that has ended. The ping
+            // first tells it that it is believed down here, so that it can refute.
             let sequence = self.probes.next_sequence();
             self.send(claim.node, &Body::Ping { sequence }, out);
         }
@@ -137,8 +138,8 @@ impl Gossip {
                 self.health.worsen(1);
                 self.broadcasts.add(own, false);
                 if claim.state == Liveness::Down {
-                    // Others believed this node down, so it was cut off. Its list is outdated, and it may
-                    // wrongly believe others down: compare lists soon.
+                    // Others believed this node down, so it was cut off. Its list is outdated, and
+                    // it may wrongly believe others down: compare lists soon.
                     self.timers.push_pull =
                         self.timers.push_pull.min(now + self.config.probe_timeout);
                 }
@@ -150,9 +151,11 @@ impl Gossip {
         }
     }
 
-    /// Handles a claim about a member that is not in the list. The member is added once its description is here.
+    /// Handles a claim about a member that is not in the list. The member is added once its
+    /// description is here.
     fn hear_of_unknown(&mut self, now: Instant, told: Told, way: Way, out: &mut Vec<Output>) {
-        // A member that was wrongly believed down may never have heard of that, and so has nothing to refute.
+        // A member that was wrongly believed down may never have heard of that, and so has nothing
+        // to refute.
         if way == Way::Direct && told.claim.state == Liveness::Alive {
             self.roster.recall(told.claim.node);
         }
@@ -185,8 +188,8 @@ impl Gossip {
         self.broadcasts.add(claim.node, true);
     }
 
-    /// Finds the description that a claim names: the known one if the digest is equal (also after a restart
-    /// of the member), else the received one if it is valid.
+    /// Finds the description that a claim names: the known one if the digest is equal (also after a
+    /// restart of the member), else the received one if it is valid.
     fn description(&mut self, told: &Told) -> Option<Description> {
         let claim = &told.claim;
         if let Some(record) = self.roster.find(claim.node)

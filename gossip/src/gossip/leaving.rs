@@ -1,8 +1,10 @@
-//! Announcement that this node leaves: a few rounds of packets, each to as many members as an update is sent to.
+//! Announcement that this node leaves: a few rounds of packets, each to as many members as an
+//! update is sent to.
 //!
-//! Shape: every packet begins with the sender's own claim, here `Left`, so a packet without news is enough.
-//! Invariants: a leaving node sends no probes and refutes nothing, but still responds; it does not wait for
-//! responses.
+//! Shape: every packet begins with the sender's own claim, here `Left`, so a packet without news is
+//! enough.
+//! Invariants: a leaving node sends no probes and refutes nothing, but still responds; it does not
+//! wait for responses.
 
 use std::time::Duration;
 
@@ -69,7 +71,8 @@ impl Gossip {
     }
 }
 
-/// Rounds of the announcement. At 30 % loss, with five receivers each, 97 % of them get at least one packet.
+/// Rounds of the announcement. At 30 % loss, with five receivers each, 97 % of them get at least
+/// one packet.
 const ROUNDS_COUNT: u32 = 3;
 /// Time between two rounds.
 const ROUND: Duration = Duration::from_millis(200);

@@ -1,7 +1,8 @@
-//! Failure detection: one direct probe per period, then probes through other members, then suspicion.
+//! Failure detection: one direct probe per period, then probes through other members, then
+//! suspicion.
 //!
-//! Source: SWIM §3.1, §4.1; Lifeguard §IV-A. Invariant: a node that slept past several periods probes once, not in a
-//! burst.
+//! Source: SWIM §3.1, §4.1; Lifeguard §IV-A. Invariant: a node that slept past several periods
+//! probes once, not in a burst.
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
@@ -56,8 +57,8 @@ impl Gossip {
         self.send(target, &Body::Ping { sequence }, out);
     }
 
-    /// Handles timeouts: sends nacks for relayed probes, asks other members to help with those that get no ack, and
-    /// suspects targets that no prober reached.
+    /// Handles timeouts: sends nacks for relayed probes, asks other members to help with those that
+    /// get no ack, and suspects targets that no prober reached.
     pub(super) fn end_probes(&mut self, now: Instant, out: &mut Vec<Output>) {
         for relay in self.probes.due_nacks(now) {
             self.send(relay.origin, &Body::Nack { sequence: relay.origin_sequence }, out);

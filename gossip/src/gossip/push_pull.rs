@@ -1,10 +1,11 @@
 //! Push-pull of whole member lists, and requests for missing descriptions.
 //!
-//! Shape: `PushPull` carries a summary. If the receiver's list has another one, it sends `Claims`, and gets an
-//! `NewerClaims` with the claims that win over its own. `Want` asks for missing descriptions and `Described`
-//! brings them. So equal lists cost one small message, however long they are.
-//! Source: memberlist's push-pull. Invariants: what is asked for is asked for once per probe timeout; a message is
-//! never larger than its limit.
+//! Shape: `PushPull` carries a summary. If the receiver's list has another one, it sends `Claims`,
+//! and gets an `NewerClaims` with the claims that win over its own. `Want` asks for missing
+//! descriptions and `Described` brings them. So equal lists cost one small message, however long
+//! they are.
+//! Source: memberlist's push-pull. Invariants: what is asked for is asked for once per probe
+//! timeout; a message is never larger than its limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,8 +30,8 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// Notes that the description of `node` is missing. It is requested unless it was requested within
-    /// `pause`, or `WANT_COUNT_MAX` requests are open.
+    /// Notes that the description of `node` is missing. It is requested unless it was requested
+    /// within `pause`, or `WANT_COUNT_MAX` requests are open.
     pub(super) fn add(&mut self, now: Instant, node: NodeId, pause: Duration) {
         self.requested.retain(|_, at| now.since(*at) < pause);
         if self.requested.len().max(self.to_request.len()) < WANT_COUNT_MAX
@@ -47,8 +48,8 @@ impl Wanted {
 }
 
 impl Gossip {
-    /// Adds a member that was met on a connection, which is how a node joins. The incarnation is unknown at
-    /// first: only the member itself has it, and a push-pull brings it.
+    /// Adds a member that was met on a connection, which is how a node joins. The incarnation is
+    /// unknown at first: only the member itself has it, and a push-pull brings it.
     pub(super) fn met(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
         let node = member.node;
         if node == self.own.node() {
@@ -111,9 +112,9 @@ impl Gossip {
         }
     }
 
-    /// Responds to a whole list with the claims that win over the other side's, or have a different version. It
-    /// also sends the members that are alive here and down there: the other side then probes them, and may
-    /// find that they are alive.
+    /// Responds to a whole list with the claims that win over the other side's, or have a different
+    /// version. It also sends the members that are alive here and down there: the other side then
+    /// probes them, and may find that they are alive.
     pub(super) fn respond(&self, from: NodeId, theirs: &[Claim], out: &mut Vec<Output>) {
         let theirs: BTreeMap<_, _> = theirs.iter().map(|claim| (claim.node, claim)).collect();
         let counts = |mine: &Claim| match theirs.get(&mine.node) {
@@ -128,8 +129,8 @@ impl Gossip {
         self.send_claims(from, &Body::NewerClaims, counts, out);
     }
 
-    /// Sends the selected claims about other members. All of them fit into one message; the claim about this
-    /// node is in its head.
+    /// Sends the selected claims about other members. All of them fit into one message; the claim
+    /// about this node is in its head.
     fn send_claims(
         &self,
         to: NodeId,
@@ -179,8 +180,8 @@ fn message(to: NodeId, draft: Draft, out: &mut Vec<Output>) {
     out.push(Output::Message { to, bytes: draft.finish() });
 }
 
-/// Returns the factor by which push-pulls become rarer in clusters above 32 members: one more for each
-/// doubling (memberlist's `pushPullScale`).
+/// Returns the factor by which push-pulls become rarer in clusters above 32 members: one more for
+/// each doubling (memberlist's `pushPullScale`).
 fn push_pull_scale(members_count: usize) -> u32 {
     if members_count <= 32 { 1 } else { (members_count as f64 / 32.0).log2().ceil() as u32 + 1 }
 }

@@ -202,8 +202,8 @@ fn a_lost_connection_triggers_a_probe_but_no_suspicion() {
     assert_eq!(list.liveness(NodeId(1)), Liveness::Alive);
 }
 
-/// Returns the claim that a list first sends to a member about itself when that member pings it with
-/// `incarnation`. The list believes the member to be `state` in incarnation 5.
+/// Returns the claim that a list first sends to a member about itself when that member pings it
+/// with `incarnation`. The list believes the member to be `state` in incarnation 5.
 fn told_first(config: &GossipConfig, state: Liveness, incarnation: u64) -> Option<Claim> {
     let mut list = gossip(config, NodeId(0), 0, Instant(0), 1);
     handle(&mut list, Instant(0), Input::Met(member(NodeId(1), 0)));

@@ -1,6 +1,7 @@
 //! Encoding of a member's description: everything except id and boot nonce, which every claim has.
 //!
-//! Invariants: each version writes a description in exactly one way; a digest identifies one description.
+//! Invariants: each version writes a description in exactly one way; a digest identifies one
+//! description.
 
 use std::ops::Deref;
 
@@ -97,7 +98,8 @@ impl Description {
         Self { member, bytes }
     }
 
-    /// Decodes the description of `node`. Fails if it is not the one that the claim's `version` names.
+    /// Decodes the description of `node`. Fails if it is not the one that the claim's `version`
+    /// names.
     pub(crate) fn decode(node: NodeId, version: Version, bytes: &Bytes) -> Result<Self, Malformed> {
         if digest(bytes) != version.digest {
             return Err(Malformed::BadValue { value: version.digest });

@@ -40,7 +40,8 @@ impl<'a> Reader<'a> {
         Ok(u64::from_be_bytes(self.array()?))
     }
 
-    /// Reads an unsigned LEB128 number of at most 9 bytes (63 bits). Only the shortest form is accepted.
+    /// Reads an unsigned LEB128 number of at most 9 bytes (63 bits). Only the shortest form is
+    /// accepted.
     pub(crate) fn varint(&mut self) -> Result<u64, Malformed> {
         let mut value = 0;
         for shift in (0..63).step_by(7) {

@@ -1,4 +1,5 @@
-//! Properties of the format: an encoded message decodes to itself, and any bytes give a value or an error.
+//! Properties of the format: an encoded message decodes to itself, and any bytes give a value or an
+//! error.
 
 use proptest::prelude::*;
 use shoal_protocol::feature::Features;
@@ -104,7 +105,8 @@ fn read(bytes: &Bytes) {
     }
 }
 
-/// Returns a version with the digest of these bytes, so that decoding continues after the digest check.
+/// Returns a version with the digest of these bytes, so that decoding continues after the digest
+/// check.
 fn digest_of(description: &Bytes, version: Version) -> Version {
     let hash = blake3::hash(description);
     Version { digest: u64::from_be_bytes(*hash.as_bytes().first_chunk().unwrap()), ..version }

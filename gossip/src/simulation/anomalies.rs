@@ -1,9 +1,10 @@
-//! Lifeguard's experiment: some members stop and resume again and again. How often is a healthy member
-//! wrongly believed down?
+//! Lifeguard's experiment: some members stop and resume again and again. How often is a healthy
+//! member wrongly believed down?
 //!
-//! Source: Lifeguard §V. A false positive is a change of one member's belief about a *healthy* member to down. A
-//! member is healthy if it is never stopped and not dead. False positives are counted again for healthy observers
-//! alone. All anomalous members stop at the same time for `stopped`, run for `released`, and so on.
+//! Source: Lifeguard §V. A false positive is a change of one member's belief about a *healthy*
+//! member to down. A member is healthy if it is never stopped and not dead. False positives are
+//! counted again for healthy observers alone. All anomalous members stop at the same time for
+//! `stopped`, run for `released`, and so on.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use crate::member::Liveness;
 /// What stops in an anomalous member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// Sending and receiving stop; timers continue and give verdicts. This is harder than in the paper, where
-    /// a probe that cannot be sent delays the next ones.
+    /// Sending and receiving stop; timers continue and give verdicts. This is harder than in the
+    /// paper, where a probe that cannot be sent delays the next ones.
     Network,
     /// The whole process stops, as if suspended or starved of CPU.
     Process,
@@ -67,7 +68,8 @@ impl Anomaly {
         }
     }
 
-    /// Runs the experiment for `time` in a settled network. The first `count` members are the anomalous ones.
+    /// Runs the experiment for `time` in a settled network. The first `count` members are the
+    /// anomalous ones.
     pub fn play<P: Protocol>(&self, network: &mut Network<P>, time: Duration) -> FalsePositives {
         network.take_history();
         let end = network.now() + time;

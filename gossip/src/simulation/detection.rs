@@ -1,9 +1,9 @@
 //! Measures how long a dead member stays unnoticed, and how long news takes to reach all members.
 //!
-//! Measures, each from the moment of death, in protocol periods. The members' periods start at different
-//! times.
-//! - *first probe*: number of periods, rounded up, until a member begins to probe the dead one. SWIM §3.1
-//!   expects e/(e-1) = 1.58. Not rounded up, the average is 1.0.
+//! Measures, each from the moment of death, in protocol periods. The members' periods start at
+//! different times.
+//! - *first probe*: number of periods, rounded up, until a member begins to probe the dead one.
+//!   SWIM §3.1 expects e/(e-1) = 1.58. Not rounded up, the average is 1.0.
 //! - *suspected*: time until the first member suspects it, one period after the first probe began.
 //! - *down*: time until the first member believes it down. *known*: time until the last one does.
 
@@ -30,8 +30,8 @@ pub struct Detection {
     pub known: f64,
 }
 
-/// Kills a random member at a random time and measures how the others notice it. Returns `None` if they did
-/// not all notice within 200 periods.
+/// Kills a random member at a random time and measures how the others notice it. Returns `None` if
+/// they did not all notice within 200 periods.
 pub fn kill_one<P: Protocol>(network: &mut Network<P>, period: Duration) -> Option<Detection> {
     let victim = network.chance(network.count());
     let pause = period.mul_f64(1.0 + network.chance(1000) as f64 / 1000.0);

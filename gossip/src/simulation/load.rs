@@ -1,4 +1,5 @@
-//! Measures the traffic of membership, for idle clusters and for members with changing descriptions.
+//! Measures the traffic of membership, for idle clusters and for members with changing
+//! descriptions.
 //!
 //! Units: per member and second of virtual time.
 
@@ -16,8 +17,9 @@ pub struct Load {
 }
 
 impl Load {
-    /// Returns the bytes per second on the wire. IPv4, UDP, QUIC's short header, packet number, tag and frame
-    /// header add about 60 bytes to each message. QUIC's own acknowledgements are not counted.
+    /// Returns the bytes per second on the wire. IPv4, UDP, QUIC's short header, packet number, tag
+    /// and frame header add about 60 bytes to each message. QUIC's own acknowledgements are not
+    /// counted.
     #[must_use]
     pub fn wire_bytes(self) -> f64 {
         self.bytes + self.messages * WIRE_OVERHEAD

@@ -1,10 +1,10 @@
 //! The network: queues, faults and counters.
 //!
-//! Units: `Instant` in µs of virtual time from 0. Members are numbered from 0, and the number is also their
-//! id. Loss is a share of datagrams. A stream retransmits after 200 ms, 400 ms and so on, and loses only what
-//! is sent into a cut.
-//! Invariants: events at the same time run in the order in which they were caused; a dead member sends and
-//! receives nothing.
+//! Units: `Instant` in µs of virtual time from 0. Members are numbered from 0, and the number is
+//! also their id. Loss is a share of datagrams. A stream retransmits after 200 ms, 400 ms and so
+//! on, and loses only what is sent into a cut.
+//! Invariants: events at the same time run in the order in which they were caused; a dead member
+//! sends and receives nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

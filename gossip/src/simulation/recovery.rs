@@ -1,5 +1,5 @@
-//! Measures recovery from faults that end: whether all members find each other again, how soon, and whether
-//! the result is stable.
+//! Measures recovery from faults that end: whether all members find each other again, how soon, and
+//! whether the result is stable.
 
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ pub struct Recovery {
 }
 
 impl Fault {
-    /// Runs the fault for `time` in a settled network. Returns `None` if the members have not all found each
-    /// other again within `bound` after it.
+    /// Runs the fault for `time` in a settled network. Returns `None` if the members have not all
+    /// found each other again within `bound` after it.
     pub fn play<P: Protocol>(
         self,
         network: &mut Network<P>,

@@ -1,8 +1,8 @@
 //! After any sequence of faults, all members agree again and stay in agreement.
 //!
-//! Shape: a minute of random faults from one seed. Members are cut off in one or both directions, blocked,
-//! frozen, killed (some after a goodbye) and restarted under a new boot nonce; packets are lost; descriptions
-//! change. Then all faults end. Killed members stay dead.
+//! Shape: a minute of random faults from one seed. Members are cut off in one or both directions,
+//! blocked, frozen, killed (some after a goodbye) and restarted under a new boot nonce; packets are
+//! lost; descriptions change. Then all faults end. Killed members stay dead.
 
 use std::time::Duration;
 
@@ -56,7 +56,8 @@ impl Chaos {
         let now = self.network.now();
         let list = simulation::gossip(&GossipConfig::default(), node, boot_nonce, now, boot_nonce);
         self.network.restart(index, list);
-        // The member may be cut off now, so the messages that follow from meeting the seed may be lost.
+        // The member may be cut off now, so the messages that follow from meeting the seed may be
+        // lost.
         self.network
             .act(index, |list, now, out| feed(list, now, Input::Met(member(NodeId(0), 0)), out));
         self.network
@@ -72,7 +73,8 @@ impl Chaos {
         }
     }
 
-    /// Returns whether all members agree on which members live, and know the current description of each.
+    /// Returns whether all members agree on which members live, and know the current description of
+    /// each.
     fn agrees(network: &Network<Gossip>) -> bool {
         let living = || {
             (0..COUNT).filter(|index| network.lives(*index)).map(|index| network.protocol(index))
@@ -98,8 +100,8 @@ fn play(seed: u64) {
     network.set_loss(0.0);
     for index in (0..COUNT).filter(|&index| network.lives(index)).collect::<Vec<_>>() {
         network.release(index);
-        // A member that was restarted while cut off meets its seed again, as its host would arrange. Other
-        // members get no help.
+        // A member that was restarted while cut off meets its seed again, as its host would
+        // arrange. Other members get no help.
         if lives.contains(&index) {
             let own = network.protocol(index).own().clone();
             let seed = network.protocol(0).own().clone();

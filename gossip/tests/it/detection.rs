@@ -26,8 +26,8 @@ fn the_first_probe_of_a_dead_member_comes_as_early_as_swim_expects() {
 
 #[test]
 fn every_member_is_probed_within_two_rounds() {
-    // SWIM §4.3: a round robin probes each member again after at most 2n - 1 periods. So in a cluster of two,
-    // the survivor notices a death within that time plus the suspicion timeout.
+    // SWIM §4.3: a round robin probes each member again after at most 2n - 1 periods. So in a
+    // cluster of two, the survivor notices a death within that time plus the suspicion timeout.
     for death in deaths(&GossipConfig::default(), 2, 20) {
         assert!(death.first_probe_periods <= 3.0 && death.down <= 3.0 + 1.0 + 4.0, "{death:?}");
     }

@@ -63,8 +63,8 @@ fn a_member_recovers_after_its_clock_stood_still() {
     }
 }
 
-/// Regression test. The isolated member once found only the member that called it. It heard of the others in
-/// the same version in which it believed them down, and ignored that as old news.
+/// Regression test. The isolated member once found only the member that called it. It heard of the
+/// others in the same version in which it believed them down, and ignored that as old news.
 #[test]
 fn seed_0_of_50_an_isolated_member_finds_all_others_again() {
     let recovery = play(Fault::Partition(1), 60, 50, 0);

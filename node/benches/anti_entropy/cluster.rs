@@ -1,7 +1,7 @@
 //! Clients of a cluster in this process, which put and get in closed loops.
 //!
-//! Shape: each loop sends a request for a random key, waits for the response and continues until it is told to
-//! stop. Units: latencies in µs.
+//! Shape: each loop sends a request for a random key, waits for the response and continues until it
+//! is told to stop. Units: latencies in µs.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

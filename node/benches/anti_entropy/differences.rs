@@ -1,7 +1,7 @@
 //! The cost of finding and repairing the differences between two nodes with the same keys.
 //!
-//! Shape: all runs use the same two nodes. Before each run, the given number of keys is overwritten on one of
-//! them, and both start again with empty caches. The output is a Markdown table.
+//! Shape: all runs use the same two nodes. Before each run, the given number of keys is overwritten
+//! on one of them, and both start again with empty caches. The output is a Markdown table.
 
 use std::collections::BTreeMap;
 

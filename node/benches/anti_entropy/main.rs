@@ -1,9 +1,10 @@
 //! Benchmark of repair: the costs of anti-entropy, transfers and the loss of a node.
 //!
-//! Shape: *differences* compares two stores with real engines, each with its repair module and server,
-//! on simulated disks. Their messages are encoded, so that the bytes are those of a real connection.
-//! *Transfer* and *outage* run clusters of real nodes in this process, with the clients on this thread.
-//! Results that are compared are measured alternately in one run. The benchmark has no limits on time.
+//! Shape: *differences* compares two stores with real engines, each with its repair module and
+//! server, on simulated disks. Their messages are encoded, so that the bytes are those of a real
+//! connection. *Transfer* and *outage* run clusters of real nodes in this process, with the clients
+//! on this thread. Results that are compared are measured alternately in one run. The benchmark has
+//! no limits on time.
 //!
 //!     cargo bench -p shoal-node --bench anti_entropy               all parts
 //!     cargo bench -p shoal-node --bench anti_entropy -- --quick    few keys, to check that it works

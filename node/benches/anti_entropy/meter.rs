@@ -1,7 +1,8 @@
 //! The CPU time used by this process.
 //!
 //! Shape: clients run on the measuring thread and nodes on others, which separates their CPU times.
-//! Source: CLOCK_PROCESS_CPUTIME_ID, which counts threads that have ended too, and CLOCK_THREAD_CPUTIME_ID.
+//! Source: CLOCK_PROCESS_CPUTIME_ID, which counts threads that have ended too, and
+//! CLOCK_THREAD_CPUTIME_ID.
 
 use std::fs;
 use std::time::Duration;

@@ -1,9 +1,10 @@
 //! Puts into a cluster of three nodes, and into the same cluster with one node down.
 //!
-//! Shape: each round measures puts three times: while all nodes run, from the moment at which one is killed,
-//! and once the others have noticed that. Then the node is restarted. The next round begins when the node has
-//! received all pending handoffs and no anti-entropy exchange is running. Ratios are computed within a round, and all
-//! results are medians over the rounds. CPU time is that of the running nodes, per put.
+//! Shape: each round measures puts three times: while all nodes run, from the moment at which one
+//! is killed, and once the others have noticed that. Then the node is restarted. The next round
+//! begins when the node has received all pending handoffs and no anti-entropy exchange is running.
+//! Ratios are computed within a round, and all results are medians over the rounds. CPU time is
+//! that of the running nodes, per put.
 
 use std::time::{Duration, Instant};
 

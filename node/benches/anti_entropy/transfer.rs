@@ -1,10 +1,10 @@
 //! Nodes that join a cluster of three: the speed of their data transfer, and its effect on clients.
 //!
-//! Shape: a fourth node joins with an unlimited rate and without clients; this gives the speed. A fifth joins
-//! at the default rate while clients put and get, and their latencies are compared with those just before.
-//! For comparison, rows are loaded in order into an engine, bypassing the WAL. Time counts from the first
-//! received row: before that, the holders write the data in their memory to their rows, which has its own
-//! column. Units: rows and bytes of keys and objects per second.
+//! Shape: a fourth node joins with an unlimited rate and without clients; this gives the speed. A
+//! fifth joins at the default rate while clients put and get, and their latencies are compared with
+//! those just before. For comparison, rows are loaded in order into an engine, bypassing the WAL.
+//! Time counts from the first received row: before that, the holders write the data in their memory
+//! to their rows, which has its own column. Units: rows and bytes of keys and objects per second.
 
 use std::time::{Duration, Instant};
 
@@ -107,7 +107,8 @@ async fn join(cluster: &mut Cluster, limits: ServerLimits) -> Outcome<Moved> {
     let joined = Instant::now();
     let mut begun = None;
     let mut now = status(cluster, newcomer).await?;
-    // The older layout can be retired earlier, because two of three new holders are enough for that.
+    // The older layout can be retired earlier, because two of three new holders are enough for
+    // that.
     while metric(&now, "repair_keys_transfer")? == 0
         || metric(&now, "layouts")? > 1
         || metric(&now, "repair_partitions_never_clean")? > 0

@@ -1,8 +1,9 @@
 //! Tasks that need a process of their own.
 //!
-//! Shape: the benchmark starts itself with `--child TASK DIR`. The child works, prints one number and waits
-//! until its standard input closes. `write` fills the WAL and is killed; `touch` reads and writes everywhere
-//! and prints its memory use. Invariant: no child outlives the benchmark, because its input closes then.
+//! Shape: the benchmark starts itself with `--child TASK DIR`. The child works, prints one number
+//! and waits until its standard input closes. `write` fills the WAL and is killed; `touch` reads
+//! and writes everywhere and prints its memory use. Invariant: no child outlives the benchmark,
+//! because its input closes then.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;

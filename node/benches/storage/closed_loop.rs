@@ -1,8 +1,10 @@
 //! Closed loops: each writer or reader sends its next request after the response to the last.
 //!
-//! Shape: all writers live in this thread, like requests in a node's event loop. A system reports the highest
-//! durable sequence number. If it holds back a response to slow down writers, the writer waits for that too. Units: µs.
-//! Invariant: the same code drives every system, so its own cost is equal for all; `key_making` measures it.
+//! Shape: all writers live in this thread, like requests in a node's event loop. A system reports
+//! the highest durable sequence number. If it holds back a response to slow down writers, the
+//! writer waits for that too. Units: µs.
+//! Invariant: the same code drives every system, so its own cost is equal for all; `key_making`
+//! measures it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -62,7 +64,8 @@ struct Waiting {
     due: Instant,
 }
 
-/// Runs a loop with this many writers. `next` creates each put, and ends the loop early with `None`.
+/// Runs a loop with this many writers. `next` creates each put, and ends the loop early with
+/// `None`.
 pub(crate) fn puts(
     system: &mut dyn System,
     writers: usize,

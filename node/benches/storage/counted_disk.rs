@@ -1,8 +1,8 @@
 //! A disk that counts the bytes written to it.
 //!
-//! Shape: a wrapper of the real disk. Each write adds its length to the counter for the kind of file. Units:
-//! bytes passed to write calls, including the padding of blocks and the zeros in new WAL segments. Invariant:
-//! the wrapper only counts.
+//! Shape: a wrapper of the real disk. Each write adds its length to the counter for the kind of
+//! file. Units: bytes passed to write calls, including the padding of blocks and the zeros in new
+//! WAL segments. Invariant: the wrapper only counts.
 
 use std::io;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The keys and values to write, and the last dot of each key.
 //!
-//! Shape: keys of 16 bytes, spread over the partitions of one replication class as in a real cluster. A put replaces a
-//! register in a session that has observed the current value, bound as by a client. Units: bytes. Invariant:
-//! with the same seed, every system gets the same keys.
+//! Shape: keys of 16 bytes, spread over the partitions of one replication class as in a real
+//! cluster. A put replaces a register in a session that has observed the current value, bound as by
+//! a client. Units: bytes. Invariant: with the same seed, every system gets the same keys.
 
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;

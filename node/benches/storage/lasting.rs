@@ -1,9 +1,9 @@
 //! Long-term costs: loading, overwriting, restarting, memory.
 //!
-//! Shape: one store is loaded in row order, bypassing the WAL, another by random puts until all data is in
-//! the rows. The first is overwritten in random order, killed with an empty and then with a full WAL, and
-//! reopened each time. Then it grows to twice the number of keys, and a separate process measures the memory
-//! use before and after. Units: as named.
+//! Shape: one store is loaded in row order, bypassing the WAL, another by random puts until all
+//! data is in the rows. The first is overwritten in random order, killed with an empty and then
+//! with a full WAL, and reopened each time. Then it grows to twice the number of keys, and a
+//! separate process measures the memory use before and after. Units: as named.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

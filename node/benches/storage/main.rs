@@ -1,9 +1,9 @@
 //! Benchmark of the storage engine, compared with redb alone and with the write-ahead log alone.
 //!
-//! Shape: first an alternating run (`rounds`), in which each system is measured with each number of writers
-//! in every round, so that a slow moment of the machine affects all of them. Then long-term costs
-//! (`lasting`): overwriting, loading, restarting, memory. The medians and the goals are printed at the end
-//! (`report`). The benchmark has no limits on time.
+//! Shape: first an alternating run (`rounds`), in which each system is measured with each number of
+//! writers in every round, so that a slow moment of the machine affects all of them. Then long-term
+//! costs (`lasting`): overwriting, loading, restarting, memory. The medians and the goals are
+//! printed at the end (`report`). The benchmark has no limits on time.
 //!
 //!     cargo bench -p shoal-node --bench storage              about ten minutes
 //!     cargo bench -p shoal-node --bench storage -- --quick   seconds, to check that it works

@@ -1,7 +1,7 @@
 //! The resources used by this process: CPU time, allocations, memory.
 //!
-//! Shape: counters that only grow, read before and after. Background work is told
-//! apart. Units: CPU in ns, memory in bytes. Source: CLOCK_PROCESS_CPUTIME_ID (which counts threads that have ended
+//! Shape: counters that only grow, read before and after. Background work is told apart. Units: CPU
+//! in ns, memory in bytes. Source: CLOCK_PROCESS_CPUTIME_ID (which counts threads that have ended
 //! too), and Linux's /proc/self; elsewhere what /proc tells is 0.
 
 use std::fs;

@@ -1,9 +1,9 @@
 //! Prints the tables: medians over the rounds, and each goal with its measured value.
 //!
-//! Units: CPU time of the whole process per operation, without the cost of creating keys and deltas; bytes
-//! passed to write calls; latencies in µs, as measured by the loop. `ROWS` columns cover the whole run of a
-//! system, because a later measurement may flush the puts of an earlier one. Ratios are computed within a
-//! round; the printed values are medians over the rounds.
+//! Units: CPU time of the whole process per operation, without the cost of creating keys and
+//! deltas; bytes passed to write calls; latencies in µs, as measured by the loop. `ROWS` columns
+//! cover the whole run of a system, because a later measurement may flush the puts of an earlier
+//! one. Ratios are computed within a round; the printed values are medians over the rounds.
 
 use crate::closed_loop::Measured;
 use crate::lasting::{Lasting, Opening, Restart};

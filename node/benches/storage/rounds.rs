@@ -1,8 +1,8 @@
 //! The alternating run: puts and reads of all systems in turn.
 //!
-//! Shape: four systems hold the same keys: the WAL alone, redb alone, Shoal with a node's memory, and Shoal
-//! with a quarter of the data's size. Each measurement begins and ends without background work. Later
-//! flushes, and the bytes and CPU time of the rows, count for the whole run (`Totals`).
+//! Shape: four systems hold the same keys: the WAL alone, redb alone, Shoal with a node's memory,
+//! and Shoal with a quarter of the data's size. Each measurement begins and ends without background
+//! work. Later flushes, and the bytes and CPU time of the rows, count for the whole run (`Totals`).
 //! Units: as in `closed_loop`.
 
 use std::collections::BTreeMap;
@@ -82,8 +82,8 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
     for round in 0..options.rounds {
         for writers in &options.writers {
             for run in 0..ALL.len() {
-                // The system after redb competes with redb's unfinished disk writes, so the order changes in
-                // each round.
+                // The system after redb competes with redb's unfinished disk writes, so the order
+                // changes in each round.
                 let who = ALL[(run + round) % ALL.len()];
                 let (system, keys) = systems.select(who);
                 let measured =

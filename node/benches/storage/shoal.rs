@@ -1,8 +1,8 @@
 //! Shoal's store, used as a replica uses it.
 //!
-//! Shape: the core runs in this thread, its engine in `StorageThreads` with a real directory. A put is
-//! decoded, joined, and served when it is synced and the current slowdown has passed. A read is served
-//! with the digest and the encoded object.
+//! Shape: the core runs in this thread, its engine in `StorageThreads` with a real directory. A put
+//! is decoded, joined, and served when it is synced and the current slowdown has passed. A read is
+//! served with the digest and the encoded object.
 //! Invariant: the code is that of a node, except that the disk counts bytes.
 
 use std::collections::BTreeMap;

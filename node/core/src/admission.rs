@@ -1,10 +1,12 @@
-//! Admission control: limits the memory that a node uses for its clients, and the share of each client.
+//! Admission control: limits the memory that a node uses for its clients, and the share of each
+//! client.
 //!
-//! Shape: a `Budget` counts the bytes held for all clients: requests, responses of replicas, and responses that
-//! clients have not read yet. Each tenant has an `Account` in it. A `Reservation` counts the bytes of one request
-//! or connection. It travels with the data and releases the bytes when it is dropped, also after an error.
-//! `shares` has the rule by which tenants divide a pool, and `usage` counts what each credential uses. Units: bytes.
-//! `cpu` shares the time of the event loop, and `watches` limits its watches.
+//! Shape: a `Budget` counts the bytes held for all clients: requests, responses of replicas, and
+//! responses that clients have not read yet. Each tenant has an `Account` in it. A `Reservation`
+//! counts the bytes of one request or connection. It travels with the data and releases the bytes
+//! when it is dropped, also after an error. `shares` has the rule by which tenants divide a pool,
+//! and `usage` counts what each credential uses. Units: bytes. `cpu` shares the time of the event
+//! loop, and `watches` limits its watches.
 //! Invariant: the counters equal the sums of the existing reservations.
 
 mod buckets;
@@ -45,8 +47,8 @@ pub struct Budget(Arc<BudgetCounters>);
 struct BudgetCounters {
     bytes_max: usize,
     held: AtomicUsize,
-    /// The bytes by which tenants and credentials are above their limits. Responses to writes are never refused, so that can
-    /// happen.
+    /// The bytes by which tenants and credentials are above their limits. Responses to writes are
+    /// never refused, so that can happen.
     excess: AtomicUsize,
     watches_count: AtomicUsize,
     /// The accounts in which one reservation has an overdraft.
@@ -74,7 +76,8 @@ struct Balance {
 pub struct Reservation {
     account: Account,
     bytes: usize,
-    /// The bytes up to which this reservation may grow without free capacity; 0 unless it has its account's overdraft.
+    /// The bytes up to which this reservation may grow without free capacity; 0 unless it has its
+    /// account's overdraft.
     overdraft_bytes: usize,
 }
 
@@ -140,16 +143,16 @@ impl Budget {
         self.0.held.load(Relaxed)
     }
 
-    /// Returns the approximate limit for the objects in one response. It is low enough that a client that holds
-    /// little always has capacity for one response.
+    /// Returns the approximate limit for the objects in one response. It is low enough that a
+    /// client that holds little always has capacity for one response.
     #[must_use]
     pub fn response_bytes_max(&self) -> usize {
         (self.0.bytes_max / (2 * RESERVE_PART * SMALL_PART))
             .clamp(RESPONSE_BYTES_MIN, RESPONSE_BYTES_MAX)
     }
 
-    /// Returns the bytes to reserve for one response and for the rows of replicas from which it is merged. A client
-    /// that holds little has capacity for them beside its requests.
+    /// Returns the bytes to reserve for one response and for the rows of replicas from which it is
+    /// merged. A client that holds little has capacity for them beside its requests.
     #[must_use]
     pub fn merged_response_bytes(&self) -> usize {
         self.response_bytes_max() / 4 * 7
@@ -208,7 +211,8 @@ impl Account {
         self.has_capacity(Budget(Arc::clone(&self.0.budget)).merged_response_bytes())
     }
 
-    /// Returns whether this tenant holds so much more than the limit that its unread responses must be dropped.
+    /// Returns whether this tenant holds so much more than the limit that its unread responses must
+    /// be dropped.
     #[must_use]
     pub fn is_far_above_limit(&self) -> bool {
         let bytes_max = self.0.budget.bytes_max;
@@ -218,8 +222,8 @@ impl Account {
             || (own.credential / 2 > far_above && !is_small(bytes_max, own.subject))
     }
 
-    /// Returns the account for this tenant's reports. It is another subject of the same credential, so that monitoring goes
-    /// on while the tenant's data fills its share.
+    /// Returns the account for this tenant's reports. It is another subject of the same credential,
+    /// so that monitoring goes on while the tenant's data fills its share.
     #[must_use]
     pub fn for_reports(&self) -> Self {
         Budget(Arc::clone(&self.0.budget))
@@ -282,7 +286,8 @@ impl Reservation {
         &self.account
     }
 
-    /// Grows the reservation to at least `bytes`. Returns false, without a change, if there is no capacity.
+    /// Grows the reservation to at least `bytes`. Returns false, without a change, if there is no
+    /// capacity.
     #[must_use]
     pub fn grow_to(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes);
@@ -293,9 +298,9 @@ impl Reservation {
         has_capacity
     }
 
-    /// Like `grow_to`, but one reservation of each account at a time may exceed the free capacity by `OVERDRAFT_BYTES`.
-    /// This is for the page or the text of a response that was admitted: without it, a client that holds little could
-    /// never read some objects.
+    /// Like `grow_to`, but one reservation of each account at a time may exceed the free capacity
+    /// by `OVERDRAFT_BYTES`. This is for the page or the text of a response that was admitted:
+    /// without it, a client that holds little could never read some objects.
     #[must_use]
     pub fn overdraw_to(&mut self, bytes: usize) -> bool {
         if self.grow_to(bytes) {
@@ -351,14 +356,17 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The least time for which a request to another node counts without a response. Otherwise a client with short deadlines
-/// would free its share while the work goes on. Guess: a slow link or disk carries a share in this time.
+/// The least time for which a request to another node counts without a response. Otherwise a client
+/// with short deadlines would free its share while the work goes on. Guess: a slow link or disk
+/// carries a share in this time.
 pub(crate) const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
-/// Time between two looks at a coordinator's waiting requests. A search of ten thousand takes far less.
+/// Time between two looks at a coordinator's waiting requests. A search of ten thousand takes far
+/// less.
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(10);
 /// The memory of an open request between nodes that has the longest names and no content.
 pub(crate) const PEER_REQUEST_BYTES: usize = 4 << 10;
-/// Requests and responses up to this size never wait for larger ones. Guess: more than most objects have.
+/// Requests and responses up to this size never wait for larger ones. Guess: more than most objects
+/// have.
 pub(crate) const MEDIUM_BYTES: u32 = 32 << 10;
 /// An excess that is allowed however small the limit is: two of the largest responses.
 const EXCESS_BYTES_MIN: usize = 32 << 20;

@@ -1,15 +1,17 @@
-//! Coordinator: turns one client request into requests to replicas, and their responses into one response.
+//! Coordinator: turns one client request into requests to replicas, and their responses into one
+//! response.
 //!
-//! Any node can coordinate: the node that a client asks does so for that request (Dynamo §4.5). It checks the
-//! request, asks the replicas, counts their responses and responds to the client. Its own replica gets the same
-//! messages as the replicas on other nodes.
-//! Shape: the node calls `start`, `start_batch`, `on_response`, `peer_down`, `view_changed` and `tick`. After each call
-//! it sends the replica requests of `poll_request`, and performs the `Effect`s that were appended.
-//! `admission` starts a request, at once or when there is time and memory for it. From then on it is a quorum operation (`Op`),
-//! which `step` calls for every event, or a `Task`, which starts further requests (`tasks`). `call` delivers the responses of both.
-//! Invariants: every request gets exactly one response, at its deadline at the latest. If some replica may have
-//! stored a write, the response is success or `unknown`, never a failure. The coordinator uses no sockets and
-//! no storage; all it knows about other nodes is in `ClusterView`.
+//! Any node can coordinate: the node that a client asks does so for that request (Dynamo §4.5). It
+//! checks the request, asks the replicas, counts their responses and responds to the client. Its
+//! own replica gets the same messages as the replicas on other nodes.
+//! Shape: the node calls `start`, `start_batch`, `on_response`, `peer_down`, `view_changed` and
+//! `tick`. After each call it sends the replica requests of `poll_request`, and performs the
+//! `Effect`s that were appended. `admission` starts a request, at once or when there is time and
+//! memory for it. From then on it is a quorum operation (`Op`), which `step` calls for every event,
+//! or a `Task`, which starts further requests (`tasks`). `call` delivers the responses of both.
+//! Invariants: every request gets exactly one response, at its deadline at the latest. If some
+//! replica may have stored a write, the response is success or `unknown`, never a failure. The
+//! coordinator uses no sockets and no storage; all it knows about other nodes is in `ClusterView`.
 
 mod abandoned;
 mod admission;
@@ -138,14 +140,15 @@ struct InFlightRequest {
     to: NodeId,
     at: Instant,
     horizon: Day,
-    /// Whether this is a watch's replica request for changes, which must be cancelled when the watch ends.
+    /// Whether this is a watch's replica request for changes, which must be cancelled when the
+    /// watch ends.
     waits_for_changes: bool,
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Creates a coordinator that numbers its replica requests from `first_id`. An earlier process of this node must
-    /// not have used the same ids: a late response to one of its requests would be taken for the response to a
-    /// new one.
+    /// Creates a coordinator that numbers its replica requests from `first_id`. An earlier process
+    /// of this node must not have used the same ids: a late response to one of its requests would
+    /// be taken for the response to a new one.
     #[must_use]
     pub fn new(first_id: u64, budget: Budget, limits: Limits) -> Self
     where
@@ -183,7 +186,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Returns the number of pending requests. A task counts by its requests, and watches do not count.
+    /// Returns the number of pending requests. A task counts by its requests, and watches do not
+    /// count.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.queued.calls.len() + self.gate.waiting_count() + self.ops.len()
@@ -248,7 +252,8 @@ impl<T: Copy> Coordinator<T> {
         {
             self.hedge.record(sent.to, took);
         }
-        // The replica may be behind the new horizon, and show a value whose removal the others have purged.
+        // The replica may be behind the new horizon, and show a value whose removal the others have
+        // purged.
         let is_outdated = sent.horizon != cluster.calendar.horizon && response.shows_objects();
         let response =
             if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
@@ -260,7 +265,8 @@ impl<T: Copy> Coordinator<T> {
         });
     }
 
-    /// Gives up the replica requests that `node` has not responded to, because it cannot be reached any more.
+    /// Gives up the replica requests that `node` has not responded to, because it cannot be reached
+    /// any more.
     pub fn peer_down(&mut self, cluster: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
         self.flow.lost(node);
         self.abandoned.lost(node);
@@ -287,7 +293,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Ends the watches of keyspaces that were dropped. They would otherwise wait until their deadlines.
+    /// Ends the watches of keyspaces that were dropped. They would otherwise wait until their
+    /// deadlines.
     pub fn keyspaces_changed(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         let watches = self.ops.select(|_, entry| entry.op.is_watch());
         for id in watches.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -297,8 +304,9 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Ends the requests of clients that have gone, and releases their memory. Writes run on without a
-    /// client, because their missing acks must be noted for handoff. So do transactions, whose intents would block others.
+    /// Ends the requests of clients that have gone, and releases their memory. Writes run on
+    /// without a client, because their missing acks must be noted for handoff. So do transactions,
+    /// whose intents would block others.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
         for permit in self.permits_of(&is_gone) {
             self.shedding.end(now, permit, PermitEnd::ClientGone);
@@ -383,7 +391,8 @@ impl<T: Copy> Coordinator<T> {
         id
     }
 
-    /// Calls an operation, and carries out what it asks for: replica requests, handoffs, timers and its response.
+    /// Calls an operation, and carries out what it asks for: replica requests, handoffs, timers and
+    /// its response.
     fn step(
         &mut self,
         cluster: ClusterView<'_>,
@@ -412,7 +421,8 @@ impl<T: Copy> Coordinator<T> {
             hint_authors: &mut self.hint_authors,
         };
 
-        // If the view has changed, the operation must know its new quorums before it counts another response.
+        // If the view has changed, the operation must know its new quorums before it counts another
+        // response.
         if std::mem::replace(&mut entry.view, cluster.view) != cluster.view {
             entry.op.view_changed(&mut cx);
         }
@@ -466,7 +476,8 @@ impl<T: Copy> Coordinator<T> {
         {
             self.lingering_count += 1;
         }
-        // The timer of the deadline wakes the operation in any case, and must not be replaced by this one.
+        // The timer of the deadline wakes the operation in any case, and must not be replaced by
+        // this one.
         if let Some(at) = wake.filter(|at| *at < entry.deadline) {
             if let Some(earlier) = entry.wake.replace(at) {
                 self.timers.remove(&(earlier, id));
@@ -485,7 +496,8 @@ impl<T: Copy> Coordinator<T> {
     /// Drops an operation that has responded and waits for no more replicas.
     fn retire(&mut self, now: Instant, id: OpId) {
         let Some(entry) = self.ops.get(&id) else { return };
-        // A completed read keeps its object for the repair of late replicas, and no share counts that.
+        // A completed read keeps its object for the repair of late replicas, and no share counts
+        // that.
         let is_completed_read = matches!(entry.op, Op::Read(_)) && entry.origin.is_none();
         if entry.op.is_finished() || (is_completed_read && self.in_flight() > LATE_READS_MAX) {
             self.remove(now, id);
@@ -515,7 +527,8 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
-/// Returns whether one more write may wait for acks. Each 100 ms to the farthest region add `LINGERING_MAX`, up to three times.
+/// Returns whether one more write may wait for acks. Each 100 ms to the farthest region add
+/// `LINGERING_MAX`, up to three times.
 fn may_linger(cluster: ClusterView<'_>, lingering_count: usize) -> bool {
     let steps = (lingering_count / LINGERING_MAX) as u128;
     steps == 0
@@ -525,9 +538,9 @@ fn may_linger(cluster: ClusterView<'_>, lingering_count: usize) -> bool {
 
 /// With more open requests, a read does not wait for late replicas after its response.
 const LATE_READS_MAX: usize = 256;
-/// Number of completed writes that may wait for further acks at the same time. Beyond it, the missing acks of a
-/// write are noted for handoff as soon as it completes. Guess: the writes that a node completes in the second or so
-/// before a hung replica is noticed.
+/// Number of completed writes that may wait for further acks at the same time. Beyond it, the
+/// missing acks of a write are noted for handoff as soon as it completes. Guess: the writes that a
+/// node completes in the second or so before a hung replica is noticed.
 const LINGERING_MAX: usize = 10_000;
 
 #[cfg(test)]

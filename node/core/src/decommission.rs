@@ -1,12 +1,13 @@
 //! Drain and decommission: a node that drains or leaves passes its hints on before it is stopped.
 //!
-//! Shape: a node begins this when it is told to *drain*, or when it was told to *leave* and no active layout lists it
-//! any more. A draining node refuses clients' reads and writes, but still responds to other nodes and remains a holder.
+//! Shape: a node begins this when it is told to *drain*, or when it was told to *leave* and no
+//! active layout lists it any more. A draining node refuses clients' reads and writes, but still
+//! responds to other nodes and remains a holder.
 //!
-//! A draining or leaving node takes no more hints. Each of its hints goes to its target if that can be reached,
-//! otherwise to another fallback, otherwise to the holders of the partition (`receivers`). When no hint is left, and
-//! the partitions of a node that has left were compared with their owners, gossip spreads that it may be stopped
-//! (`Presence::Parted`).
+//! A draining or leaving node takes no more hints. Each of its hints goes to its target if that can
+//! be reached, otherwise to another fallback, otherwise to the holders of the partition
+//! (`receivers`). When no hint is left, and the partitions of a node that has left were compared
+//! with their owners, gossip spreads that it may be stopped (`Presence::Parted`).
 //!
 //! `returning` puts off anti-entropy with a peer that has come back.
 //! Source: docs/design/membership.md#drain-and-decommission.
@@ -81,8 +82,8 @@ pub(crate) struct OwnData {
     pub(crate) is_synced: bool,
     /// Whether the stores may contain hints that handoff does not know yet.
     pub(crate) is_searching_hints: bool,
-    /// Whether this node is in no layout, and the owners of its former partitions may lack some of its data or
-    /// tombstone GC still waits for it.
+    /// Whether this node is in no layout, and the owners of its former partitions may lack some of
+    /// its data or tombstone GC still waits for it.
     pub(crate) has_leftovers: bool,
 }
 
@@ -110,7 +111,8 @@ impl Decommission {
         }
     }
 
-    /// Returns `None`, because the module needs no tick of its own. Handoff advances on each tick of the node.
+    /// Returns `None`, because the module needs no tick of its own. Handoff advances on each tick
+    /// of the node.
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         None
     }
@@ -152,7 +154,8 @@ impl Decommission {
     }
 }
 
-/// Returns the nodes that have left all layouts, but may not be stopped yet. `own` is this node's presence.
+/// Returns the nodes that have left all layouts, but may not be stopped yet. `own` is this node's
+/// presence.
 pub(crate) fn parting(rings: &Rings, gossip: &Gossip, own: Presence) -> Vec<NodeId> {
     let is_ready = |node: NodeId| {
         if node == gossip.own().node {

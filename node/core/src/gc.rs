@@ -1,17 +1,19 @@
-//! Tombstone garbage collection (tombstone GC): decides when this node's stores may purge the actors that have ended,
-//! and with them their tombstones.
+//! Tombstone garbage collection (tombstone GC): decides when this node's stores may purge the
+//! actors that have ended, and with them their tombstones.
 //!
-//! Shape: a *check* runs when the cluster metadata has changed, and at regular times. It takes every step that is
-//! possible:
+//! Shape: a *check* runs when the cluster metadata has changed, and at regular times. It takes
+//! every step that is possible:
 //!
 //! - begin the next day (`days`);
-//! - *close* the day before: all writes of the actors that ended with it are on their holders (`closing`);
+//! - *close* the day before: all writes of the actors that ended with it are on their holders
+//!   (`closing`);
 //! - *settle* that day: run anti-entropy on every partition with its other holders (`settling`);
 //! - move the *horizon* to a day that all members have settled in one *round* (`round`);
 //! - let the stores purge, or have their files set aside if they have missed that round.
 //!
 //! Source: docs/design/tombstone-gc.md.
-//! Invariants: clocks decide only when a step is taken, never whether it is safe. A store attests only what is durable.
+//! Invariants: clocks decide only when a step is taken, never whether it is safe. A store attests
+//! only what is durable.
 
 mod closing;
 mod days;
@@ -71,7 +73,8 @@ pub(crate) struct TombstoneGc {
 }
 
 impl TombstoneGc {
-    /// Reads the record that the home store has kept; `None` if it has none. `flushed` says how far the rows of each store go.
+    /// Reads the record that the home store has kept; `None` if it has none. `flushed` says how far
+    /// the rows of each store go.
     pub(crate) fn open(
         config: GcConfig,
         stored: Option<&[u8]>,
@@ -135,7 +138,8 @@ impl TombstoneGc {
         self.next_at
     }
 
-    /// Returns whether the stores may contain values whose tombstones the other nodes have purged. If so, no row may leave them.
+    /// Returns whether the stores may contain values whose tombstones the other nodes have purged.
+    /// If so, no row may leave them.
     pub(crate) const fn is_outdated(&self) -> bool {
         self.is_outdated
     }

@@ -1,9 +1,11 @@
 //! A node of a Shoal cluster as a state machine: inputs and the time go in, and effects come out.
 //!
-//! Shape: `node::Node` passes each input to the module that it is for. A request goes from `coordinator`
-//! through `task` and `quorum` to `replica`, and from there to a store (`shoal_storage`).
+//! Shape: `node::Node` passes each input to the module that it is for. A request goes from
+//! `coordinator` through `task` and `quorum` to `replica`, and from there to a store
+//! (`shoal_storage`).
 //! A *host* performs the effects: the server or the simulator.
-//! Invariant: this crate does no I/O, reads no clock, and draws random numbers only from seeded generators.
+//! Invariant: this crate does no I/O, reads no clock, and draws random numbers only from seeded
+//! generators.
 //! Source: ARCHITECTURE.md.
 
 pub mod admission;

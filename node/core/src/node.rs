@@ -1,12 +1,12 @@
 //! A node of a cluster: takes one input at a time, and returns the effects that follow from it.
 //!
-//! Shape: the host (or the simulated world) calls `handle` with each `Input` and the time, and performs the
-//! `Effect`s in order. Inside the node, a queue carries messages between the modules (`work`). The
-//! coordinator asks this node's own replica with the same messages as replicas on other nodes. Requests for data are
-//! handled by *workers*, one for each event loop (`worker`).
-//! Invariants: the node uses no clock, sockets, files or ambient randomness, so one seed and one sequence of
-//! inputs give one sequence of effects. Until the cluster has a layout, every request for data is refused
-//! with `not_serving`.
+//! Shape: the host (or the simulated world) calls `handle` with each `Input` and the time, and
+//! performs the `Effect`s in order. Inside the node, a queue carries messages between the modules
+//! (`work`). The coordinator asks this node's own replica with the same messages as replicas on
+//! other nodes. Requests for data are handled by *workers*, one for each event loop (`worker`).
+//! Invariants: the node uses no clock, sockets, files or ambient randomness, so one seed and one
+//! sequence of inputs give one sequence of effects. Until the cluster has a layout, every request
+//! for data is refused with `not_serving`.
 
 mod access;
 mod acks;
@@ -132,8 +132,8 @@ impl PeerTag {
     }
 }
 
-/// The home store has data of the node that cannot be read, because it is damaged or a newer version wrote
-/// it. Nothing was changed. Start the version that wrote it.
+/// The home store has data of the node that cannot be read, because it is damaged or a newer
+/// version wrote it. Nothing was changed. Start the version that wrote it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoredError {
@@ -155,18 +155,21 @@ pub enum StoredError {
 ///
 /// 1. Create the node with [`Node::new`], and perform its first effects.
 /// 2. Pass each reading of the clocks through [`Node::on_time`].
-/// 3. Call [`Node::handle`] for each input, and perform the effects in order. Their outcomes are new inputs.
+/// 3. Call [`Node::handle`] for each input, and perform the effects in order. Their outcomes are
+///    new inputs.
 /// 4. Send [`Input::Tick`] at [`Node::next_deadline`]. Any input can change it.
-/// 5. Report the time of each input with [`Node::took`]. Send [`Input::Resume`] while [`Node::may_resume`], and read the
-///    clocks again at once while [`Node::is_behind`].
+/// 5. Report the time of each input with [`Node::took`]. Send [`Input::Resume`] while
+///    [`Node::may_resume`], and read the clocks again at once while [`Node::is_behind`].
 ///
-/// A new connection is checked before its first input: a client's with [`Node::welcome`], another node's with
-/// [`Node::greet`]. Functions that take `&self`, such as [`Node::status`], can be called between any two inputs.
+/// A new connection is checked before its first input: a client's with [`Node::welcome`], another
+/// node's with [`Node::greet`]. Functions that take `&self`, such as [`Node::status`], can be
+/// called between any two inputs.
 ///
-/// To stop the node, send [`Input::Drain`] and continue until [`Node::may_stop`]. Then send [`Input::Leave`] and
-/// continue until [`Node::has_left`].
+/// To stop the node, send [`Input::Drain`] and continue until [`Node::may_stop`]. Then send
+/// [`Input::Leave`] and continue until [`Node::has_left`].
 ///
-/// With several workers, pass each effect through [`Node::address`]. To run them at the same time, see [`Node::lend_workers`].
+/// With several workers, pass each effect through [`Node::address`]. To run them at the same time,
+/// see [`Node::lend_workers`].
 #[derive(Debug)]
 pub struct Node {
     config: NodeConfig,
@@ -193,14 +196,15 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns how much backpressure the writers of a cell get; 1 is the most. The higher it is, the shorter
-    /// are the pauses between flushes.
+    /// Returns how much backpressure the writers of a cell get; 1 is the most. The higher it is,
+    /// the shorter are the pauses between flushes.
     #[must_use]
     pub fn storage_pressure(&self, cell: CellId) -> f32 {
         self.cells.get(cell).store().pressure()
     }
 
-    /// Creates a node over its opened stores, the home store first, and appends its first effects to `out`.
+    /// Creates a node over its opened stores, the home store first, and appends its first effects
+    /// to `out`.
     ///
     /// # Errors
     /// If the home store's data about the node is damaged, or was written by a newer version.
@@ -304,7 +308,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Begins the work that the stored state calls for. `damaged` counts the damaged WAL records of each store.
+    /// Begins the work that the stored state calls for. `damaged` counts the damaged WAL records of
+    /// each store.
     fn begin_work(&mut self, now: Now, damaged: Vec<usize>, out: &mut Vec<Effect>) {
         for (cell, damaged_records) in
             (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0)
@@ -329,19 +334,22 @@ impl Node {
         self.notify_metadata(now, MetadataInput::Tick, out);
     }
 
-    /// Returns the time to use when this machine's clocks show `now` (docs/design/membership.md#clocks). The
-    /// host passes every reading through this function before it calls the node.
+    /// Returns the time to use when this machine's clocks show `now`
+    /// (docs/design/membership.md#clocks). The host passes every reading through this function
+    /// before it calls the node.
     pub fn on_time(&mut self, now: Now) -> Now {
         self.cluster.peers.clocks.read(now)
     }
 
-    /// Does the same while the workers are lent. Returns `None` if the clock was set: then the node needs `on_time`.
+    /// Does the same while the workers are lent. Returns `None` if the clock was set: then the node
+    /// needs `on_time`.
     #[must_use]
     pub fn peek_time(&self, now: Now) -> Option<Now> {
         self.cluster.peers.clocks.peek(now)
     }
 
-    /// Handles one input, and appends the effects to `out` in the order in which they must be performed.
+    /// Handles one input, and appends the effects to `out` in the order in which they must be
+    /// performed.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
         match input {
             Input::Tick => self.tick(now, out),
@@ -417,7 +425,8 @@ impl Node {
         &self.budget
     }
 
-    /// Returns whether requests wait for the next iteration of the event loop. Then the host must begin that at once.
+    /// Returns whether requests wait for the next iteration of the event loop. Then the host must
+    /// begin that at once.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.workers.iter().any(|(_, worker)| worker.is_behind())
@@ -433,7 +442,8 @@ impl Node {
         of_workers.chain(self.modules_deadline()).min()
     }
 
-    /// Returns when the node needs a `Tick` for something else than its workers, also while they are lent.
+    /// Returns when the node needs a `Tick` for something else than its workers, also while they
+    /// are lent.
     #[must_use]
     pub fn modules_deadline(&self) -> Option<Instant> {
         // Rebalancing is missing here, because `handle` checks it after each input.
@@ -471,8 +481,8 @@ impl Node {
         for id in self.worker_ids() {
             self.handle_in_worker(id, now, Input::Tick, out);
         }
-        // A tick makes the cluster metadata check everything, and other modules cause many ticks. So it
-        // only gets those that it asked for.
+        // A tick makes the cluster metadata check everything, and other modules cause many ticks.
+        // So it only gets those that it asked for.
         if self.cluster.metadata.next_deadline().is_some_and(|at| at <= now.instant) {
             self.notify_metadata(now, MetadataInput::Tick, out);
         }
@@ -511,7 +521,8 @@ impl Node {
         PeerCall::new(left, view, request)
     }
 
-    /// Creates a request of repair, handoff or an operator. It names no view, so it is served under any.
+    /// Creates a request of repair, handoff or an operator. It names no view, so it is served under
+    /// any.
     fn without_view(&self, left: Duration, request: PeerRequest) -> PeerCall {
         // The other nodes refuse the rows and hints of an outdated directory by their horizon.
         let horizon = if self.tombstone_gc.is_outdated() {

@@ -1,13 +1,16 @@
-//! Paxos proposer: decides the reads and writes of keys in consistent keyspaces, by CASPaxos on each key's replicas.
+//! Paxos proposer: decides the reads and writes of keys in consistent keyspaces, by CASPaxos on
+//! each key's replicas.
 //!
-//! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to the newest state (`batch`, `apply`, `ledger`),
-//! and has the result accepted by a majority. `rounds` leads a round through its phases, and `poll` counts the votes of one phase.
-//! A proposer that has written a key keeps its epoch, so its next round needs one phase only.
-//! `lease_timers` starts a round for a lock that is not renewed, and `due_reads` for an expired value or an open transaction.
-//! Any node may propose for any key at any time. Coordinators choose the same one only because that is faster.
+//! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to
+//! the newest state (`batch`, `apply`, `ledger`), and has the result accepted by a majority.
+//! `rounds` leads a round through its phases, and `poll` counts the votes of one phase. A proposer
+//! that has written a key keeps its epoch, so its next round needs one phase only. `lease_timers`
+//! starts a round for a lock that is not renewed, and `due_reads` for an expired value or an open
+//! transaction. Any node may propose for any key at any time. Coordinators choose the same one only
+//! because that is faster.
 //! Source: docs/design/conditional-writes.md.
-//! Invariants: every request gets one response, by its deadline. A write that was part of an `Accept` completes with
-//! its outcome or with `unknown`. Nothing here needs to survive a restart.
+//! Invariants: every request gets one response, by its deadline. A write that was part of an
+//! `Accept` completes with its outcome or with `unknown`. Nothing here needs to survive a restart.
 
 mod apply;
 mod batch;
@@ -83,7 +86,8 @@ pub struct ProposalRequest<T> {
     pub deadline: Instant,
     pub partition: Partition,
     pub tenant: Tenant,
-    /// Whether the tenant is stopped for disk space. Its write is then made only if it deletes a value or renews a lease.
+    /// Whether the tenant is stopped for disk space. Its write is then made only if it deletes a
+    /// value or renews a lease.
     pub may_only_remove: bool,
     pub proposal: Proposal,
 }
@@ -102,7 +106,8 @@ pub enum ProposerEffect<T> {
     ExchangeMetadata {
         with: NodeId,
     },
-    /// The proposer's own read has found an intent or open records, whose coordinators may have died.
+    /// The proposer's own read has found an intent or open records, whose coordinators may have
+    /// died.
     Unsettled {
         place: Place,
         intent: Option<IntentName>,
@@ -129,7 +134,8 @@ pub struct ProposerMetrics {
     pub rounds: u64,
     /// Epochs that were asked for. Each costs a round trip and a sync.
     pub prepares: u64,
-    /// Rounds that had to begin again, because of a competing proposer, a lost message or a new view.
+    /// Rounds that had to begin again, because of a competing proposer, a lost message or a new
+    /// view.
     pub retries: u64,
     /// Writes that ended with `unknown`.
     pub unknown: u64,
@@ -153,7 +159,8 @@ struct Moment<'a, T> {
 }
 
 impl<T> Proposer<T> {
-    /// Creates a proposer that numbers its requests from `first_id`, which no earlier process of this node has used.
+    /// Creates a proposer that numbers its requests from `first_id`, which no earlier process of
+    /// this node has used.
     #[must_use]
     pub fn new(first_id: u64, limits: StoredResultLimits, seed: [u8; 32]) -> Self {
         Self {
@@ -170,7 +177,8 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Sets the time by which values expire; with `None`, no value does. A delete is final, so the time must certainly have passed.
+    /// Sets the time by which values expire; with `None`, no value does. A delete is final, so the
+    /// time must certainly have passed.
     pub const fn set_passed(&mut self, passed: Option<WallTime>) {
         self.passed = passed;
     }
@@ -253,7 +261,8 @@ impl<T> Proposer<T> {
         self.push(place, partition, waiter);
     }
 
-    /// Reads a key on behalf of no client. Like every read, that deletes a value whose lease or lifetime has ended.
+    /// Reads a key on behalf of no client. Like every read, that deletes a value whose lease or
+    /// lifetime has ended.
     fn read_lock(&mut self, now: Instant, key: &RowKey) {
         if self.shares.admit(LEASE_READER, REQUEST_BYTES) {
             let waiter = Waiter {
@@ -383,7 +392,8 @@ impl<T> Waiter<T> {
     }
 }
 
-/// Copies a place. Its names can be parts of a large message, which the cache of epochs must not keep.
+/// Copies a place. Its names can be parts of a large message, which the cache of epochs must not
+/// keep.
 fn detached(place: &Place) -> Place {
     Place { collection: place.collection.to_vec().into(), key: place.key.to_vec().into(), ..*place }
 }

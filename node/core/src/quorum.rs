@@ -1,8 +1,9 @@
 //! Quorum operations: each one asks the replicas of a key or a range, and counts their responses.
 //!
-//! Shape: `validate` checks a request, which then becomes an `Op`: a `read`, `write`, `proposing`, `scan`, `watch` or `backup`.
-//! The coordinator calls it for every event, with an `OpContext` that collects its requests to replicas. `scope` chooses
-//! the replica sets, `tally` counts the responses, and `flow_control` limits what is in flight to one node.
+//! Shape: `validate` checks a request, which then becomes an `Op`: a `read`, `write`, `proposing`,
+//! `scan`, `watch` or `backup`. The coordinator calls it for every event, with an `OpContext` that
+//! collects its requests to replicas. `scope` chooses the replica sets, `tally` counts the
+//! responses, and `flow_control` limits what is in flight to one node.
 //! Source: docs/design/requests.md.
 //! Invariant: an operation does not know whether a client or a task waits for it.
 
@@ -43,10 +44,11 @@ pub(crate) const fn overloaded() -> Step {
 
 /// The error for a client that uses all memory it may have.
 pub(crate) const OVERLOADED: RequestError = RequestError::overloaded(Resource::Memory);
-/// Bytes counted for a request before replicas have responded: about what the coordinator stores for it.
+/// Bytes counted for a request before replicas have responded: about what the coordinator stores
+/// for it.
 pub(crate) const OP_BYTES: usize = 1 << 10;
 /// Most rows in one response that must be confirmed.
 pub(crate) const CONFIRMED_ROWS_MAX: usize = 256;
-/// Delay before a replica request is repeated that was refused because of a differing view. Guess: a few round
-/// trips, in which the two nodes exchange their views.
+/// Delay before a replica request is repeated that was refused because of a differing view. Guess:
+/// a few round trips, in which the two nodes exchange their views.
 pub(crate) const VIEW_RETRY: Duration = Duration::from_millis(25);

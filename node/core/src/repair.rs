@@ -1,15 +1,17 @@
-//! Repair: anti-entropy, hinted handoff, and restoring rows that cannot be read. Read repair is a part of each read,
-//! in `quorum::read::read_repair`.
+//! Repair: anti-entropy, hinted handoff, and restoring rows that cannot be read. Read repair is a
+//! part of each read, in `quorum::read::read_repair`.
 //!
-//! Shape: `Repair` begins exchanges, on a schedule or when another part of the node asks for one. An exchange
-//! compares partitions with one peer: first the roots of Merkle trees, then, where they differ, smaller and
-//! smaller parts, down to objects, which both sides merge (`anti_entropy`). A transfer is
-//! the same walk. `RowServer` responds to the requests of anti-entropy exchanges.
-//! `Handoff` is separate: it delivers writes that other nodes missed, from the change feed or from hints.
+//! Shape: `Repair` begins exchanges, on a schedule or when another part of the node asks for one.
+//! An exchange compares partitions with one peer: first the roots of Merkle trees, then, where they
+//! differ, smaller and smaller parts, down to objects, which both sides merge (`anti_entropy`). A
+//! transfer is the same walk. `RowServer` responds to the requests of anti-entropy exchanges.
+//! `Handoff` is separate: it delivers writes that other nodes missed, from the change feed or from
+//! hints.
 //! Source: docs/design/repair.md.
-//! Invariants: this node's own replica is asked with the same messages as a peer. There is at most one exchange
-//! with each peer, and none begins while `EXCHANGES_MAX` are at work; those with other `regions` count apart. Repair keeps to its budget. Every step can be repeated safely,
-//! because objects are merged.
+//! Invariants: this node's own replica is asked with the same messages as a peer. There is at most
+//! one exchange with each peer, and none begins while `EXCHANGES_MAX` are at work; those with other
+//! `regions` count apart. Repair keeps to its budget. Every step can be repeated safely, because
+//! objects are merged.
 
 mod anti_entropy;
 mod calls;
@@ -177,8 +179,8 @@ impl Repair {
         self.go_on(out);
     }
 
-    /// Takes the number of requests that this node has served for clients since it started, and the size of its memtables.
-    /// Call it before `handle`.
+    /// Takes the number of requests that this node has served for clients since it started, and the
+    /// size of its memtables. Call it before `handle`.
     pub fn note_load(&mut self, now: Instant, requests_count: u64, memtables_bytes: usize) {
         self.yielding.memtables_bytes = memtables_bytes;
         self.yielding.count_requests(now, requests_count);
@@ -227,7 +229,8 @@ impl Repair {
         self.clean().filter(|(_, _, clean)| clean.at.is_none()).count()
     }
 
-    /// Returns the longest time that has passed since a partition was last found equal to another holder's.
+    /// Returns the longest time that has passed since a partition was last found equal to another
+    /// holder's.
     #[must_use]
     pub fn clean_age_max(&self) -> Duration {
         let age = |clean: Clean| self.now.since(clean.at.unwrap_or(clean.since));
@@ -316,7 +319,8 @@ impl Repair {
         }
     }
 
-    /// Begins the exchanges, restorations and verifications that are due, and continues those that have begun.
+    /// Begins the exchanges, restorations and verifications that are due, and continues those that
+    /// have begun.
     fn go_on(&mut self, out: &mut Vec<RepairEffect>) {
         let now = self.now;
         self.advance_exchanges(out);
@@ -340,6 +344,7 @@ impl Repair {
     }
 }
 
-/// Longest wait for a response. The other side may have to write its memtables to a slow disk first.
+/// Longest wait for a response. The other side may have to write its memtables to a slow disk
+/// first.
 const CALL_MAX: Duration = Duration::from_secs(15);
 const NEVER: Instant = Instant(u64::MAX);

@@ -1,17 +1,20 @@
 //! A replica: the code that responds to requests for the partitions of one store.
 //!
-//! The replica checks the operations of clients (`Validate`), merges deltas, binds operations of clients without
-//! a session, and serves reads and scans. Together with its `Store` it is a *cell*. The node changes the store, too
-//! (`store_mut`), but only between calls of the replica. So nothing comes between a check and its change, and no lock
-//! is needed.
-//! Shape: `handle_request` takes a `ReplicaRequest`, `stored` takes a completion of the storage engine. Both append
-//! responses to `out`. After each call, the node fetches the work for the engine with `store_effects`.
+//! The replica checks the operations of clients (`Validate`), merges deltas, binds operations of
+//! clients without a session, and serves reads and scans. Together with its `Store` it is a *cell*.
+//! The node changes the store, too (`store_mut`), but only between calls of the replica. So nothing
+//! comes between a check and its change, and no lock is needed.
+//! Shape: `handle_request` takes a `ReplicaRequest`, `stored` takes a completion of the storage
+//! engine. Both append responses to `out`. After each call, the node fetches the work for the
+//! engine with `store_effects`.
 //! Invariants:
-//! - Every request is served or reported as dropped, because its connection counts it as open until then.
-//! - An ack, or a response that shows an object, leaves only when the store has synced everything in it.
-//! - A delta that another replica has accepted is merged, unless memory or disk are full or the store has failed.
-//!   Only `Validate`, `Mint` and `Bind` refuse a delta for its type or size, and a client's write to an oversized
-//!   object.
+//! - Every request is served or reported as dropped, because its connection counts it as open until
+//!   then.
+//! - An ack, or a response that shows an object, leaves only when the store has synced everything
+//!   in it.
+//! - A delta that another replica has accepted is merged, unless memory or disk are full or the
+//!   store has failed. Only `Validate`, `Mint` and `Bind` refuse a delta for its type or size, and
+//!   a client's write to an oversized object.
 //!   Repair is never refused for that (docs/design/data-model.md#limits).
 
 mod authors;
@@ -79,7 +82,8 @@ pub enum ReplicaEffect<T> {
         to: T,
         response: PeerResponse,
     },
-    /// Acknowledge a write, which is synced now. The node adds its store generation of the partition to the ack.
+    /// Acknowledge a write, which is synced now. The node adds its store generation of the
+    /// partition to the ack.
     Ack {
         to: T,
         partition: Partition,
@@ -116,16 +120,16 @@ pub enum ReplicaEffect<T> {
     Failed(StoreFailure),
     /// The store works again.
     Reopened {
-        /// Number of acknowledged writes that the WAL has lost. If it is not 0, the store must continue under
-        /// a new incarnation.
+        /// Number of acknowledged writes that the WAL has lost. If it is not 0, the store must
+        /// continue under a new incarnation.
         damaged_records: usize,
     },
     /// These rows cannot be read, and must be restored from other replicas.
     Damaged(Vec<RowKey>),
     /// All refill counts noted so far are durable.
     Refilled,
-    /// The store's response to a request of `repair` (digests, keys, feeds, pages of hints and so on), or the
-    /// news that rows have changed.
+    /// The store's response to a request of `repair` (digests, keys, feeds, pages of hints and so
+    /// on), or the news that rows have changed.
     Repair(RepairEvent),
 }
 
@@ -196,8 +200,8 @@ pub struct Replica<T> {
 }
 
 impl<T: Clone> Replica<T> {
-    /// Creates a cell over an opened store. `process` is the random number of this process, and `refills` the stored
-    /// refill counts, if there are any.
+    /// Creates a cell over an opened store. `process` is the random number of this process, and
+    /// `refills` the stored refill counts, if there are any.
     ///
     /// # Errors
     /// The refill counts are damaged, or a newer version wrote them.
@@ -256,7 +260,8 @@ impl<T: Clone> Replica<T> {
         &self.store
     }
 
-    /// Returns the store for work that is no request to the replica: blobs, leases, repair and handoff.
+    /// Returns the store for work that is no request to the replica: blobs, leases, repair and
+    /// handoff.
     pub fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
@@ -266,7 +271,8 @@ impl<T: Clone> Replica<T> {
         self.store_effects.drain(..)
     }
 
-    /// Returns how many requests wait for their quantum, a row, a sync, an author, a page or a delayed ack.
+    /// Returns how many requests wait for their quantum, a row, a sync, an author, a page or a
+    /// delayed ack.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
         let unserved = self.scheduler.len() + self.parked.len() + self.writes.len();
@@ -318,8 +324,8 @@ impl<T: Clone> Replica<T> {
         queues.into_iter().flatten().chain(self.scheduler.next_deadline()).min()
     }
 
-    /// Sends the acks that were delayed to slow down writers, ends watches and requests that have waited long enough, and
-    /// asks for the processor for requests that can go on.
+    /// Sends the acks that were delayed to slow down writers, ends watches and requests that have
+    /// waited long enough, and asks for the processor for requests that can go on.
     pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
         let expired = self.parked.take_expired(now.instant);
         out.extend(
@@ -341,15 +347,17 @@ impl<T: Clone> Replica<T> {
         self.calendar = calendar;
     }
 
-    /// Lets the replica read the row for each `lww` write until `until`. It may still hold a value from a wrong clock that the
-    /// other replicas have replaced. It would drop the write as a loser, and repair would spread that.
+    /// Lets the replica read the row for each `lww` write until `until`. It may still hold a value
+    /// from a wrong clock that the other replicas have replaced. It would drop the write as a
+    /// loser, and repair would spread that.
     pub(crate) const fn check_dates_until(&mut self, until: Instant) {
         self.checks_dates_until = until;
     }
 
-    /// Refuses the writes that wait, because the node's view has changed. They were accepted under the old
-    /// view and are not applied yet, so the coordinator can safely send them again. Reads go on: they only
-    /// had to arrive before the change. A vote must be given before it. Repair may be from before a new horizon.
+    /// Refuses the writes that wait, because the node's view has changed. They were accepted under
+    /// the old view and are not applied yet, so the coordinator can safely send them again. Reads
+    /// go on: they only had to arrive before the change. A vote must be given before it. Repair may
+    /// be from before a new horizon.
     pub fn view_changed(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
         let is_write = |incoming: &IncomingRequest<T>| {
             matches!(
@@ -462,8 +470,8 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Refuses all requests that were not applied. Writes that were applied but not synced get no response,
-    /// because their outcome is unknown.
+    /// Refuses all requests that were not applied. Writes that were applied but not synced get no
+    /// response, because their outcome is unknown.
     fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
         for response in
             self.unsynced.take_all().chain(std::mem::take(&mut self.delayed_acks).into_values())
@@ -501,7 +509,8 @@ impl<T: Clone> Replica<T> {
         out.push(ReplicaEffect::Failed(failure));
     }
 
-    /// Returns the weight of the object of `key`; `None` if its row is not in memory. It is then read for the next call.
+    /// Returns the weight of the object of `key`; `None` if its row is not in memory. It is then
+    /// read for the next call.
     pub fn object_weight(&mut self, key: &RowKey) -> Option<usize> {
         match self.store.visible(key, &mut self.store_effects) {
             Visible::Ready(mut visible) => Some(visible.object().weight()),
@@ -518,7 +527,8 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Sends the ack of a client's write like `leave_at`, but later while the store is short of memory.
+    /// Sends the ack of a client's write like `leave_at`, but later while the store is short of
+    /// memory.
     fn leave_with_backpressure(
         &mut self,
         now: Now,

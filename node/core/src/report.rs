@@ -1,8 +1,10 @@
-//! Reports for operators: the status and metrics of this node, and the responses of all nodes side by side.
+//! Reports for operators: the status and metrics of this node, and the responses of all nodes side
+//! by side.
 //!
-//! Shape: `Gatherings` turns a client's request into a peer request to every node that can be reached, this one
-//! included. The client gets the responses when all have arrived, or after half the time to its deadline. All other
-//! reports are pure functions of an `OperatorView` or a `ReportView`.
+//! Shape: `Gatherings` turns a client's request into a peer request to every node that can be
+//! reached, this one included. The client gets the responses when all have arrived, or after half
+//! the time to its deadline. All other reports are pure functions of an `OperatorView` or a
+//! `ReportView`.
 //! Invariant: a node that did not respond is listed without a response, never left out.
 
 mod collections;
@@ -52,7 +54,8 @@ pub(crate) struct Gatherings<T> {
 
 #[derive(Debug)]
 pub(crate) enum Input<T> {
-    /// The time of `Gatherings::next_deadline` has come, or the peer requests of a new request were sent.
+    /// The time of `Gatherings::next_deadline` has come, or the peer requests of a new request were
+    /// sent.
     Tick,
     Gather(GatherRequest<T>),
     Response {
@@ -78,7 +81,8 @@ pub(crate) struct GatherRequest<T> {
     pub(crate) tag: T,
     pub(crate) deadline: Instant,
     pub(crate) topic: Topic,
-    /// The memory that the objects in the responses take of the client's share; `None` if they contain no objects.
+    /// The memory that the objects in the responses take of the client's share; `None` if they
+    /// contain no objects.
     pub(crate) reservation: Option<Reservation>,
 }
 
@@ -145,8 +149,8 @@ impl<T> Gatherings<T> {
         Some(open.request.reservation.as_ref()?.account().tenant())
     }
 
-    /// Counts a status that all members are to confirm, unless its tenant asks for that too often. The number of open
-    /// requests does not limit this, because a client can hang up.
+    /// Counts a status that all members are to confirm, unless its tenant asks for that too often.
+    /// The number of open requests does not limit this, because a client can hang up.
     pub(crate) fn admit_status(&mut self, now: Instant, tenant: Tenant) -> bool {
         self.confirmations.add(now, tenant, CONFIRMATION_INTERVAL).is_ok()
     }
@@ -218,7 +222,8 @@ impl<T> Gatherings<T> {
     }
 }
 
-/// Time between two confirmed statuses for one tenant. Guess: enough for the consoles and monitors of a team.
+/// Time between two confirmed statuses for one tenant. Guess: enough for the consoles and monitors
+/// of a team.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
 /// A tenant gets the confirmations of this time at once.
 const CONFIRMATIONS_BURST: Duration = Duration::from_secs(2);

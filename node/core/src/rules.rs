@@ -1,8 +1,8 @@
 //! The safety rules of a node, each of which a test can switch off.
 //!
-//! Shape: code that keeps a rule first asks `is_broken`. With debug assertions, a test can break one
-//! rule for its thread, which is enough because one thread runs a whole simulated history. In a release
-//! build the check is compiled away.
+//! Shape: code that keeps a rule first asks `is_broken`. With debug assertions, a test can break
+//! one rule for its thread, which is enough because one thread runs a whole simulated history. In a
+//! release build the check is compiled away.
 //! Source: docs/design/layouts.md#rebalancing, docs/design/tombstone-gc.md,
 //! docs/design/conditional-writes.md#rules.
 //! Invariant: only tests break rules.
@@ -66,7 +66,8 @@ pub enum Rule {
     HintsFirst,
     /// A day is closed only when past owners have handed their partitions over.
     LeftoversFirst,
-    /// A store settles a day only when it has run anti-entropy on its partitions with the other holders in the round.
+    /// A store settles a day only when it has run anti-entropy on its partitions with the other
+    /// holders in the round.
     SettlesByAntiEntropy,
     /// A round has all members, also those that cannot be reached.
     AllMembersSettle,
@@ -104,7 +105,8 @@ pub enum Rule {
     ActorsAreNew,
     /// Until its data directory is confirmed, a node serves only relaxed requests.
     StrictNeedsConfirmation,
-    /// If a majority of a partition's replicas has lost its votes, no layout names the new stores before an operator agrees.
+    /// If a majority of a partition's replicas has lost its votes, no layout names the new stores
+    /// before an operator agrees.
     LostVotesNeedConsent,
     /// A replica that has promised a later epoch does not vouch for its state in a read.
     CopiesAreNoVotes,
@@ -186,9 +188,11 @@ pub enum Rule {
     EarlierWritesAreRepaired,
     /// A listing of keys reads each row on which replicas differ.
     DifferingSummariesAreRead,
-    /// One lookup covers only partitions that have the same replicas, and a node refuses it unless it holds them all.
+    /// One lookup covers only partitions that have the same replicas, and a node refuses it unless
+    /// it holds them all.
     EachPartitionHasQuorum,
-    /// The matches that one replica finds in a range count only if the others have the same digest of it.
+    /// The matches that one replica finds in a range count only if the others have the same digest
+    /// of it.
     RangesAreCompared,
     /// A `local` quorum counts only the replicas of one region.
     OwnSetCounts,
@@ -202,9 +206,11 @@ pub enum Rule {
     FallbacksStayInRegion,
     /// A read asks other regions for the events of `min_ctx` that its own lacks.
     ContextsCrossRegions,
-    /// With several regions, a read responds only when W replicas of its own have the events of `min_ctx`.
+    /// With several regions, a read responds only when W replicas of its own have the events of
+    /// `min_ctx`.
     FetchedWritesAreSynced,
-    /// A relayed write under an index of merged values ends with a read that repairs its replica set.
+    /// A relayed write under an index of merged values ends with a read that repairs its replica
+    /// set.
     RelaysEndWithRepair,
     /// A query that reads several regions uses no index of merged values.
     MergedIndexesServeOneRegion,

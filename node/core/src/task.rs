@@ -1,12 +1,14 @@
 //! Tasks: requests that consist of other requests.
 //!
-//! Example: a delete without a context must remove what a quorum has. Its task starts a read, bases the write on the result,
-//! starts that write, and responds with its outcome.
-//! Shape: the coordinator calls `start` once, and `on_result` for each request that the task has started. The task says through its
-//! `TaskContext` what happens next, and counts its memory there. A new kind gets a variant here and a file of its own.
+//! Example: a delete without a context must remove what a quorum has. Its task starts a read, bases
+//! the write on the result, starts that write, and responds with its outcome.
+//! Shape: the coordinator calls `start` once, and `on_result` for each request that the task has
+//! started. The task says through its `TaskContext` what happens next, and counts its memory there.
+//! A new kind gets a variant here and a file of its own.
 //! Source: docs/design/requests.md#tasks, docs/decisions/0101.
-//! Invariants: a task sends nothing to a replica. Each of its requests gets one result by its deadline, so it needs no timer for
-//! that. A task ends at once when its client leaves, so it must be safe to stop between any two requests.
+//! Invariants: a task sends nothing to a replica. Each of its requests gets one result by its
+//! deadline, so it needs no timer for that. A task ends at once when its client leaves, so it must
+//! be safe to stop between any two requests.
 
 pub(crate) mod batch;
 pub(crate) mod confirming;

@@ -1,13 +1,14 @@
 //! Authentication: finds the principal behind an access token.
 //!
-//! Shape: there are four kinds of tokens. An *operator's* token is derived from the cluster secret. For a
-//! *registered* token, the cluster metadata contains its hash. A *signed* token (`signed`) comes from an
-//! application's backend, and the cluster metadata contains the backend's public key. An *issued* token (`issued`)
-//! comes from a provider that the policy names. The node checks what each principal may do.
+//! Shape: there are four kinds of tokens. An *operator's* token is derived from the cluster secret.
+//! For a *registered* token, the cluster metadata contains its hash. A *signed* token (`signed`)
+//! comes from an application's backend, and the cluster metadata contains the backend's public key.
+//! An *issued* token (`issued`) comes from a provider that the policy names. The node checks what
+//! each principal may do.
 //! Source: docs/design/security.md#access.
-//! Invariants: tokens are never logged. Without access control a node listens on loopback only. Each
-//! connection's or HTTP request's token is verified at most once (`cache`). A token larger than `TOKEN_BYTES_MAX` is refused
-//! without being verified.
+//! Invariants: tokens are never logged. Without access control a node listens on loopback only.
+//! Each connection's or HTTP request's token is verified at most once (`cache`). A token larger
+//! than `TOKEN_BYTES_MAX` is refused without being verified.
 
 pub(crate) mod cache;
 pub(crate) mod issued;
@@ -67,8 +68,8 @@ impl FromStr for Auth {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessConfig {
     pub auth: Auth,
-    /// Networks from which tokens are accepted over HTTP and WebSockets without encryption, in addition to
-    /// loopback.
+    /// Networks from which tokens are accepted over HTTP and WebSockets without encryption, in
+    /// addition to loopback.
     pub trusted_proxies: Vec<IpNet>,
     /// The audience that signed tokens must name in `aud`; `None` if any is accepted.
     pub token_audience: Option<String>,
@@ -86,8 +87,8 @@ impl AccessConfig {
         self.trusted_proxies.iter().any(|network| network.contains(&from.to_canonical()))
     }
 
-    /// Whether unencrypted data from this address is safe from eavesdroppers: it comes from this machine or a
-    /// trusted proxy.
+    /// Whether unencrypted data from this address is safe from eavesdroppers: it comes from this
+    /// machine or a trusted proxy.
     pub(crate) fn is_private(&self, from: IpAddr) -> bool {
         from.to_canonical().is_loopback() || self.is_proxy(from)
     }
@@ -101,7 +102,8 @@ impl ClusterSecret {
     }
 }
 
-/// The credentials that a request or connection presents. Clones share the result of their verification.
+/// The credentials that a request or connection presents. Clones share the result of their
+/// verification.
 #[derive(Clone)]
 pub(crate) struct PresentedCredentials {
     shown: Arc<PresentedToken>,
@@ -137,7 +139,8 @@ impl PresentedCredentials {
         Self { shown: Arc::new(shown), session: None }
     }
 
-    /// Creates credentials for a request that the node makes itself. They need no verification, and enter no cache.
+    /// Creates credentials for a request that the node makes itself. They need no verification, and
+    /// enter no cache.
     pub(crate) fn of(principal: Principal) -> Self {
         let credentials = Self::new(None, true, None);
         let _ = credentials.shown.verdict.set(Ok(Arc::new(principal)));
@@ -163,7 +166,8 @@ impl PresentedCredentials {
         unassigned.map_or(Ok(()), |permit| permit.belongs_to(&account()))
     }
 
-    /// Returns the client for which the credentials stand. Until they are verified, this is the client's address.
+    /// Returns the client for which the credentials stand. Until they are verified, this is the
+    /// client's address.
     pub(crate) fn holder(&self) -> ClientKey {
         match self.principal() {
             Some(principal) => ClientKey::Tenant(principal.tenant),
@@ -175,7 +179,8 @@ impl PresentedCredentials {
         }
     }
 
-    /// Charges the current task for a signature that the event loop will verify. Forged tokens never come from the cache.
+    /// Charges the current task for a signature that the event loop will verify. Forged tokens
+    /// never come from the cache.
     pub(crate) fn charge_verification(&self) {
         if self.principal().is_none()
             && self.shown.token.as_ref().is_some_and(|token| !token.starts_with(TOKEN_PREFIX))
@@ -219,8 +224,9 @@ impl Authenticator {
         }
     }
 
-    /// Finds the principal of some credentials, given the registered tokens and keys. The first result is
-    /// kept. The node checks later whether the token was revoked since (`Node::check_proof`).
+    /// Finds the principal of some credentials, given the registered tokens and keys. The first
+    /// result is kept. The node checks later whether the token was revoked since
+    /// (`Node::check_proof`).
     pub(crate) fn recognize<'a>(
         &self,
         credentials: &PresentedCredentials,

@@ -1,12 +1,12 @@
 //! The configuration of a server.
 //!
-//! Shape: `Settings` is one layer of settings, all of them optional: a TOML file, environment variables, or
-//! flags. Flags override variables, variables override the file, and the file overrides the defaults. The
-//! result is a `ServerConfig`.
+//! Shape: `Settings` is one layer of settings, all of them optional: a TOML file, environment
+//! variables, or flags. Flags override variables, variables override the file, and the file
+//! overrides the defaults. The result is a `ServerConfig`.
 //! Source: docs/reference/cli.md#a-servers-settings.
-//! Invariants: an unknown key in a file is an error. An unknown `SHOAL_*` variable only causes a warning,
-//! because Kubernetes itself sets some for a service called shoal. Secrets are never printed:
-//! `ServerConfig::show` contains only their number.
+//! Invariants: an unknown key in a file is an error. An unknown `SHOAL_*` variable only causes a
+//! warning, because Kubernetes itself sets some for a service called shoal. Secrets are never
+//! printed: `ServerConfig::show` contains only their number.
 
 mod error;
 mod layers;
@@ -48,41 +48,43 @@ pub struct Settings {
     /// This node's name, unique in the cluster and the same at every start.
     #[arg(long)]
     pub name: Option<String>,
-    /// This node's region, if the cluster spans several, such as `eu`. Applies when the node joins, and never changes.
+    /// This node's region, if the cluster spans several, such as `eu`. Applies when the node joins,
+    /// and never changes.
     #[arg(long)]
     pub region: Option<String>,
-    /// Name of everything that fails together with this node, such as a rack, a room or a provider's zone.
-    /// Applies when the node joins; later, use `shoal cluster set` [default: default].
+    /// Name of everything that fails together with this node, such as a rack, a room or a
+    /// provider's zone. Applies when the node joins; later, use `shoal cluster set` [default:
+    /// default].
     #[arg(long)]
     pub zone: Option<String>,
-    /// This node's share of the data, relative to the others' weights. Applies when the node joins; later, use
-    /// `shoal cluster set` [default: 100].
+    /// This node's share of the data, relative to the others' weights. Applies when the node joins;
+    /// later, use `shoal cluster set` [default: 100].
     #[arg(long)]
     pub weight: Option<u32>,
     /// The cluster's name [default: shoal].
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-    /// The cluster's id, as `shoal status` prints it. Required once the first cluster secret is being
-    /// replaced.
+    /// The cluster's id, as `shoal status` prints it. Required once the first cluster secret is
+    /// being replaced.
     #[arg(long, value_name = "HEX")]
     pub cluster_id: Option<String>,
-    /// File with the cluster secret: 64 hex digits, or base64 of 32 bytes. During a rotation it has one
-    /// secret per line, newest first.
+    /// File with the cluster secret: 64 hex digits, or base64 of 32 bytes. During a rotation it has
+    /// one secret per line, newest first.
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
-    /// File with this node's certificate and the intermediate certificates up to its CA (PEM) [default:
-    /// derived from the secret].
+    /// File with this node's certificate and the intermediate certificates up to its CA (PEM)
+    /// [default: derived from the secret].
     #[arg(long, value_name = "FILE")]
     pub cert_file: Option<PathBuf>,
     /// File with the private key of that certificate (PEM).
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// File with the CA that issues all nodes' certificates (PEM). While one CA replaces another, it contains
-    /// both.
+    /// File with the CA that issues all nodes' certificates (PEM). While one CA replaces another,
+    /// it contains both.
     #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
-    /// File with the certificate for HTTPS and the intermediate certificates up to its CA (PEM) [default: the
-    /// node issues one].
+    /// File with the certificate for HTTPS and the intermediate certificates up to its CA (PEM)
+    /// [default: the node issues one].
     #[arg(long, value_name = "FILE")]
     pub http_cert_file: Option<PathBuf>,
     /// File with the private key of that certificate (PEM).
@@ -94,42 +96,46 @@ pub struct Settings {
     /// Nodes to wait for before the cluster is formed [default: 3, or 1 with `--found-alone`].
     #[arg(long, value_name = "COUNT")]
     pub expect: Option<u16>,
-    /// Whether a new node becomes a member by itself (`auto`) or waits for `shoal cluster commit` (`manual`)
-    /// [default: auto].
+    /// Whether a new node becomes a member by itself (`auto`) or waits for `shoal cluster commit`
+    /// (`manual`) [default: auto].
     #[arg(long, value_name = "MODE")]
     pub join: Option<JoinMode>,
-    /// `host:port` at which other nodes reach this one, comma-separated [default: the listen address].
+    /// `host:port` at which other nodes reach this one, comma-separated [default: the listen
+    /// address].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub advertise_peer: Option<Vec<String>>,
-    /// `host:port` at which clients reach this node, comma-separated [default: the same as for nodes].
+    /// `host:port` at which clients reach this node, comma-separated [default: the same as for
+    /// nodes].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub advertise_client: Option<Vec<String>>,
-    /// Number of stores that share the node's data, each with its own write-ahead log. It is fixed when the data
-    /// directory is created, and can be omitted later [default: 1].
+    /// Number of stores that share the node's data, each with its own write-ahead log. It is fixed
+    /// when the data directory is created, and can be omitted later [default: 1].
     #[arg(long, value_name = "COUNT")]
     pub stores: Option<u8>,
-    /// Number of event loops, each on a thread of its own. Give a new node as many `stores` [default: 1].
+    /// Number of event loops, each on a thread of its own. Give a new node as many `stores`
+    /// [default: 1].
     #[arg(long, value_name = "COUNT")]
     pub processors: Option<u8>,
-    /// How long the node still serves after SIGTERM while `/readyz` fails, so that load balancers can leave it
-    /// [default: 0].
+    /// How long the node still serves after SIGTERM while `/readyz` fails, so that load balancers
+    /// can leave it [default: 0].
     #[arg(long, value_name = "MS")]
     pub shutdown_delay_ms: Option<u32>,
-    /// Directory with files that the node serves under `/shoal/`. They override the browser client and the demo
-    /// in the program.
+    /// Directory with files that the node serves under `/shoal/`. They override the browser client
+    /// and the demo in the program.
     #[arg(long, value_name = "DIR")]
     pub web_dir: Option<PathBuf>,
-    /// Origins of the web pages that can use this node, in addition to its own pages: `https://app.example`,
-    /// `http://localhost:*` for any port, or `*` for every page; comma-separated.
+    /// Origins of the web pages that can use this node, in addition to its own pages:
+    /// `https://app.example`, `http://localhost:*` for any port, or `*` for every page;
+    /// comma-separated.
     #[arg(long, value_name = "ORIGIN", value_delimiter = ',')]
     pub web_origins: Option<Vec<String>>,
-    /// Whether clients need an access token [default: on if there is a cluster secret; as at the seeds in a
-    /// cluster of `shoal dev`].
+    /// Whether clients need an access token [default: on if there is a cluster secret; as at the
+    /// seeds in a cluster of `shoal dev`].
     #[arg(long, value_name = "on|off")]
     pub auth: Option<Auth>,
-    /// Networks (`172.16.0.0/12`) from which tokens are accepted over HTTP and WebSockets without encryption,
-    /// in addition to loopback. Meant for reverse proxies that speak TLS with clients and set `X-Forwarded-For`;
-    /// comma-separated.
+    /// Networks (`172.16.0.0/12`) from which tokens are accepted over HTTP and WebSockets without
+    /// encryption, in addition to loopback. Meant for reverse proxies that speak TLS with clients
+    /// and set `X-Forwarded-For`; comma-separated.
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
     pub trusted_proxies: Option<Vec<IpNet>>,
     /// Name that signed tokens must contain in `aud` [default: `aud` is not checked].
@@ -141,13 +147,14 @@ pub struct Settings {
     /// Where traces are sent.
     #[command(flatten)]
     pub traces: TraceSettings,
-    /// Form a cluster of this node alone, if the data directory is empty. This cannot be set in a file or
-    /// variable, because it must not happen by itself after a loss of data.
+    /// Form a cluster of this node alone, if the data directory is empty. This cannot be set in a
+    /// file or variable, because it must not happen by itself after a loss of data.
     #[arg(long, help_heading = None)]
     #[serde(skip)]
     pub found_alone: bool,
-    /// The data directory was restored from a snapshot or a copy. The node then catches up before it serves reads or
-    /// votes. Give this for the first start only; it cannot be set in a file or variable.
+    /// The data directory was restored from a snapshot or a copy. The node then catches up before
+    /// it serves reads or votes. Give this for the first start only; it cannot be set in a file or
+    /// variable.
     #[arg(long, help_heading = None)]
     #[serde(skip)]
     pub from_snapshot: bool,
@@ -286,8 +293,8 @@ pub struct ServerConfig {
     /// The node's share of the data, relative to the other nodes' weights.
     pub weight: u32,
     pub cluster: String,
-    /// The cluster's id; `None` if it is derived from the secret and the cluster's name. It must be set while
-    /// secrets are being replaced.
+    /// The cluster's id; `None` if it is derived from the secret and the cluster's name. It must be
+    /// set while secrets are being replaced.
     pub cluster_id: Option<ClusterId>,
     /// The cluster secrets. Without one, the node listens on loopback only.
     pub secrets: Option<ClusterSecrets>,
@@ -301,7 +308,8 @@ pub struct ServerConfig {
     pub join: JoinMode,
     /// Whether this node forms a cluster alone.
     pub found_alone: bool,
-    /// Whether the data directory may lack writes that it has acknowledged, by the word of an operator.
+    /// Whether the data directory may lack writes that it has acknowledged, by the word of an
+    /// operator.
     pub from_snapshot: bool,
     /// Addresses (`host:port`) for other nodes; if there are none, the listen address counts.
     pub advertise_peer: Vec<String>,
@@ -420,7 +428,8 @@ impl ServerConfig {
         NodeIdentity { node, secrets: self.secrets_or_public(), files: self.certificate.clone() }
     }
 
-    /// Returns the secrets. A node without any uses the public one, which is part of the source code.
+    /// Returns the secrets. A node without any uses the public one, which is part of the source
+    /// code.
     pub(crate) fn secrets_or_public(&self) -> ClusterSecrets {
         self.secrets.clone().unwrap_or_else(ClusterSecrets::public)
     }
@@ -441,7 +450,8 @@ fn read(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
-/// Whether the text is a `host:port` with a port other than 0 and a host no longer than a DNS name can be.
+/// Whether the text is a `host:port` with a port other than 0 and a host no longer than a DNS name
+/// can be.
 fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     (1..=HOST_BYTES_MAX).contains(&host.len()) && port.parse::<u16>().is_ok_and(|port| port != 0)
@@ -512,8 +522,8 @@ mod tests {
     fn an_unknown_key_is_refused_by_name() {
         let error = file("nmae = \"a\"").unwrap_err().to_string();
         assert!(error.contains("nmae"), "{error}");
-        // Founding a cluster alone must be requested each time, and a secret must not be in a file that other
-        // users can read.
+        // Founding a cluster alone must be requested each time, and a secret must not be in a file
+        // that other users can read.
         assert!(file("found_alone = true").is_err());
         assert!(file("secret = \"00\"").is_err());
     }

@@ -1,4 +1,5 @@
-//! Open connections of clients and peers: frames, backpressure, and their events for the event loop.
+//! Open connections of clients and peers: frames, backpressure, and their events for the event
+//! loop.
 //!
 //! Source: docs/design/wire.md.
 

@@ -1,11 +1,12 @@
 //! HTTP and HTTPS on the TCP port. Browsers connect here first.
 //!
-//! Paths: `/shoal.json` lists the nodes, `/shoal/ws` is a WebSocket with the same frames as a native client's
-//! stream, `/shoal/...` serves the files of the browser client, and `/v1/...` is the JSON API. Reasons:
-//! docs/decisions/0023.
-//! Invariants: a connection without a WebSocket ends at most two minutes after its first byte or the end of
-//! its handshake (`secure`, `connection`), however slowly the other end sends or reads. It ends sooner if
-//! another connection takes its permit. Except for long work (`beside`), all code here runs on the thread of an event loop.
+//! Paths: `/shoal.json` lists the nodes, `/shoal/ws` is a WebSocket with the same frames as a
+//! native client's stream, `/shoal/...` serves the files of the browser client, and `/v1/...` is
+//! the JSON API. Reasons: docs/decisions/0023.
+//! Invariants: a connection without a WebSocket ends at most two minutes after its first byte or
+//! the end of its handshake (`secure`, `connection`), however slowly the other end sends or reads.
+//! It ends sooner if another connection takes its permit. Except for long work (`beside`), all code
+//! here runs on the thread of an event loop.
 
 mod api;
 mod beside;
@@ -123,7 +124,8 @@ pub(crate) struct HttpServer {
     access: Arc<AccessConfig>,
     /// The permits for connections that are not WebSockets.
     limit: ConnectionLimit,
-    /// The permits for open sockets: more than both limits admit, because displaced connections take a moment to close.
+    /// The permits for open sockets: more than both limits admit, because displaced connections
+    /// take a moment to close.
     sockets: Arc<Semaphore>,
     /// Each loop gets a copy with its own `commands`, `short_work` and `event_texts`.
     site: Site,
@@ -133,8 +135,8 @@ pub(crate) struct HttpServer {
 impl HttpServer {
     pub(crate) fn new(setup: HttpSetup, web: Web) -> Self {
         let HttpSetup { secure, access, files, measured, connections_max, data_dir } = setup;
-        // WebSockets and HTTP connections each use at most 3/8 of the process's files. The rest is for
-        // data and other nodes.
+        // WebSockets and HTTP connections each use at most 3/8 of the process's files. The rest is
+        // for data and other nodes.
         let connections_max = connections_max.min(open_files_max() / 8 * 3);
         let site = Site {
             web,
@@ -244,7 +246,8 @@ async fn converse(
 fn set_options(socket: &SockRef<'_>) {
     // Each response is written as a whole, so waiting for more data would only delay it.
     let _ = socket.set_tcp_nodelay(true);
-    // A response counts in its client's share only until the kernel takes it, and the kernel would take megabytes.
+    // A response counts in its client's share only until the kernel takes it, and the kernel would
+    // take megabytes.
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 }
@@ -298,11 +301,12 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
     }
 }
 
-/// Most jobs of `beside` that run at the same time, without the spare one. The other processors are for storage, and for other programs.
+/// Most jobs of `beside` that run at the same time, without the spare one. The other processors are
+/// for storage, and for other programs.
 const LONG_WORK_COUNT_MAX: usize = 2;
 /// Bytes that the kernel keeps for a connection, beyond those that are in flight.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 32 << 10;
-/// Delay after a connection could not be accepted. The usual reason is a lack of file descriptors, and other
-/// connections must end first.
+/// Delay after a connection could not be accepted. The usual reason is a lack of file descriptors,
+/// and other connections must end first.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);

@@ -1,8 +1,10 @@
-//! The server: runs a node on a real machine, with the sockets, files, threads and clocks that cores must not use.
+//! The server: runs a node on a real machine, with the sockets, files, threads and clocks that
+//! cores must not use.
 //!
-//! Shape: connection tasks send their messages to an event loop. The loop turns them, the results of disk work and
-//! expired deadlines into `Input`s of `shoal_core::node::Node`, and performs the `Effect`s that come back.
-//! Begin with [`Server`]. [`testing::Cluster`] starts several servers inside a test.
+//! Shape: connection tasks send their messages to an event loop. The loop turns them, the results
+//! of disk work and expired deadlines into `Input`s of `shoal_core::node::Node`, and performs the
+//! `Effect`s that come back. Begin with [`Server`]. [`testing::Cluster`] starts several servers
+//! inside a test.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -35,15 +37,15 @@ pub use runtime::sockets::Sockets;
 
 use std::sync::OnceLock;
 
-/// Sets the function that reads how many allocations this process has made. The status of its nodes then shows
-/// the number. Only the first call has an effect. It is for a program's `main`, because only a program can choose
-/// the allocator.
+/// Sets the function that reads how many allocations this process has made. The status of its nodes
+/// then shows the number. Only the first call has an effect. It is for a program's `main`, because
+/// only a program can choose the allocator.
 pub fn count_allocations_with(read: fn() -> u64) {
     let _ = ALLOCATIONS.set(read);
 }
 
-/// Sets the function that reads how many lines the log of this process has dropped. The metrics of its nodes then
-/// show the number. Only the first call has an effect.
+/// Sets the function that reads how many lines the log of this process has dropped. The metrics of
+/// its nodes then show the number. Only the first call has an effect.
 pub fn count_dropped_log_lines_with(read: fn() -> u64) {
     let _ = DROPPED_LOG_LINES.set(read);
 }

@@ -1,17 +1,17 @@
 //! Dials other nodes, and keeps one outgoing connection of an event loop to every known node.
 //!
-//! Shape: one task for each seed finds the node at its addresses. One task for each known node keeps a link
-//! to it. Names are resolved again at each attempt, and all their addresses are tried, because addresses
-//! change. DNS can be stale, so the IP address from which a node has connected is tried, too. Gossip
-//! reports nodes that no seed has named, and requests connections of its own. The address book
-//! keeps the nodes on disk, so a node needs a seed only for its first contact.
+//! Shape: one task for each seed finds the node at its addresses. One task for each known node
+//! keeps a link to it. Names are resolved again at each attempt, and all their addresses are tried,
+//! because addresses change. DNS can be stale, so the IP address from which a node has connected is
+//! tried, too. Gossip reports nodes that no seed has named, and requests connections of its own.
+//! The address book keeps the nodes on disk, so a node needs a seed only for its first contact.
 //! Source: docs/design/membership.md#addresses.
 //! Invariants:
 //! - Certificate and hello must belong to the node for which a link is meant.
 //! - A seed that is this node itself is recognized, and no link to it is kept.
 //! - A known node is dialed again and again. The delays are random and grow from 20 ms to 2 s.
-//! - An error that does not end by itself, such as another secret or cluster, is logged once, and the node is
-//!   still dialed.
+//! - An error that does not end by itself, such as another secret or cluster, is logged once, and
+//!   the node is still dialed.
 
 pub(crate) mod address_book;
 mod known;
@@ -78,15 +78,16 @@ impl PeerLinks {
         peers
     }
 
-    /// Begins to look for a node at a seed's address. The search never ends, because another node may use the
-    /// address later.
+    /// Begins to look for a node at a seed's address. The search never ends, because another node
+    /// may use the address later.
     pub(crate) fn find(&mut self, seed: String) {
         let dialer = self.dialer.clone();
         let waits = self.waits();
         spawn_local(find(dialer, seed, waits));
     }
 
-    /// Notes the description of a node. Begins to keep a link to it, or dials it at once if there is no link.
+    /// Notes the description of a node. Begins to keep a link to it, or dials it at once if there
+    /// is no link.
     pub(crate) fn learn(&mut self, member: &Member, contact: Option<PeerContact>) {
         if member.node == self.own {
             return;
@@ -113,8 +114,8 @@ impl PeerLinks {
         known
     }
 
-    /// Opens a gossip connection to a node. The event loop learns the result by an event. Returns `false` if
-    /// the node is unknown.
+    /// Opens a gossip connection to a node. The event loop learns the result by an event. Returns
+    /// `false` if the node is unknown.
     pub(crate) fn dial_for_gossip(&self, node: NodeId) -> bool {
         let known = self.known.get(&node).map(Rc::clone);
         known.map(|known| spawn_local(dial_for_gossip(self.dialer.clone(), node, known))).is_some()
@@ -230,8 +231,9 @@ async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Wai
     }
 }
 
-/// Connects to a node at an address that is not `used`, and adds that address. Attempts overlap as in Happy Eyeballs (RFC 8305),
-/// so a silent address or name server hardly delays the others. All restart when the node has moved.
+/// Connects to a node at an address that is not `used`, and adds that address. Attempts overlap as
+/// in Happy Eyeballs (RFC 8305), so a silent address or name server hardly delays the others. All
+/// restart when the node has moved.
 async fn reach<F: Future<Output = Result<Connection, LinkEnd>>>(
     node: NodeId,
     known: &KnownPeer,
@@ -272,7 +274,8 @@ async fn reach<F: Future<Output = Result<Connection, LinkEnd>>>(
     }
 }
 
-/// Resolves a name. Returns no addresses if that fails, because the caller tries again later anyway.
+/// Resolves a name. Returns no addresses if that fails, because the caller tries again later
+/// anyway.
 async fn resolve(name: &str) -> Vec<SocketAddr> {
     match lookup_host(name).await {
         Ok(addresses) => addresses.take(ADDRESSES_COUNT_MAX).collect(),
@@ -334,8 +337,9 @@ impl Dialer {
         }
     }
 
-    /// Runs a link to the node's loop with the same index, until it ends. That node's kernel chooses the loop by a hash of
-    /// both addresses, so this dials from one port after the other (docs/decisions/0080).
+    /// Runs a link to the node's loop with the same index, until it ends. That node's kernel
+    /// chooses the loop by a hash of both addresses, so this dials from one port after the other
+    /// (docs/decisions/0080).
     async fn link(&self, first: Connection, node: NodeId, own: &OnceCell<Endpoint>) -> LinkEnd {
         let address = first.remote_address();
         let mut misses_count = 0;
@@ -373,8 +377,8 @@ impl Dialer {
             }
             Err(error) => failed(error),
         };
-        // The other end checks this node's certificate after this end has accepted the other's. Its verdict
-        // is the reason for which it closes the connection.
+        // The other end checks this node's certificate after this end has accepted the other's. Its
+        // verdict is the reason for which it closes the connection.
         let end = connection.close_reason().as_ref().and_then(refused).unwrap_or(end);
         if matches!(end, LinkEnd::Dismissed(RequestError::DuplicateNode { .. })) {
             // The send fails only if the node is stopping, which needs no handling.
@@ -451,8 +455,8 @@ impl Waits {
 const WAIT_MIN: Duration = Duration::from_millis(20);
 /// Longest delay. A node that returns dials all others itself, so this only matters if that fails.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// Longest time of an attempt. A handshake takes one round trip; its first packet is repeated after 0.3, 0.9
-/// and 2.1 s.
+/// Longest time of an attempt. A handshake takes one round trip; its first packet is repeated after
+/// 0.3, 0.9 and 2.1 s.
 pub(crate) const DIAL_WITHIN: Duration = Duration::from_secs(3);
 /// The head start of each of a node's addresses over the next one: the minimum of RFC 8305 §8.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(100);

@@ -1,4 +1,5 @@
-//! Telemetry: request latencies, resources, traces and the audit log. `crate::http` serves the metrics.
+//! Telemetry: request latencies, resources, traces and the audit log. `crate::http` serves the
+//! metrics.
 
 pub(crate) mod audit;
 pub(crate) mod region_traffic;

@@ -1,10 +1,11 @@
 //! A real cluster inside a test: `Cluster::start(3).await`.
 //!
-//! Shape: each node is the same server as that of `shoal server`. It runs on a thread of its own, with free
-//! loopback ports, a random secret, and data in a temporary directory. Nodes can be killed, restarted and cut
-//! off from each other. Dropping the `Cluster` ends the nodes and deletes the data.
-//! Invariants: when `cut` returns, all traffic between the two nodes has stopped; clients still reach both.
-//! Indexes begin with 0.
+//! Shape: each node is the same server as that of `shoal server`. It runs on a thread of its own,
+//! with free loopback ports, a random secret, and data in a temporary directory. Nodes can be
+//! killed, restarted and cut off from each other. Dropping the `Cluster` ends the nodes and deletes
+//! the data.
+//! Invariants: when `cut` returns, all traffic between the two nodes has stopped; clients still
+//! reach both. Indexes begin with 0.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -94,7 +95,8 @@ impl Cluster {
         Self::start_nodes(count, limits, 1).await
     }
 
-    /// Starts `count` nodes that each have this number of processors and of stores, and waits until they serve.
+    /// Starts `count` nodes that each have this number of processors and of stores, and waits until
+    /// they serve.
     ///
     /// # Errors
     /// `ClusterError`.
@@ -118,8 +120,8 @@ impl Cluster {
             sockets.push(any_sockets(index)?);
         }
 
-        // All nodes have the same two seeds. Through these they find each other, and then they remember the
-        // addresses.
+        // All nodes have the same two seeds. Through these they find each other, and then they
+        // remember the addresses.
         let seeds = sockets.iter().take(2).map(|seed| Ok(seed.address()?.to_string()));
         let seeds = seeds.collect::<io::Result<_>>()?;
         let template = ServerConfig {
@@ -163,8 +165,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a further node with these limits, and returns its index once it serves. The node joins by
-    /// itself, and its share of the data moves to it afterwards.
+    /// Starts a further node with these limits, and returns its index once it serves. The node
+    /// joins by itself, and its share of the data moves to it afterwards.
     ///
     /// # Errors
     /// `ClusterError`.
@@ -247,8 +249,8 @@ impl Cluster {
         self.nodes[index].running.as_ref()
     }
 
-    /// Ends a node as if its process had been killed. Its data stays. Does nothing if the node is not
-    /// running.
+    /// Ends a node as if its process had been killed. Its data stays. Does nothing if the node is
+    /// not running.
     pub async fn kill(&mut self, index: usize) {
         if let Some(running) = self.nodes[index].running.take() {
             running.kill().await;
@@ -268,7 +270,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node that was killed or stopped, at its old address with its old data. A running node is killed first.
+    /// Starts a node that was killed or stopped, at its old address with its old data. A running
+    /// node is killed first.
     ///
     /// # Errors
     /// `ClusterError::Start`.
@@ -298,11 +301,13 @@ impl Cluster {
         self.apply_cuts(b).await;
     }
 
-    /// Waits until every running node serves, and reaches exactly those running nodes that it is not cut off
-    /// from. Restarts the nodes that end to set their files aside, as `shoal server` does.
+    /// Waits until every running node serves, and reaches exactly those running nodes that it is
+    /// not cut off from. Restarts the nodes that end to set their files aside, as `shoal server`
+    /// does.
     ///
     /// # Errors
-    /// `ClusterError::NotSettled` after 30 s; `ClusterError::Ended` if a node has ended for another reason.
+    /// `ClusterError::NotSettled` after 30 s; `ClusterError::Ended` if a node has ended for another
+    /// reason.
     pub async fn settled(&mut self) -> Result<(), ClusterError> {
         let until = Instant::now() + SETTLED_WITHIN;
         loop {
@@ -367,7 +372,8 @@ impl Cluster {
     }
 
     fn hold_port(&mut self, index: usize) {
-        // The socket is connected to itself, so the system refuses the packets of clients as at a closed port.
+        // The socket is connected to itself, so the system refuses the packets of clients as at a
+        // closed port.
         let address = self.address(index);
         self.nodes[index].placeholder =
             UdpSocket::bind(address).ok().filter(|socket| socket.connect(address).is_ok());
@@ -388,8 +394,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // Waiting takes milliseconds, and the directory can only be deleted when no node writes to it any
-        // more.
+        // Waiting takes milliseconds, and the directory can only be deleted when no node writes to
+        // it any more.
         for server in self.nodes.iter_mut().filter_map(|member| member.running.take()) {
             server.kill_blocking();
         }

@@ -1,16 +1,17 @@
-//! Certificates and TLS for QUIC: how nodes prove their identity to each other and to native clients.
+//! Certificates and TLS for QUIC: how nodes prove their identity to each other and to native
+//! clients.
 //!
-//! This file derives the cluster's certificate authority (CA) from the cluster secret, issues each node's
-//! certificate at its start, and creates the TLS configurations. The CA is an Ed25519 key, and every node
-//! computes the same certificate for it.
+//! This file derives the cluster's certificate authority (CA) from the cluster secret, issues each
+//! node's certificate at its start, and creates the TLS configurations. The CA is an Ed25519 key,
+//! and every node computes the same certificate for it.
 //! Shape: the role and id of a certificate are DNS names in its SAN: `node.shoal.internal` and
-//! `<node id>.node.shoal.internal`, or `client.shoal.internal`. Each end sends the chain [leaf, CA], so a
-//! client needs nothing but the CA's SHA-256 to verify it. The dates are 1970 to 4096 and have no meaning; the
-//! secret decides.
+//! `<node id>.node.shoal.internal`, or `client.shoal.internal`. Each end sends the chain [leaf,
+//! CA], so a client needs nothing but the CA's SHA-256 to verify it. The dates are 1970 to 4096 and
+//! have no meaning; the secret decides.
 //! With certificates from files (`files`), the roles and names are the same, and the dates count.
 //! Source: docs/design/security.md#certificates.
-//! Invariant: TLS accepts connections without a client certificate. The code that serves `shoal-peer`
-//! requires one (`PeerIdentity`).
+//! Invariant: TLS accepts connections without a client certificate. The code that serves
+//! `shoal-peer` requires one (`PeerIdentity`).
 
 pub(crate) mod current;
 mod files;
@@ -121,7 +122,8 @@ impl ClusterCa {
         };
         params.subject_alt_names =
             CertificateParams::new(names).map_err(TlsError::new)?.subject_alt_names;
-        // A clock without a battery starts in 1970. The CA's dates are not checked, and are part of its hash.
+        // A clock without a battery starts in 1970. The CA's dates are not checked, and are part of
+        // its hash.
         params.not_before = date_time_ymd(1970, 1, 1);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -143,8 +145,8 @@ impl ClusterCa {
         Ok(params.signed_by(key, &self.issuer).map_err(TlsError::new)?.der().clone())
     }
 
-    /// Returns the hash by which clients recognize the cluster: `sha256:` and the certificate's SHA-256 in
-    /// hex digits.
+    /// Returns the hash by which clients recognize the cluster: `sha256:` and the certificate's
+    /// SHA-256 in hex digits.
     #[must_use]
     pub fn pin(&self) -> String {
         pin_of(&self.certificate)
@@ -156,7 +158,8 @@ fn pin_of(ca: &CertificateDer<'_>) -> String {
     digest.iter().fold("sha256:".to_owned(), |pin, byte| format!("{pin}{byte:02x}"))
 }
 
-/// The certificate that a node shows to nodes and native clients, and the authorities that it trusts.
+/// The certificate that a node shows to nodes and native clients, and the authorities that it
+/// trusts.
 struct CertificateBundle {
     own: Issued,
     roots: Arc<RootCertStore>,
@@ -212,8 +215,8 @@ pub(crate) struct NodeTls {
 }
 
 impl NodeTls {
-    /// Creates the configurations with this node's current certificate. Browsers get the certificates of
-    /// `web`.
+    /// Creates the configurations with this node's current certificate. Browsers get the
+    /// certificates of `web`.
     pub(crate) fn new(
         identity: &NodeIdentity,
         web: Arc<WebCertificates>,
@@ -298,7 +301,8 @@ impl PeerIdentity {
     }
 }
 
-/// Returns the reason if a connection has failed because one end does not trust the other's certificate.
+/// Returns the reason if a connection has failed because one end does not trust the other's
+/// certificate.
 pub(crate) fn untrusted(error: &ConnectionError) -> Option<&'static str> {
     let is_about_certificate = |code: TransportErrorCode| {
         CERTIFICATE_ALERTS
@@ -372,16 +376,16 @@ fn server_config(
         .with_cert_resolver(Arc::new(shown));
     config.alpn_protocols =
         [ALPN_PEER, ALPN_GOSSIP, ALPN_CLIENT, ALPN_WEB].map(<[u8]>::to_vec).into();
-    // Sessions are not resumed. Connections last for minutes to days, so resumption saves little, and a
-    // ticket would remain valid after its secret was replaced.
+    // Sessions are not resumed. Connections last for minutes to days, so resumption saves little,
+    // and a ticket would remain valid after its secret was replaced.
     config.send_tls13_tickets = 0;
     Ok(Arc::new(QuicServerConfig::try_from(config).map_err(TlsError::new)?))
 }
 
 /// Returns the algorithms for TLS, from `ring`. AES-128 is preferred, because it was the fastest in
-/// measurements (docs/design/wire.md#quic-settings) and QUIC needs it for its first packets. P-384 is
-/// excluded: with it, any client could make a node spend more than a millisecond on each handshake. X25519
-/// and P-256 take a tenth of that.
+/// measurements (docs/design/wire.md#quic-settings) and QUIC needs it for its first packets. P-384
+/// is excluded: with it, any client could make a node spend more than a millisecond on each
+/// handshake. X25519 and P-256 take a tenth of that.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
@@ -423,10 +427,11 @@ pub const ALPN_CLIENT: &[u8] = b"shoal/1";
 /// Browsers: HTTP/3, used for WebTransport only.
 pub const ALPN_WEB: &[u8] = b"h3";
 
-/// The alerts bad_certificate, certificate_unknown, unknown_ca and decrypt_error (RFC 8446 §6). If another CA
-/// has the same name but another key, the library can report any of them.
+/// The alerts bad_certificate, certificate_unknown, unknown_ca and decrypt_error (RFC 8446 §6). If
+/// another CA has the same name but another key, the library can report any of them.
 const CERTIFICATE_ALERTS: [u8; 4] = [42, 46, 48, 51];
-/// The beginning of a PKCS#8 v1 file with an Ed25519 key, up to the key's seed of 32 bytes (RFC 8410 §7).
+/// The beginning of a PKCS#8 v1 file with an Ed25519 key, up to the key's seed of 32 bytes (RFC
+/// 8410 §7).
 const ED25519_PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];

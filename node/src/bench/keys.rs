@@ -1,5 +1,5 @@
-//! The keys of a benchmark: `bench-00000000` and on, in collections `bench-0` and on if the keyspace has
-//! collections. They are not deleted afterwards.
+//! The keys of a benchmark: `bench-00000000` and on, in collections `bench-0` and on if the
+//! keyspace has collections. They are not deleted afterwards.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -183,8 +183,8 @@ impl Keys {
         Ok(self.replies.1.map_or_else(|| key.clone(), |w| key.w(w)))
     }
 
-    /// Writes all initial keys without measuring, so that every get finds a value and every set has its
-    /// elements.
+    /// Writes all initial keys without measuring, so that every get finds a value and every set has
+    /// its elements.
     pub(super) async fn write_all(&self, mix: Mix, args: &Args) -> Result<(), Failure> {
         let rng = RefCell::new(ChaCha8Rng::seed_from_u64(u64::MAX));
         // Elsewhere a patch creates its document, and needs no read.

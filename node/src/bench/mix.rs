@@ -1,8 +1,8 @@
 //! The workloads of `shoal bench`: shares of actions, and the distribution of keys.
 //!
-//! Workloads A to F are those of YCSB (Cooper et al., SoCC 2010, table 2), with its exponent of the Zipf
-//! distribution. Unlike YCSB, the keys are not shuffled, because a hash already spreads them over the
-//! partitions.
+//! Workloads A to F are those of YCSB (Cooper et al., SoCC 2010, table 2), with its exponent of the
+//! Zipf distribution. Unlike YCSB, the keys are not shuffled, because a hash already spreads them
+//! over the partitions.
 
 use clap::ValueEnum;
 use rand_core::Rng;
@@ -35,18 +35,21 @@ pub(super) enum Mix {
     Json,
     /// Only patches of `--fields` fields of documents, from `f0` on.
     Patch,
-    /// Only queries for 20 of these documents in the order of `f0`, from a random number on. Create the index first.
+    /// Only queries for 20 of these documents in the order of `f0`, from a random number on. Create
+    /// the index first.
     Find,
     /// Only puts by version, each client to keys of its own. Needs a consistent keyspace.
     Replace,
     /// Only additions to numbers. Needs a consistent keyspace.
     Add,
-    /// Only increments of numbers by a get and a put by version, repeated until no other write comes in between. Needs a
-    /// consistent keyspace; with `--keys 1` all clients contend.
+    /// Only increments of numbers by a get and a put by version, repeated until no other write
+    /// comes in between. Needs a consistent keyspace; with `--keys 1` all clients contend.
     Update,
-    /// Only transactions of two puts by version, each client to keys of its own. Needs a consistent keyspace.
+    /// Only transactions of two puts by version, each client to keys of its own. Needs a consistent
+    /// keyspace.
     Pair,
-    /// Only transactions that subtract from one number and add to another. Needs a consistent keyspace.
+    /// Only transactions that subtract from one number and add to another. Needs a consistent
+    /// keyspace.
     Transfer,
 }
 
@@ -243,8 +246,8 @@ mod tests {
             met
         };
         assert!(of(Distribution::Uniform).iter().all(|count| (50..150).contains(count)));
-        // The sum of n^-0.99 over a thousand keys is 7.7, so the first key gets 13 % of the draws and the
-        // second half of that.
+        // The sum of n^-0.99 over a thousand keys is 7.7, so the first key gets 13 % of the draws
+        // and the second half of that.
         let zipf = of(Distribution::Zipf);
         assert!(
             (12_000..14_000).contains(&zipf[0]) && (6_000..7_000).contains(&zipf[1]),

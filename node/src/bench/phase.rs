@@ -1,9 +1,10 @@
 //! One phase: clients run one mix concurrently for a limited time.
 //!
-//! Shape: without a rate, each client starts its next operation after the response to the last. With a rate,
-//! operations are due at equal intervals, however slow earlier ones are. If no client was free, latency
-//! counts from the due time, so that waiting behind slow operations is measured (Tene, "How NOT to Measure
-//! Latency"). Each client is a task of its own, as in `bench/compare/load`.
+//! Shape: without a rate, each client starts its next operation after the response to the last.
+//! With a rate, operations are due at equal intervals, however slow earlier ones are. If no client
+//! was free, latency counts from the due time, so that waiting behind slow operations is measured
+//! (Tene, "How NOT to Measure Latency"). Each client is a task of its own, as in
+//! `bench/compare/load`.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -55,7 +56,8 @@ impl Phase {
         }
     }
 
-    /// Runs the phase, with one element of `keys` per connection, and returns the measurements and its duration.
+    /// Runs the phase, with one element of `keys` per connection, and returns the measurements and
+    /// its duration.
     pub(super) async fn run(
         self,
         keys: &[Rc<Keys>],
@@ -121,7 +123,8 @@ impl Phase {
         (rng.next_u64() % (keys / clients).max(1) * clients + u64::from(client)) % keys
     }
 
-    /// Waits until the next operation is due and returns its start time; `None` at the end of the phase.
+    /// Waits until the next operation is due and returns its start time; `None` at the end of the
+    /// phase.
     async fn next_start(&self) -> Option<Instant> {
         let number = self.begun.get();
         let end = self.start + self.args.seconds;

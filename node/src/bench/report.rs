@@ -65,7 +65,8 @@ pub(super) fn print(
     out.table(&std::iter::once(head.map(str::to_owned).to_vec()).chain(rows).collect::<Vec<_>>())
 }
 
-/// Returns the allocations of the nodes for each operation. Only the nodes of `shoal dev` are asked for them.
+/// Returns the allocations of the nodes for each operation. Only the nodes of `shoal dev` are asked
+/// for them.
 fn allocations(measured: &Measured) -> Option<f64> {
     let count = measured.usage.nodes_allocations;
     (count > 0).then(|| per_operation(count, measured))

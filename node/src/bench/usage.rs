@@ -1,10 +1,11 @@
-//! The resources used by processes of this machine, as Linux counts them; on other systems all counts are 0.
+//! The resources used by processes of this machine, as Linux counts them; on other systems all
+//! counts are 0.
 //!
-//! CPU: the sum over a process's threads of /proc/PID/task/*/schedstat (ns on a processor), user and system
-//! time. Once threads have ended, the coarser total in /proc/PID/stat.
+//! CPU: the sum over a process's threads of /proc/PID/task/*/schedstat (ns on a processor), user
+//! and system time. Once threads have ended, the coarser total in /proc/PID/stat.
 //! Written: `write_bytes` of /proc/PID/io, in whole pages; 0 for files in memory.
-//! Loopback: bytes received by `lo` in /proc/net/dev. This counts all traffic on the machine, so measure
-//! while nothing else runs.
+//! Loopback: bytes received by `lo` in /proc/net/dev. This counts all traffic on the machine, so
+//! measure while nothing else runs.
 
 use std::io;
 use std::path::Path;
@@ -29,7 +30,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Reads the counters. `pids` are the processes of the nodes; each client in `nodes` asks one node.
+    /// Reads the counters. `pids` are the processes of the nodes; each client in `nodes` asks one
+    /// node.
     pub(super) async fn now(pids: &[u32], nodes: &[Client]) -> Result<Self, Failure> {
         let mut usage = Self {
             client_ns: cpu_ns("/proc/self".as_ref()).unwrap_or(0),

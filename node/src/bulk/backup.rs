@@ -1,11 +1,13 @@
-//! `shoal backup` and `shoal restore`: copy a cluster's data into a repository, and from there into any cluster.
+//! `shoal backup` and `shoal restore`: copy a cluster's data into a repository, and from there into
+//! any cluster.
 //!
-//! Shape: a *repository* is a directory or a prefix in S3. It holds *chains*: a full backup, and incremental ones that
-//! each build on the one before. `create` reads each `partition` into a `writer`, and publishes the `manifest` last.
-//! `restore` writes the `merge` of a chain as new objects, so old clients hold no causal history of them.
+//! Shape: a *repository* is a directory or a prefix in S3. It holds *chains*: a full backup, and
+//! incremental ones that each build on the one before. `create` reads each `partition` into a
+//! `writer`, and publishes the `manifest` last. `restore` writes the `merge` of a chain as new
+//! objects, so old clients hold no causal history of them.
 //! Source: docs/design/backups.md, docs/formats/backup.md.
-//! Invariants: an interrupted backup or restore continues and counts nothing twice; a restore writes nothing if a file
-//! that it needs is missing or altered.
+//! Invariants: an interrupted backup or restore continues and counts nothing twice; a restore
+//! writes nothing if a file that it needs is missing or altered.
 
 mod catalog;
 mod chain;
@@ -52,11 +54,13 @@ pub(crate) use restore::{Args as RestoreArgs, run as restore};
 pub(crate) enum Command {
     /// Make a new repository. No other command does, so a disk that is not mounted is an error.
     Init(Location),
-    /// Add a backup to a repository while the cluster is in use: a full one at first, then only the changes.
+    /// Add a backup to a repository while the cluster is in use: a full one at first, then only the
+    /// changes.
     ///
-    /// The backup contains every write that was acknowledged before this command began, and some of those made while
-    /// it ran. It has each transaction whole or not at all, for which new ones can wait for three seconds. It contains no
-    /// access tokens, signing keys or cluster secret. The same command continues an interrupted backup.
+    /// The backup contains every write that was acknowledged before this command began, and some of
+    /// those made while it ran. It has each transaction whole or not at all, for which new ones can
+    /// wait for three seconds. It contains no access tokens, signing keys or cluster secret. The
+    /// same command continues an interrupted backup.
     Create(create::Args),
     /// List the backups of a repository, and check that their files are present.
     List(Location),
@@ -68,7 +72,8 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "backup")]
         all: bool,
     },
-    /// Print the records that a backup has of a keyspace, as NDJSON in key order. This needs no cluster.
+    /// Print the records that a backup has of a keyspace, as NDJSON in key order. This needs no
+    /// cluster.
     Export {
         #[command(flatten)]
         choice: BackupChoice,
@@ -80,7 +85,8 @@ pub(crate) enum Command {
     Policy(BackupChoice),
     /// Delete old full backups, together with the incremental ones that build on them.
     Prune(prune::Args),
-    /// Remove the lock that a killed `create` has left in S3, instead of waiting five minutes for it.
+    /// Remove the lock that a killed `create` has left in S3, instead of waiting five minutes for
+    /// it.
     Unlock(Location),
 }
 

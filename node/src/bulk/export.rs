@@ -1,8 +1,9 @@
 //! `shoal export`: prints every record of a keyspace as NDJSON.
 //!
-//! The records come partition by partition, sorted by collection and key within each; this works for both
-//! layouts. Each key is consistent, but the export as a whole is not a snapshot. An export into a file can be
-//! resumed: until it is complete, a second file stores the place where it continues.
+//! The records come partition by partition, sorted by collection and key within each; this works
+//! for both layouts. Each key is consistent, but the export as a whole is not a snapshot. An export
+//! into a file can be resumed: until it is complete, a second file stores the place where it
+//! continues.
 //! Invariant: only a complete export replaces an existing file.
 
 use std::fs::File;
@@ -32,7 +33,8 @@ pub(crate) struct Args {
     /// The keyspace to export.
     #[arg(value_parser = name)]
     keyspace: KeyspaceName,
-    /// Write to this file, which is replaced only by a complete export. An interrupted export of the same keyspace continues.
+    /// Write to this file, which is replaced only by a complete export. An interrupted export of
+    /// the same keyspace continues.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Replies to wait for [default: the keyspace's].
@@ -213,7 +215,8 @@ impl FileSink {
         Ok(Self { path: path.to_owned(), file: BufWriter::new(file), replacement, saved: 0 })
     }
 
-    /// Returns the state of an interrupted export of the same keyspace, or else `start`. Cuts the file to that state.
+    /// Returns the state of an interrupted export of the same keyspace, or else `start`. Cuts the
+    /// file to that state.
     fn resume(&mut self, start: ExportState) -> io::Result<ExportState> {
         let Some(replacement) = &self.replacement else { return Ok(start) };
         let length = replacement.file.metadata()?.len();

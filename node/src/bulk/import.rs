@@ -1,11 +1,12 @@
 //! `shoal import`: writes the records of a file into a keyspace.
 //!
-//! Shape: `input` converts the file into lines of NDJSON. Lines are parsed and grouped into chunks of at most `CHUNK_LINES` different keys. `IN_FLIGHT`
-//! chunks are applied concurrently, and their outcomes are processed in file order. An invalid or refused
-//! line is reported with its number, and the import continues. If the cluster does not respond for
-//! `RETRY_FOR`, the import ends, and the same command continues it.
-//! Invariants: lines of one key are applied in file order; repeating an import, interrupted or not, counts
-//! nothing twice (see `ledger`).
+//! Shape: `input` converts the file into lines of NDJSON. Lines are parsed and grouped into chunks
+//! of at most `CHUNK_LINES` different keys. `IN_FLIGHT` chunks are applied concurrently, and their
+//! outcomes are processed in file order. An invalid or refused line is reported with its number,
+//! and the import continues. If the cluster does not respond for `RETRY_FOR`, the import ends, and
+//! the same command continues it.
+//! Invariants: lines of one key are applied in file order; repeating an import, interrupted or not,
+//! counts nothing twice (see `ledger`).
 
 mod apply;
 mod chunk;
@@ -56,11 +57,12 @@ use survey::InputSurvey;
 
 /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
 ///
-/// With --key, each row becomes the JSON value of one key. Without it, the input consists of records as `shoal export`
-/// prints them. The input can be compressed with gzip or zstd, and be UTF-8 or UTF-16. Run the same command again to
-/// continue an interrupted import. Importing a file a second time writes its registers again, but does not add to
-/// counters again. The counters of documents are set. The first import adds to all other counters, so an export
-/// doubles them in its own keyspace. To set those, too, use a backup and `shoal restore --as-new`.
+/// With --key, each row becomes the JSON value of one key. Without it, the input consists of
+/// records as `shoal export` prints them. The input can be compressed with gzip or zstd, and be
+/// UTF-8 or UTF-16. Run the same command again to continue an interrupted import. Importing a file
+/// a second time writes its registers again, but does not add to counters again. The counters of
+/// documents are set. The first import adds to all other counters, so an export doubles them in its
+/// own keyspace. To set those, too, use a backup and `shoal restore --as-new`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The keyspace to write to.
@@ -74,10 +76,12 @@ pub(crate) struct Args {
     collection: Option<String>,
     #[command(flatten)]
     input: FormatOptions,
-    /// Write each JSON object as a document, whose fields can be patched and merge one by one. Counters in it are set, not added to.
+    /// Write each JSON object as a document, whose fields can be patched and merge one by one.
+    /// Counters in it are set, not added to.
     #[arg(long, conflicts_with = "as_siblings")]
     documents: bool,
-    /// Write values without the expiry that their records name, also those that have expired. The keyspace's --ttl applies.
+    /// Write values without the expiry that their records name, also those that have expired. The
+    /// keyspace's --ttl applies.
     #[arg(long)]
     without_expiry: bool,
     /// Write nothing: check the whole input, and print its first records.
@@ -86,19 +90,20 @@ pub(crate) struct Args {
     /// Write only keys that are absent, and skip the others. Needs a consistent keyspace.
     #[arg(long)]
     if_absent: bool,
-    /// Add values beside the present ones instead of replacing them. Under `lww`, the imported value wins all the same.
+    /// Add values beside the present ones instead of replacing them. Under `lww`, the imported
+    /// value wins all the same.
     #[arg(long)]
     as_siblings: bool,
     /// Acks to wait for in each write [default: the keyspace's].
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     w: Option<u8>,
-    /// Stop at the first line that cannot be imported. Some of the following lines may already have been
-    /// imported.
+    /// Stop at the first line that cannot be imported. Some of the following lines may already have
+    /// been imported.
     #[arg(long)]
     strict: bool,
-    /// File that stores the progress [default: a file beside the stored sessions, chosen by the content].
-    /// With this option, a stream such as standard input is imported as it arrives; without it, the stream is
-    /// first read to its end.
+    /// File that stores the progress [default: a file beside the stored sessions, chosen by the
+    /// content]. With this option, a stream such as standard input is imported as it arrives;
+    /// without it, the stream is first read to its end.
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
 }
@@ -277,7 +282,8 @@ impl<'a> Import<'a> {
         })
     }
 
-    /// Takes whatever a backup can hold: lines of any length, and all records that the cluster refuses from other clients.
+    /// Takes whatever a backup can hold: lines of any length, and all records that the cluster
+    /// refuses from other clients.
     pub(crate) fn restore(&mut self, saved_at: WallTime, without_expiry: bool) {
         self.applier.saved_at = saved_at;
         self.applier.is_restore = true;
@@ -311,8 +317,8 @@ impl<'a> Import<'a> {
         self.applier.ledger().progress().map(LineCounts::from)
     }
 
-    /// Imports the records that are not yet processed. Until `finish`, calling it again with the same bytes
-    /// imports nothing twice.
+    /// Imports the records that are not yet processed. Until `finish`, calling it again with the
+    /// same bytes imports nothing twice.
     pub(crate) async fn run(&self, bytes: impl Read) -> Result<LineCounts, Failure> {
         let mut lines = self.lines(bytes);
         let resumed = self.applier.ledger().progress();
@@ -325,8 +331,8 @@ impl<'a> Import<'a> {
         done.map(|()| counts)
     }
 
-    /// Ends the import: the same content would start from its beginning again. The counter increments stay
-    /// recorded.
+    /// Ends the import: the same content would start from its beginning again. The counter
+    /// increments stay recorded.
     pub(crate) fn finish(&self) -> Result<(), Failure> {
         self.applier.ledger().finish()
     }
@@ -512,7 +518,8 @@ fn another(path: &Path) -> Failure {
 const GOES_ON: &str = "nothing is lost; run the same command again to continue";
 /// Lines per request: enough to share its cost, few enough for a response within milliseconds.
 const CHUNK_LINES: usize = 100;
-/// A chunk is closed after this many bytes; even with the longest line it fits into a frame of 16 MiB.
+/// A chunk is closed after this many bytes; even with the longest line it fits into a frame of 16
+/// MiB.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Number of chunks that `shoal import` applies concurrently.
 const IN_FLIGHT: usize = 4;

@@ -1,9 +1,11 @@
 //! The scan of a whole partition, for an export or a backup.
 //!
-//! Saving a row takes longer than writing it, so a writer could add keys ahead of the cursor for ever. Listing keys is
-//! faster than both. So a scan that stays long in one partition lists the rest of its keys, and then leaves out newer ones.
-//! It also looks up the last key of its collection and of its partition, and ends each there. This needs neither memory nor speed.
-//! Invariant: a row is left out only if a complete page found its key absent after the scan had begun.
+//! Saving a row takes longer than writing it, so a writer could add keys ahead of the cursor for
+//! ever. Listing keys is faster than both. So a scan that stays long in one partition lists the
+//! rest of its keys, and then leaves out newer ones. It also looks up the last key of its
+//! collection and of its partition, and ends each there. This needs neither memory nor speed.
+//! Invariant: a row is left out only if a complete page found its key absent after the scan had
+//! begun.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -16,7 +18,8 @@ use shoal_protocol::codec;
 /// A scan of one partition of a keyspace.
 pub(crate) struct WholeScan {
     scan: Scan,
-    /// False in a consistent keyspace, where a listing reads each key and is no faster than the scan.
+    /// False in a consistent keyspace, where a listing reads each key and is no faster than the
+    /// scan.
     pub(crate) can_list: bool,
     /// Pages read since the last listing.
     pages_count: usize,
@@ -93,7 +96,8 @@ impl WholeScan {
         Ok(())
     }
 
-    /// Moves the cursor of a page to the next collection, if the rest of its own is newer than the scan.
+    /// Moves the cursor of a page to the next collection, if the rest of its own is newer than the
+    /// scan.
     async fn end_collection(&mut self, page: &mut Page<EncodedRow>) -> Result<(), Error> {
         // A cursor cannot name the successor of the longest name.
         let bound = page
@@ -127,8 +131,8 @@ fn bound_of(cursor: &Cursor) -> Option<(Bytes, Bytes)> {
     codec::decode(&cursor.0).ok()
 }
 
-/// Returns whether a row has a record. A lock that came back without its lease would stay taken for ever, and a value can
-/// expire on its way from the node.
+/// Returns whether a row has a record. A lock that came back without its lease would stay taken for
+/// ever, and a value can expire on its way from the node.
 pub(crate) const fn is_saved(row: &Row) -> bool {
     row.lease.is_none() && !matches!(row.view, None | Some(View::Absent))
 }
@@ -143,7 +147,8 @@ pub(crate) fn name_of(collection: &[u8], key: &[u8]) -> String {
 }
 
 impl Listing {
-    /// Lists the keys from the cursor of `scan` to the end of its partition, or as far as pages are complete and memory allows.
+    /// Lists the keys from the cursor of `scan` to the end of its partition, or as far as pages are
+    /// complete and memory allows.
     async fn read(scan: Scan) -> Result<Self, Error> {
         let mut scan = scan.keys_only().page_rows(SCAN_LIMIT_MAX);
         let mut listing = Self { end: Some(Default::default()), ..Self::default() };
@@ -188,7 +193,8 @@ impl Listing {
     }
 }
 
-/// Pages after which a partition is listed. A listing makes the replicas read its rows twice, which small partitions are spared.
+/// Pages after which a partition is listed. A listing makes the replicas read its rows twice, which
+/// small partitions are spared.
 const UNLISTED_PAGES_MAX: usize = 32;
 /// Keys after which a listing stops. Their hashes take about 32 MB.
 const LISTED_KEYS_MAX: usize = 4_000_000;

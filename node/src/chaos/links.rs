@@ -1,4 +1,5 @@
-//! The network between the nodes of one machine. Each direction of each pair of nodes can be cut or delayed.
+//! The network between the nodes of one machine. Each direction of each pair of nodes can be cut or
+//! delayed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -86,7 +87,8 @@ impl Links {
     }
 }
 
-/// Returns the round trip between two regions. The first three are as far apart as Europe, North America and East Asia.
+/// Returns the round trip between two regions. The first three are as far apart as Europe, North
+/// America and East Asia.
 fn round_trip(one: usize, other: usize) -> Duration {
     Duration::from_millis(match (one.min(other), one.max(other)) {
         (0, 1) => 80,

@@ -1,7 +1,8 @@
 //! The orders that a node takes from the process that has started it.
 //!
-//! Shape: the hidden flag `--link-faults` has the faults at the start. Each later order is a line of JSON on standard
-//! input, which the node confirms by one byte on standard output. The node stops when the pipe closes.
+//! Shape: the hidden flag `--link-faults` has the faults at the start. Each later order is a line
+//! of JSON on standard input, which the node confirms by one byte on standard output. The node
+//! stops when the pipe closes.
 //! Invariant: no setting, variable or request makes a node take these orders.
 
 use std::io::{self, Write};

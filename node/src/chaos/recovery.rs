@@ -22,8 +22,8 @@ pub async fn is_whole(probes: &[Client]) -> Result<(), String> {
             else {
                 return Err(format!("{} does not know {}", viewer.name, other.name));
             };
-            // A node may not have noticed yet that another one has lost its data. Then it still reports the lost
-            // store.
+            // A node may not have noticed yet that another one has lost its data. Then it still
+            // reports the lost store.
             let is_new = seen.incarnation == Some(other.incarnation);
             let conditions = [
                 (seen.liveness == Liveness::Alive && seen.linked, "is unreachable"),
@@ -42,7 +42,8 @@ pub async fn is_whole(probes: &[Client]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that every two holders of every partition were equal less than `seconds` ago. Either of them may report that.
+/// Checks that every two holders of every partition were equal less than `seconds` ago. Either of
+/// them may report that.
 pub(crate) fn agree_within(views: &[RepairView], seconds: u64) -> Result<(), String> {
     let mut pairs = BTreeMap::<_, bool>::new();
     for view in views {

@@ -1,8 +1,10 @@
 //! Random faults: rounds drawn from a seed.
 //!
-//! Shape: the first rounds have a different kind of fault each, in random order. Later rounds have random kinds.
-//! Invariant: only one disk is lost at a time, because an acknowledged write may be on only two disks (W = 2). For
-//! this, the caller heals a round and waits for `recovery::is_whole` before it begins the next one.
+//! Shape: the first rounds have a different kind of fault each, in random order. Later rounds have
+//! random kinds.
+//! Invariant: only one disk is lost at a time, because an acknowledged write may be on only two
+//! disks (W = 2). For this, the caller heals a round and waits for `recovery::is_whole` before it
+//! begins the next one.
 
 use std::fmt;
 
@@ -46,7 +48,8 @@ pub struct Storm {
 pub struct Round {
     /// A fault that a majority quorum of three replicas outlasts.
     pub first: (usize, Fault),
-    /// A further fault on another node. With it, keys can be unavailable, but no acknowledged write is lost.
+    /// A further fault on another node. With it, keys can be unavailable, but no acknowledged write
+    /// is lost.
     pub second: Option<(usize, Fault)>,
     /// Length of the round, from 50 to 250. The caller chooses the unit.
     pub lasting: u32,

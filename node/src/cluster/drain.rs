@@ -1,4 +1,5 @@
-//! `shoal drain`: prepares a node for a pause. It remains an owner of its data; a restart ends the drain.
+//! `shoal drain`: prepares a node for a pause. It remains an owner of its data; a restart ends the
+//! drain.
 
 use std::time::{Duration, Instant};
 
@@ -109,7 +110,8 @@ fn objection(status: &Status, unneeded: &[NodeId], is_rebalancing: bool) -> Opti
     Some(format!("{} is drained, and has not restarted yet", drained.endpoint.name))
 }
 
-/// Names two needed holders that have no link. The status of a node that reaches both does not show that.
+/// Names two needed holders that have no link. The status of a node that reaches both does not show
+/// that.
 fn missing_link(view: &MemberView, unneeded: &[NodeId]) -> Option<String> {
     let remains =
         |member: &&MemberStatus| member.in_layout && !unneeded.contains(&member.endpoint.node);
@@ -122,9 +124,11 @@ fn missing_link(view: &MemberView, unneeded: &[NodeId]) -> Option<String> {
     Some(format!("{} does not reach {}", viewer.endpoint.name, missed.endpoint.name))
 }
 
-/// A region with fewer members needs the others to confirm a restart (docs/design/regions.md#starting-in-a-split).
+/// A region with fewer members needs the others to confirm a restart
+/// (docs/design/regions.md#starting-in-a-split).
 const SELF_CONFIRMING_COUNT_MIN: usize = 3;
-/// Time for which a refusal is put off. Guess: enough for a node that has just restarted to be confirmed.
+/// Time for which a refusal is put off. Guess: enough for a node that has just restarted to be
+/// confirmed.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Interval between checks whether the node is ready.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);

@@ -1,13 +1,14 @@
 //! `shoal explain`: shows how a key got its current content, and which replicas are behind.
 //!
-//! An object stores its live content, each piece with the write that created it (a *dot*), and the set of all
-//! writes ever seen, but not which of them a given write had observed. So the command prints *at most* which
-//! writes a value replaced: those that were seen and left nothing, but no sibling. A hint still knows exactly
-//! what its own write had observed, because it has not been merged yet.
-//! Dots are printed as WRITER:NUMBER. The writer is a session (`s-` and the end of its id) or, for clients
-//! without one, a node: by its name, or as `node-` and the end of an id if it wrote before its last start, or
-//! bound the write for another node. A writer numbers its writes across all keys, so the range of an object can
-//! include writes to other keys.
+//! An object stores its live content, each piece with the write that created it (a *dot*), and the
+//! set of all writes ever seen, but not which of them a given write had observed. So the command
+//! prints *at most* which writes a value replaced: those that were seen and left nothing, but no
+//! sibling. A hint still knows exactly what its own write had observed, because it has not been
+//! merged yet.
+//! Dots are printed as WRITER:NUMBER. The writer is a session (`s-` and the end of its id) or, for
+//! clients without one, a node: by its name, or as `node-` and the end of an id if it wrote before
+//! its last start, or bound the write for another node. A writer numbers its writes across all
+//! keys, so the range of an object can include writes to other keys.
 
 use std::fmt::Write as _;
 
@@ -262,8 +263,8 @@ mod tests {
         }
     }
 
-    /// A node wrote 1, two sessions replaced it concurrently, and one replica has only the first of their
-    /// writes.
+    /// A node wrote 1, two sessions replaced it concurrently, and one replica has only the first of
+    /// their writes.
     #[test]
     fn siblings_and_the_writes_that_a_replica_lacks_are_listed() {
         let first = write(NODE, 1, "1", &Object::default());

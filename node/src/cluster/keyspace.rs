@@ -53,14 +53,17 @@ pub(crate) struct CreateArgs {
     /// Name: 1 to 64 of a-z 0-9 _ -
     #[arg(value_parser = name)]
     name: KeyspaceName,
-    /// How concurrent writes to a register are resolved: keep all values as siblings, or keep the last one. `delete_wins` is
-    /// `lww` for documents: a late patch does not bring a deleted one back.
+    /// How concurrent writes to a register are resolved: keep all values as siblings, or keep the
+    /// last one. `delete_wins` is `lww` for documents: a late patch does not bring a deleted one
+    /// back.
     #[arg(long, value_enum)]
     conflict: Option<ConflictArg>,
-    /// Create a consistent keyspace, for unique names, locks and stock: a majority decides each write.
+    /// Create a consistent keyspace, for unique names, locks and stock: a majority decides each
+    /// write.
     #[arg(long, conflicts_with_all = ["conflict", "r", "w", "quorum", "ttl_max", "level"])]
     consistent: bool,
-    /// How keys are distributed: all keys of a collection together and in order, or each key separately.
+    /// How keys are distributed: all keys of a collection together and in order, or each key
+    /// separately.
     #[arg(long, value_enum, default_value_t = LayoutArg::Collection)]
     layout: LayoutArg,
     /// Number of replicas of each key.
@@ -76,19 +79,20 @@ pub(crate) struct CreateArgs {
     /// nodes.
     #[arg(long, value_enum, default_value_t = QuorumArg::Strict)]
     quorum: QuorumArg,
-    /// Seconds until a register's value expires, unless the write sets its own expiry [default: never].
+    /// Seconds until a register's value expires, unless the write sets its own expiry [default:
+    /// never].
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     ttl: Option<u32>,
-    /// Longest life of a value. The keyspace then takes only registers, and its expired and deleted keys leave nothing
-    /// behind. Needs `--conflict lww`; is also the default of --ttl.
+    /// Longest life of a value. The keyspace then takes only registers, and its expired and deleted
+    /// keys leave nothing behind. Needs `--conflict lww`; is also the default of --ttl.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     ttl_max: Option<u32>,
-    /// Train no compression dictionary, which would keep fragments of deleted values on disk. Small values then take more
-    /// space.
+    /// Train no compression dictionary, which would keep fragments of deleted values on disk. Small
+    /// values then take more space.
     #[arg(long)]
     no_dictionary: bool,
-    /// The regions that store the keyspace, such as eu,us. Each has --n replicas; those of a consistent keyspace are spread
-    /// over them [default: those of the area `default`].
+    /// The regions that store the keyspace, such as eu,us. Each has --n replicas; those of a
+    /// consistent keyspace are spread over them [default: those of the area `default`].
     #[arg(long, value_delimiter = ',', value_parser = region::name, help_heading = "Regions")]
     regions: Vec<String>,
     /// The regions in which requests need a quorum, unless they name a level [default: local].
@@ -97,7 +101,8 @@ pub(crate) struct CreateArgs {
     /// Let nodes in other regions refuse requests, so that the data does not pass through them.
     #[arg(long, requires = "regions", help_heading = "Regions")]
     confined: bool,
-    /// Share the regions of the other keyspaces in this area. With --regions, a missing area is created.
+    /// Share the regions of the other keyspaces in this area. With --regions, a missing area is
+    /// created.
     #[arg(long, value_parser = region::name, help_heading = "Regions")]
     area: Option<String>,
 }
@@ -113,7 +118,8 @@ pub(crate) struct SetArgs {
     /// nodes.
     #[arg(long, value_enum)]
     quorum: Option<QuorumArg>,
-    /// Seconds until a register's value expires, unless the write sets its own expiry; `none` for never.
+    /// Seconds until a register's value expires, unless the write sets its own expiry; `none` for
+    /// never.
     #[arg(long, value_name = "SECONDS", value_parser = ttl)]
     ttl: Option<Ttl>,
     /// The regions in which requests need a quorum, unless they name a level.
@@ -215,7 +221,8 @@ pub(crate) async fn run(
                 level,
             };
             if let Some(area) = placement.own_area(&client, name.as_str()).await? {
-                // The regions are part of the layout, so a command that changed both could fail halfway.
+                // The regions are part of the layout, so a command that changed both could fail
+                // halfway.
                 if change != KeyspaceChange::default() {
                     return Err(Failure::usage(
                         "--regions and --confined need a command of their own; nothing was changed",
@@ -365,6 +372,7 @@ fn ttl(text: &str) -> Result<Ttl, String> {
 
 /// The value that stands for a majority in `ReplicationClass`.
 const MAJORITY: u8 = 0;
-/// A drop counts no more keys than this, and for no longer. That is enough to tell that the keyspace is in use.
+/// A drop counts no more keys than this, and for no longer. That is enough to tell that the
+/// keyspace is in use.
 const COUNTED_KEYS_MAX: u64 = 10_000;
 const COUNT_WITHIN: Duration = Duration::from_secs(5);

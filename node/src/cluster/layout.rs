@@ -1,7 +1,8 @@
 //! `shoal cluster`: chooses the nodes that hold data, and follows the rebalancing.
 //!
-//! A change is accepted once a majority of the nodes stored it. The data moves afterwards, while all requests
-//! are served. `--wait` waits for that, and shows the progress. Source: docs/reference/cli.md#members.
+//! A change is accepted once a majority of the nodes stored it. The data moves afterwards, while
+//! all requests are served. `--wait` waits for that, and shows the progress. Source:
+//! docs/reference/cli.md#members.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -40,14 +41,16 @@ pub(crate) enum Command {
     Remove(Remove),
     /// Go on without the writes that only lost disks had, when `shoal status` reports such a loss.
     ///
-    /// Consistent keys become available again. Locks that were held can then be granted again, and sequences can repeat
-    /// numbers, so stop their users first. If the disks still exist, start the nodes with them instead.
+    /// Consistent keys become available again. Locks that were held can then be granted again, and
+    /// sequences can repeat numbers, so stop their users first. If the disks still exist, start the
+    /// nodes with them instead.
     AcceptDataLoss {
         /// Do not ask.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Print how the staged or running rebalancing changes each node's share, and how much data moves.
+    /// Print how the staged or running rebalancing changes each node's share, and how much data
+    /// moves.
     Plan,
     /// Apply the staged changes.
     Commit(Wait),
@@ -85,8 +88,8 @@ pub(crate) struct Leave {
 pub(crate) struct Remove {
     /// Name or id of the node.
     node: String,
-    /// Remove the node even if too few other replicas are reachable to rule out the loss of acknowledged
-    /// writes.
+    /// Remove the node even if too few other replicas are reachable to rule out the loss of
+    /// acknowledged writes.
     #[arg(long)]
     accept_data_loss: bool,
     #[command(flatten)]
@@ -117,7 +120,8 @@ pub(crate) async fn run(
         }
         Command::Set(args) => (set(&client, &args, None).await?, args.wait.wait),
         Command::Leave(args) => {
-            // Files that were set aside do not move with the data, and their warning leaves with the node.
+            // Files that were set aside do not move with the data, and their warning leaves with
+            // the node.
             let warnings = client.status().await?.warnings;
             for text in
                 warnings.iter().filter(|warning| warning.contains("#files-that-were-set-aside"))
@@ -200,8 +204,8 @@ pub(crate) fn unaccepted_losses(status: Status) -> Vec<String> {
         .collect()
 }
 
-/// Takes a node out of the layout, and waits until the others have its data. A running node hands its data over; that of
-/// a stopped one is copied from the other replicas.
+/// Takes a node out of the layout, and waits until the others have its data. A running node hands
+/// its data over; that of a stopped one is copied from the other replicas.
 pub(crate) async fn let_go(client: &Client, name: &str, is_running: bool) -> Result<(), Failure> {
     let node = node_id(client.status().await?.cluster, name);
     if is_running {
@@ -250,7 +254,8 @@ pub(crate) async fn find(client: &Client, wanted: &str) -> Result<NodeId, Failur
         status.members.into_iter().map(|member| (member.endpoint.node, member.endpoint.name));
     let listed = layouts.nodes.into_iter().map(|node| (node.node, node.name));
     let mut known = members.chain(listed);
-    // A node that was restarted does not know the names of members that are down, but an id follows from its name.
+    // A node that was restarted does not know the names of members that are down, but an id follows
+    // from its name.
     let named = node_id(status.cluster, wanted);
     let found =
         known.find(|(node, name)| name == wanted || *node == named || node.to_string() == wanted);
@@ -274,7 +279,8 @@ async fn until_known(client: &Client, wanted: &str) {
     }
 }
 
-/// Gives gossip time to find out that a silent node is down, because only such a node can be removed.
+/// Gives gossip time to find out that a silent node is down, because only such a node can be
+/// removed.
 pub(super) async fn until_down(client: &Client, node: NodeId) -> Result<(), Failure> {
     let is_undecided = |member: &MemberStatus| {
         member.endpoint.node == node
@@ -461,7 +467,8 @@ fn name(layouts: &Layouts, node: NodeId) -> String {
 const BYTES_COLUMN: usize = 6;
 /// Interval between checks of a node.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// Time in which a new node joins, unless the cluster waits for something. Guess: a multiple of the usual time.
+/// Time in which a new node joins, unless the cluster waits for something. Guess: a multiple of the
+/// usual time.
 const JOINED_WITHIN: Duration = Duration::from_secs(60);
 /// Time after which gossip has declared a dead node down. Guess: a multiple of the usual time.
 const DOWN_WITHIN: Duration = Duration::from_secs(30);

@@ -1,5 +1,5 @@
-//! `shoal ring` prints the nodes of a keyspace, `shoal locate` those of a key. One node responds, from its
-//! routing table and its view of the other nodes.
+//! `shoal ring` prints the nodes of a keyspace, `shoal locate` those of a key. One node responds,
+//! from its routing table and its view of the other nodes.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
-//! `shoal members`: the members of the cluster as one node sees them or, with `--all`, as every node sees
-//! them.
+//! `shoal members`: the members of the cluster as one node sees them or, with `--all`, as every
+//! node sees them.
 //!
-//! The state of a member is `alive`, `suspect`, `down` or `stopped`, by gossip. `, no link` means that
-//! the responding node has no connection for requests to it. `--all` asks every node and prints a column for
-//! each, with `?` if it did not respond; this shows a path that fails in one direction only. The state is
-//! followed by the round-trip time of a probe.
+//! The state of a member is `alive`, `suspect`, `down` or `stopped`, by gossip. `, no link` means
+//! that the responding node has no connection for requests to it. `--all` asks every node and
+//! prints a column for each, with `?` if it did not respond; this shows a path that fails in one
+//! direction only. The state is followed by the round-trip time of a probe.
 
 use shoal_protocol::client::{MemberStatus, MemberView};
 use shoal_protocol::id::NodeId;

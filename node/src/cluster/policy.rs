@@ -1,7 +1,7 @@
 //! `shoal policy`: applies, shows and checks the access policy (docs/guides/login.md).
 //!
-//! `check` connects with the token, so the verdict on it is that of a node. The verdict on an address comes from the
-//! code that nodes use.
+//! `check` connects with the token, so the verdict on it is that of a node. The verdict on an
+//! address comes from the code that nodes use.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +29,8 @@ pub(crate) enum Command {
     Show,
     /// Validate a file without a cluster, or explain what a user or a token may do at an address.
     Check {
-        /// A policy file. With an address: a user's id, a token, `-` to read it from standard input, or `anonymous`.
+        /// A policy file. With an address: a user's id, a token, `-` to read it from standard
+        /// input, or `anonymous`.
         #[arg(value_name = "FILE|USER|TOKEN")]
         subject: String,
         /// A keyspace, a collection or a key.

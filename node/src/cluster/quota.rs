@@ -13,7 +13,8 @@ use crate::terminal::output::{Output, note};
 pub(crate) enum Command {
     /// Limit the stored bytes. Existing data counts, and stays. Deleted keys do not count.
     Set {
-        /// A keyspace, a collection with those below it, or a pattern such as `app/user:*` for each such collection.
+        /// A keyspace, a collection with those below it, or a pattern such as `app/user:*` for each
+        /// such collection.
         #[arg(value_name = "KEYSPACE[/COLLECTION]")]
         scope: QuotaScope,
         /// The limit before compression and replication, such as `10GB` or `500MiB`.
@@ -40,7 +41,8 @@ pub(crate) async fn run(
         Command::Set { scope, bytes } => {
             let mut all = client.set_quota(&scope, bytes).await?;
             all.retain(|info| info.scope == scope);
-            // The first round of a new quota runs before the stores have flushed, so its 0 says nothing.
+            // The first round of a new quota runs before the stores have flushed, so its 0 says
+            // nothing.
             for info in all.iter_mut() {
                 info.used_bytes = info.used_bytes.filter(|bytes| *bytes > 0);
             }

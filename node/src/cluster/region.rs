@@ -1,6 +1,7 @@
 //! `shoal region` and `shoal area`: the lag between regions, and changes to where data is stored.
 //!
-//! Source: docs/operations/regions.md. Invariant: `sync` succeeds only if all members whose writes count confirm it in one response.
+//! Source: docs/operations/regions.md. Invariant: `sync` succeeds only if all members whose writes
+//! count confirm it in one response.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,8 @@ use crate::terminal::progress::span;
 pub(crate) enum RegionCommand {
     /// Print the regions, and the round trip and the lag from each to each other one.
     Status,
-    /// Wait until all earlier writes have reached all regions of their keyspaces. It also waits for nodes that are down.
+    /// Wait until all earlier writes have reached all regions of their keyspaces. It also waits for
+    /// nodes that are down.
     Sync {
         /// Wait only for the writes that this region has.
         #[arg(long, value_name = "REGION", value_parser = name)]
@@ -31,7 +33,8 @@ pub(crate) enum RegionCommand {
         #[arg(long, value_name = "SECONDS", value_parser = seconds)]
         within: Option<Duration>,
     },
-    /// Store all keyspaces that were created without --regions in a further region. Start its nodes first.
+    /// Store all keyspaces that were created without --regions in a further region. Start its nodes
+    /// first.
     Add {
         /// The region.
         #[arg(value_parser = name)]
@@ -78,7 +81,8 @@ pub(crate) enum AreaCommand {
 // What is not given stays as it is.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AreaChange {
-    /// All regions that are to store the data, such as eu,us. The others hand their copies over, and delete them.
+    /// All regions that are to store the data, such as eu,us. The others hand their copies over,
+    /// and delete them.
     #[arg(long, value_delimiter = ',', value_parser = name)]
     regions: Vec<String>,
     /// Whether nodes in other regions refuse requests for the data.
@@ -154,7 +158,8 @@ pub(crate) async fn area(
 }
 
 impl AreaChange {
-    /// Returns the area that this change applies to, if it changes anything. No other keyspace may move with it.
+    /// Returns the area that this change applies to, if it changes anything. No other keyspace may
+    /// move with it.
     pub(super) async fn own_area(
         &self,
         client: &Client,

@@ -1,9 +1,9 @@
 //! `shoal repair status`: shows the repair of replicas, node by node.
 //!
-//! It reports five things: how long ago each partition was last equal on two of its holders (*anti-entropy*);
-//! which writes a node still has to deliver (*pending handoffs*: hints, and writes that another node missed); which
-//! writes were missing on a node, and which mechanism found them (*repaired*); which partitions a node
-//! receives (*progress*); which exchanges fail, and why.
+//! It reports five things: how long ago each partition was last equal on two of its holders
+//! (*anti-entropy*); which writes a node still has to deliver (*pending handoffs*: hints, and
+//! writes that another node missed); which writes were missing on a node, and which mechanism found
+//! them (*repaired*); which partitions a node receives (*progress*); which exchanges fail, and why.
 
 use indicatif::HumanBytes;
 use shoal_protocol::healing::{
@@ -21,12 +21,13 @@ use crate::terminal::progress::span;
 /// Show the repair of replicas.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Print when partitions were last checked by anti-entropy, which hinted handoffs are pending, what was repaired,
-    /// and which data is moving.
+    /// Print when partitions were last checked by anti-entropy, which hinted handoffs are pending,
+    /// what was repaired, and which data is moving.
     Status(Args),
     /// Print the rate limit of anti-entropy and transfers, or override it on all nodes.
     ///
-    /// An override applies to running transfers and to nodes that join later. It lasts until `--reset`.
+    /// An override applies to running transfers and to nodes that join later. It lasts until
+    /// `--reset`.
     Rate(rate::Args),
 }
 
@@ -88,8 +89,9 @@ async fn status(args: Args, connect: &Connect, out: &mut Output) -> Result<(), F
     lines.iter().try_for_each(|line| out.line(line))
 }
 
-/// Formats the line for the case that no node reports pending handoffs; it says so if nodes did not respond.
-/// Operators take "No pending handoffs" to mean that no write is missing, so it is withheld while one may be.
+/// Formats the line for the case that no node reports pending handoffs; it says so if nodes did not
+/// respond. Operators take "No pending handoffs" to mean that no write is missing, so it is
+/// withheld while one may be.
 fn nothing_pending(views: &[RepairView]) -> String {
     let silent: Vec<&str> =
         views.iter().filter(|view| view.report.is_none()).map(|view| view.name.as_str()).collect();

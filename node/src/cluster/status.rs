@@ -19,8 +19,8 @@ use crate::terminal::output::{Output, note};
 /// Arguments of `shoal connect-info`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConnectInfoArgs {
-    /// Print the CA certificate of the nodes' HTTPS certificates (PEM), for `curl --cacert` and for programs
-    /// in any language.
+    /// Print the CA certificate of the nodes' HTTPS certificates (PEM), for `curl --cacert` and for
+    /// programs in any language.
     #[arg(long)]
     ca: bool,
     /// Print the URL of the configured node alone, without connecting to it.
@@ -126,7 +126,8 @@ pub(crate) async fn healthcheck(
     }
 }
 
-/// Prints a URL with all nodes of the cluster. A server with complete settings need not run; the URL then names only it.
+/// Prints a URL with all nodes of the cluster. A server with complete settings need not run; the
+/// URL then names only it.
 pub(crate) async fn connect_info(
     ConnectInfoArgs { ca, offline, source }: ConnectInfoArgs,
     connect: &Connect,
@@ -216,8 +217,9 @@ enum UrlOrigin {
 }
 
 impl Contact {
-    /// Chooses the node configured by `--config`, else the cluster given on the command line, else the node configured by
-    /// flags and the environment. A container thus checks itself with its own settings.
+    /// Chooses the node configured by `--config`, else the cluster given on the command line, else
+    /// the node configured by flags and the environment. A container thus checks itself with its
+    /// own settings.
     fn find(source: ConfigSource, connect: &Connect) -> Result<Self, Failure> {
         if !source.names_a_file() && connect.names_a_cluster() {
             let connect = connect.as_operator(source.operator_of_flags()?);

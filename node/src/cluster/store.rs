@@ -1,5 +1,5 @@
-//! `shoal store`: inspects the data directory of a stopped node, with all of its stores, the home store
-//! first.
+//! `shoal store`: inspects the data directory of a stopped node, with all of its stores, the home
+//! store first.
 
 mod export;
 
@@ -28,9 +28,11 @@ pub(crate) enum Command {
     Inspect(Args),
     /// Read and check all data; fail with the first damage.
     Verify(Args),
-    /// Print the records of a keyspace for `shoal import`, also from files that a running node has set aside.
+    /// Print the records of a keyspace for `shoal import`, also from files that a running node has
+    /// set aside.
     Export(export::ExportArgs),
-    /// Move the files of all stores into `set-aside-N`, so that the node starts empty and catches up.
+    /// Move the files of all stores into `set-aside-N`, so that the node starts empty and catches
+    /// up.
     SetAside(Args),
 }
 
@@ -79,7 +81,8 @@ pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// Silences the panics of redb on damaged pages, which the store returns as errors. One that would abort ends the command.
+/// Silences the panics of redb on damaged pages, which the store returns as errors. One that would
+/// abort ends the command.
 fn report_panics_as_damage(data_dir: PathBuf) {
     let earlier_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -112,8 +115,8 @@ fn move_aside(home: &DirectoryDisk) -> Result<String, OpenError> {
     Ok(new.map(set_aside::name).unwrap_or_default())
 }
 
-/// Returns the directory of each store. If `home` is not the home store's directory but another store's, returns
-/// only that.
+/// Returns the directory of each store. If `home` is not the home store's directory but another
+/// store's, returns only that.
 fn disks(home: &DirectoryDisk, path: &Path) -> Result<Vec<DirectoryDisk>, OpenError> {
     let CellPlace { cell, count } = cell_place(home)?;
     if !cell.is_home() {
@@ -247,8 +250,8 @@ const fn wal_mode(mode: WalMode) -> &'static str {
     }
 }
 
-/// Describes a segment of a stopped store. Nothing is appended to it, so every segment that is not free is
-/// needed.
+/// Describes a segment of a stopped store. Nothing is appended to it, so every segment that is not
+/// free is needed.
 const fn state(state: SegmentState) -> &'static str {
     match state {
         SegmentState::Free => "free",

@@ -1,7 +1,7 @@
 //! `shoal token` and `shoal signing-key`: manage the credentials of clients.
 //!
-//! A secret is printed once, on standard output, and not stored: the cluster keeps only the hash of a token
-//! and the public half of a key.
+//! A secret is printed once, on standard output, and not stored: the cluster keeps only the hash of
+//! a token and the public half of a key.
 
 use serde_json::json;
 use shoal_client::Client;
@@ -58,10 +58,11 @@ pub(crate) enum KeyCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Named {
-    /// The user or program that it is for. A session can continue with another token of the same name.
+    /// The user or program that it is for. A session can continue with another token of the same
+    /// name.
     name: String,
-    /// A right that it gives: read, create, delete, write or admin, then `:KEYSPACE`, `:KEYSPACE/COLLECTION` or `:*`. Can be
-    /// repeated.
+    /// A right that it gives: read, create, delete, write or admin, then `:KEYSPACE`,
+    /// `:KEYSPACE/COLLECTION` or `:*`. Can be repeated.
     #[arg(long = "grant", value_name = "RIGHT:WHERE", required = true)]
     grants: Vec<Grant>,
     #[command(flatten)]
@@ -99,7 +100,8 @@ impl LimitOptions {
             .filter(|change| *change != LimitsChange::default())
     }
 
-    /// Limits a new credential. Its secret is printed only afterwards, so it is never used without the limits.
+    /// Limits a new credential. Its secret is printed only afterwards, so it is never used without
+    /// the limits.
     async fn apply_to_new(&self, client: &Client, name: &str) -> Result<(), Failure> {
         let Some(change) = self.change() else { return Ok(()) };
         let hint =

@@ -1,6 +1,7 @@
 //! `--wait`: follows a rebalancing until all data has moved, and no partition is under-replicated.
 //!
-//! That can take hours, so there is no timeout, and the wait outlasts restarts of nodes. Progress goes to standard error.
+//! That can take hours, so there is no timeout, and the wait outlasts restarts of nodes. Progress
+//! goes to standard error.
 //! Invariant: a holder that the command names must itself confirm that it has joined and caught up.
 
 use std::collections::BTreeMap;
@@ -20,7 +21,8 @@ use crate::terminal::failure::{Failure, NOT_SERVING};
 use crate::terminal::output::note;
 use crate::terminal::progress;
 
-/// Waits until only one layout is left, all replicas are complete, and the `named` holders confirm that. Returns the layout.
+/// Waits until only one layout is left, all replicas are complete, and the `named` holders confirm
+/// that. Returns the layout.
 pub(super) async fn settled(client: &Client, named: &[NodeId]) -> Result<Layouts, Failure> {
     let bar = progress::message();
     let began = Instant::now();
@@ -101,7 +103,8 @@ async fn look(
         .map_err(|failure| failure.hint("rebalancing continues: see `shoal cluster status`"))
 }
 
-/// Repeats requests that fail, for as long as a node needs to restart, or for `within` if that is less.
+/// Repeats requests that fail, for as long as a node needs to restart, or for `within` if that is
+/// less.
 pub(super) async fn patiently<T>(
     within: Option<Duration>,
     ask: impl AsyncFn() -> Result<T, Failure>,

@@ -1,5 +1,5 @@
-//! A server's configuration from a file, `SHOAL_*` and flags; and what client commands derive from it without
-//! a running server.
+//! A server's configuration from a file, `SHOAL_*` and flags; and what client commands derive from
+//! it without a running server.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -50,7 +50,8 @@ impl ConfigSource {
     }
 }
 
-/// Returns the URL of the node that the environment configures, as inside its container. A secret is enough.
+/// Returns the URL of the node that the environment configures, as inside its container. A secret
+/// is enough.
 pub(crate) fn url_of_environment() -> Option<ClusterUrl> {
     let config = variable("SHOAL_CONFIG").map(PathBuf::from);
     let settings = ConfigSource { config, flags: Settings::default() }.settings().ok()?;
@@ -68,8 +69,8 @@ pub(crate) fn operator_of_environment() -> Result<Option<Operator>, Failure> {
     operator_of(&Settings::from_env(given)?)
 }
 
-/// Returns the operator's credentials from the file that `SHOAL_CONFIG` names. A user who may not read that file, or its
-/// secret, can still use other clusters.
+/// Returns the operator's credentials from the file that `SHOAL_CONFIG` names. A user who may not
+/// read that file, or its secret, can still use other clusters.
 pub(crate) fn operator_of_config_file() -> Option<Operator> {
     let settings = Settings::from_file(Path::new(&variable("SHOAL_CONFIG")?)).ok()?;
     operator_of(&settings).ok()?

@@ -1,11 +1,11 @@
 //! Stores sessions between commands, one per file and under a lock.
 //!
 //! Shape: for each cluster, a state directory holds up to `SLOTS` pairs `<pin>-<slot>.lock` and
-//! `<pin>-<slot>.session`. A command takes the first slot with a free lock, so concurrent commands do not wait
-//! for each other.
-//! Invariant: a command deletes the session's file before it uses the session, and writes it again afterwards. If
-//! the command dies in between, the next one opens a new session; so no dot is used twice, and no running total
-//! is lost.
+//! `<pin>-<slot>.session`. A command takes the first slot with a free lock, so concurrent commands
+//! do not wait for each other.
+//! Invariant: a command deletes the session's file before it uses the session, and writes it again
+//! afterwards. If the command dies in between, the next one opens a new session; so no dot is used
+//! twice, and no running total is lost.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -78,7 +78,8 @@ pub(crate) fn state_dir() -> Result<PathBuf, Failure> {
     Ok(state.ok_or_else(|| missing().hint("set one of them, or use --sessionless"))?.join("shoal"))
 }
 
-/// Reads and deletes the file. An unreadable session counts as missing, and the command opens a new one.
+/// Reads and deletes the file. An unreadable session counts as missing, and the command opens a new
+/// one.
 fn withdraw(path: &Path) -> io::Result<Option<StoredSession>> {
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,

@@ -1,8 +1,8 @@
 //! Stores writes with an unknown outcome for `shoal repeat`.
 //!
-//! Shape: one file per cluster, with a version byte and the operations as MessagePack, under its own lock. A
-//! repetition sends the same bytes, which count once however often they arrive. Nodes accept them until the
-//! session's grace period ends.
+//! Shape: one file per cluster, with a version byte and the operations as MessagePack, under its
+//! own lock. A repetition sends the same bytes, which count once however often they arrive. Nodes
+//! accept them until the session's grace period ends.
 
 use std::fs::File;
 use std::io;

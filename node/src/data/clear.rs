@@ -9,7 +9,8 @@ use crate::connection::Connect;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, confirms, plural, plural_as};
 
-/// Delete all keys of a collection or keyspace, or those with a prefix. Prints their number and asks first.
+/// Delete all keys of a collection or keyspace, or those with a prefix. Prints their number and
+/// asks first.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! Writes to consistent keyspaces: the conditions of `put` and `del`, and the commands `add`, `next` and `refence`.
+//! Writes to consistent keyspaces: the conditions of `put` and `del`, and the commands `add`,
+//! `next` and `refence`.
 
 use std::ops::Bound;
 
@@ -13,7 +14,8 @@ use crate::terminal::output::Output;
 /// The conditions of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct ConditionArgs {
-    /// Only if the key has this version, which `shoal get --json` prints. Needs a consistent keyspace.
+    /// Only if the key has this version, which `shoal get --json` prints. Needs a consistent
+    /// keyspace.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
     #[command(flatten)]
@@ -22,7 +24,8 @@ pub(crate) struct ConditionArgs {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::Args)]
 struct FenceArg {
-    /// Only if the key was not written with a greater fencing token; see `shoal lock`. Needs a consistent keyspace.
+    /// Only if the key was not written with a greater fencing token; see `shoal lock`. Needs a
+    /// consistent keyspace.
     #[arg(long, value_name = "TOKEN")]
     fence: Option<u64>,
 }
@@ -59,8 +62,9 @@ pub(crate) struct NextArgs {
 
 /// Replace a wrong fencing token of a key in a consistent keyspace.
 ///
-/// A key that was written with too great a token refuses all holders of its lock. Run this command under that lock, with
-/// `--fence $SHOAL_FENCE`. The value stays, and earlier holders are still refused.
+/// A key that was written with too great a token refuses all holders of its lock. Run this command
+/// under that lock, with `--fence $SHOAL_FENCE`. The value stays, and earlier holders are still
+/// refused.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RefenceArgs {
     /// KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
@@ -75,7 +79,8 @@ pub(crate) struct RefenceArgs {
 }
 
 impl ConditionArgs {
-    /// Returns the key if its keyspace is consistent. Fails if a condition was given for another keyspace.
+    /// Returns the key if its keyspace is consistent. Fails if a condition was given for another
+    /// keyspace.
     pub(crate) async fn key(
         self,
         client: &Client,

@@ -1,4 +1,5 @@
-//! The options `--where` and `--any`: one comparison such as `due<20`, or the JSON that the other clients use.
+//! The options `--where` and `--any`: one comparison such as `due<20`, or the JSON that the other
+//! clients use.
 
 use serde_json::json;
 use shoal_client::{Filter, RequestError, Term};
@@ -8,11 +9,13 @@ use crate::terminal::failure::Failure;
 /// Conditions on fields.
 #[derive(Debug, clap::Args)]
 pub(crate) struct FilterArgs {
-    /// A condition: a field, one of = != < <= > >= ^= (prefix), and a value, as in 'due<20' or customer.city=Turin. Or
-    /// JSON, as in '{"city":{"in":["a","b"]},"note":{"exists":false}}'. Can be repeated; all must hold.
+    /// A condition: a field, one of = != < <= > >= ^= (prefix), and a value, as in 'due<20' or
+    /// customer.city=Turin. Or JSON, as in '{"city":{"in":["a","b"]},"note":{"exists":false}}'. Can
+    /// be repeated; all must hold.
     #[arg(long = "where", value_name = "CONDITION")]
     conditions: Vec<String>,
-    /// A branch of an `or`, written as for --where. Repeat it; at least one must hold, and so must each --where.
+    /// A branch of an `or`, written as for --where. Repeat it; at least one must hold, and so must
+    /// each --where.
     #[arg(long, value_name = "CONDITION")]
     any: Vec<String>,
 }
@@ -38,8 +41,8 @@ fn parse(text: &str) -> Result<Filter, shoal_client::Error> {
     Filter::from_json(&as_json(text.trim()).map_err(wrong)?)
 }
 
-/// Returns a condition as JSON, or the remedy. Text that looks like another query language is refused, because it would
-/// silently match nothing.
+/// Returns a condition as JSON, or the remedy. Text that looks like another query language is
+/// refused, because it would silently match nothing.
 fn as_json(text: &str) -> Result<String, &'static str> {
     if text.starts_with('{') {
         return Ok(text.to_owned());

@@ -1,6 +1,7 @@
 //! `shoal group`: creates, lists, shows and changes groups, and purges the data of deleted ones.
 //!
-//! Source: docs/guides/login.md#groups. Invariant: `purge` deletes nothing of a group that is not deleted, and keeps its row.
+//! Source: docs/guides/login.md#groups. Invariant: `purge` deletes nothing of a group that is not
+//! deleted, and keeps its row.
 
 use futures_util::StreamExt;
 use serde_json::json;

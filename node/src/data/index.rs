@@ -42,17 +42,19 @@ pub(crate) struct IndexArgs {
     /// A collection with those below it, or all collections of a keyspace.
     #[arg(value_name = "KEYSPACE[/COLLECTION]", value_parser = scope)]
     scope: ScanAddress,
-    /// The field, such as `due` or `customer.city`. Or several, as in `done,due`: those that queries test for equality,
-    /// then the one that they sort by.
+    /// The field, such as `due` or `customer.city`. Or several, as in `done,due`: those that
+    /// queries test for equality, then the one that they sort by.
     #[arg(value_name = "PATH[,PATH...]", value_parser = FieldPath::parse_list)]
     paths: PathList,
-    /// Name of the index: 1 to 64 of A-Z a-z 0-9 _ - . [default: from the collection and the fields].
+    /// Name of the index: 1 to 64 of A-Z a-z 0-9 _ - . [default: from the collection and the
+    /// fields].
     #[arg(long)]
     name: Option<String>,
     /// Serve queries of the whole keyspace, instead of those of single collections.
     #[arg(long)]
     across: bool,
-    /// Wait until all nodes that respond have built the index. Interrupting this does not stop them.
+    /// Wait until all nodes that respond have built the index. Interrupting this does not stop
+    /// them.
     #[arg(long)]
     wait: bool,
 }
@@ -103,8 +105,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Returns a valid name that differs between definitions, so that the command in `needs_index` works as it is. The Python
-/// client makes the same names.
+/// Returns a valid name that differs between definitions, so that the command in `needs_index`
+/// works as it is. The Python client makes the same names.
 fn default_name(spec: &IndexSpec) -> String {
     let across = if spec.across { "-across" } else { "" };
     let paths = spec.paths.iter().map(ToString::to_string).collect::<Vec<_>>().join("-");

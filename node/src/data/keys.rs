@@ -1,8 +1,8 @@
 //! Keys of any type: `get`, `put`, `del`.
 //!
-//! In a keyspace with siblings, `put` and `del` read first and print what they replace. They replace exactly
-//! what they read; a concurrent write stays as a sibling. With `--blind`, a put does not read and adds a
-//! sibling.
+//! In a keyspace with siblings, `put` and `del` read first and print what they replace. They
+//! replace exactly what they read; a concurrent write stays as a sibling. With `--blind`, a put
+//! does not read and adds a sibling.
 
 use shoal_client::{Change, Client, nested};
 use shoal_protocol::address::Address;

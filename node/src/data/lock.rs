@@ -1,7 +1,8 @@
 //! `shoal lock`: runs a command while it holds a lock.
 //!
-//! Invariant: the command and its children end before the lock is released, and before a lease that cannot be renewed ends. But
-//! this process can stand still or be killed, so only the fencing token protects what the command writes.
+//! Invariant: the command and its children end before the lock is released, and before a lease that
+//! cannot be renewed ends. But this process can stand still or be killed, so only the fencing token
+//! protects what the command writes.
 
 #[cfg(unix)]
 mod family;
@@ -33,21 +34,24 @@ use crate::terminal::output::note;
 
 /// Run a command while holding a lock in a consistent keyspace.
 ///
-/// The command gets the lock's fencing token in SHOAL_FENCE, and should pass it with each write (`--fence`). Its exit code becomes
-/// that of `shoal lock`. Signals are forwarded to it. If the lease cannot be renewed, the command gets SIGTERM and then SIGKILL
-/// before the lease ends, and the exit code is 5.
+/// The command gets the lock's fencing token in SHOAL_FENCE, and should pass it with each write
+/// (`--fence`). Its exit code becomes that of `shoal lock`. Signals are forwarded to it. If the
+/// lease cannot be renewed, the command gets SIGTERM and then SIGKILL before the lease ends, and
+/// the exit code is 5.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
     #[arg(value_parser = address)]
     address: Address,
-    /// Length of the lease, which is renewed while the command runs. If this process dies, the lock is free after this time.
+    /// Length of the lease, which is renewed while the command runs. If this process dies, the lock
+    /// is free after this time.
     #[arg(long = "for", value_name = "SECONDS", default_value = "10", value_parser = length)]
     length: Duration,
     /// Wait at most this long for the lock; 0 tries once [default: for ever].
     #[arg(long, value_name = "SECONDS", value_parser = wait)]
     wait: Option<Duration>,
-    /// The text that `shoal get` prints while the lock is held [default: the command and the id of this process].
+    /// The text that `shoal get` prints while the lock is held [default: the command and the id of
+    /// this process].
     #[arg(long, value_name = "TEXT")]
     holder: Option<String>,
     /// The command with its arguments.
@@ -97,8 +101,8 @@ pub(crate) async fn run(args: Args, connect: &Connect) -> Result<(), Failure> {
     if status.success() { Ok(()) } else { Err(Failure::exit(exit_code(status))) }
 }
 
-/// Acquires the lock. A signal ends this process, but first a lock that a request in flight gets is released. A second signal
-/// does not wait for that.
+/// Acquires the lock. A signal ends this process, but first a lock that a request in flight gets is
+/// released. A second signal does not wait for that.
 async fn acquire_unless_signalled(
     lock: &Lock,
     wait: Option<Duration>,
@@ -134,7 +138,8 @@ async fn acquire_unless_signalled(
     signal.end_this_process()
 }
 
-/// Runs the command and its children to their end. Returns `None` if they were stopped because the lease was ending.
+/// Runs the command and its children to their end. Returns `None` if they were stopped because the
+/// lease was ending.
 async fn run_command(
     args: &Args,
     lease: &Lease,
@@ -162,8 +167,8 @@ async fn run_command(
     Ok(None)
 }
 
-/// Returns how long before the end of its lease a command gets SIGTERM. SIGKILL follows after half of this time, and the other half
-/// allows for a busy machine.
+/// Returns how long before the end of its lease a command gets SIGTERM. SIGKILL follows after half
+/// of this time, and the other half allows for a busy machine.
 fn stop_margin(length: Duration) -> Duration {
     (length / 5).clamp(MARGIN_MIN, MARGIN_MAX).min(length / 3)
 }
@@ -198,9 +203,11 @@ fn wait(text: &str) -> Result<Duration, String> {
     if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { length(text) }
 }
 
-/// Time in which the command can end by itself if the lease has ended without warning, as by a delete of its key.
+/// Time in which the command can end by itself if the lease has ended without warning, as by a
+/// delete of its key.
 const GRACE_AFTER_LOSS: Duration = Duration::from_secs(1);
-/// Bounds of `stop_margin`. Guess: the delays of a busy scheduler, and twice the time that a service needs to stop.
+/// Bounds of `stop_margin`. Guess: the delays of a busy scheduler, and twice the time that a
+/// service needs to stop.
 const MARGIN_MIN: Duration = Duration::from_millis(500);
 const MARGIN_MAX: Duration = Duration::from_secs(60);
 

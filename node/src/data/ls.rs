@@ -16,8 +16,8 @@ use crate::terminal::output::{Output, note};
 /// List keyspaces, collections with their sizes, or keys.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Without it, the keyspaces. KEYSPACE: its collections, which are read to count them; with layout `key`, its keys.
-    /// KEYSPACE/COLLECTION: the keys of the collection.
+    /// Without it, the keyspaces. KEYSPACE: its collections, which are read to count them; with
+    /// layout `key`, its keys. KEYSPACE/COLLECTION: the keys of the collection.
     #[arg(value_name = "KEYSPACE[/COLLECTION]", value_parser = scope)]
     scope: Option<ListedScope>,
     /// List the collection and those below it with their sizes, instead of its keys.

@@ -18,13 +18,15 @@ use crate::terminal::value::{json_object, source};
 
 /// Change several fields of a document at once.
 ///
-/// Readers see all of the changes or none. The conditions --where, --any, --if-version and --fence need a consistent keyspace.
+/// Readers see all of the changes or none. The conditions --where, --any, --if-version and --fence
+/// need a consistent keyspace.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
     #[arg(value_parser = address)]
     address: Address,
-    /// A JSON merge patch, in which `null` removes a field; `@FILE` reads a file, `-` reads standard input.
+    /// A JSON merge patch, in which `null` removes a field; `@FILE` reads a file, `-` reads
+    /// standard input.
     #[arg(value_name = "JSON", required_unless_present_any = ["add", "set_add", "set_remove"])]
     merge: Option<String>,
     /// Add to a counter or whole number; negative to subtract. Can be repeated.
@@ -36,7 +38,8 @@ pub(crate) struct Args {
     /// Remove an element from a set. Can be repeated.
     #[arg(long, value_name = "PATH=ELEMENT", value_parser = element)]
     set_remove: Vec<(String, Element)>,
-    /// Let the written values, and the fields that additions create, expire after this many seconds.
+    /// Let the written values, and the fields that additions create, expire after this many
+    /// seconds.
     #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     expires_in: Option<u64>,
     /// Keep the lifetimes of the written fields; new fields expire with the document.

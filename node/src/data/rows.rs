@@ -34,7 +34,8 @@ pub(crate) struct ScanArgs {
     /// Print only the keys.
     #[arg(long)]
     keys: bool,
-    /// Continue after an earlier command for the same rows, which had a --limit and printed this cursor.
+    /// Continue after an earlier command for the same rows, which had a --limit and printed this
+    /// cursor.
     #[arg(long)]
     cursor: Option<Cursor>,
 }
@@ -44,7 +45,8 @@ pub(crate) struct ScanArgs {
 pub(crate) struct FindArgs {
     #[command(flatten)]
     filter: FilterArgs,
-    /// Order by this field, and leave out rows without it [default: the only field with a range condition, or the key].
+    /// Order by this field, and leave out rows without it [default: the only field with a range
+    /// condition, or the key].
     #[arg(long, value_name = "PATH")]
     order: Option<String>,
     /// Print only these fields, as in title,customer.city. Can be repeated.
@@ -207,8 +209,8 @@ impl FindArgs {
 }
 
 impl ScanArgs {
-    /// Prints the rows, those with content by `print`, and the cursor after them. Returns the finished stream, and
-    /// whether it was empty.
+    /// Prints the rows, those with content by `print`, and the cursor after them. Returns the
+    /// finished stream, and whether it was empty.
     async fn print(
         &self,
         scan: Scan,
@@ -286,8 +288,8 @@ fn print_records(row: &Row, view: &View, out: &mut Output) -> Result<(), Failure
     record::lines(&row.collection, &row.key, view)?.iter().try_for_each(|line| out.line(line))
 }
 
-/// Reports whether rows may be missing. This is only a note, not an error, if the command asked for it with a
-/// low `--r` (`is_weak`).
+/// Reports whether rows may be missing. This is only a note, not an error, if the command asked for
+/// it with a low `--r` (`is_weak`).
 pub(crate) fn complete(is_complete: bool, is_weak: bool, out: &mut Output) -> Result<(), Failure> {
     out.flush()?;
     if is_weak {

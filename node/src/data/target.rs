@@ -1,4 +1,5 @@
-//! The target of a command: a key, or a place inside the map at a key; and the output of its content.
+//! The target of a command: a key, or a place inside the map at a key; and the output of its
+//! content.
 
 use serde::Serialize;
 use shoal_client::{Client, Key, Snapshot, nested};
@@ -100,7 +101,8 @@ impl Target {
         nested::wrap(&self.path, operation)
     }
 
-    /// Returns the content at this place; it has several elements if concurrent writes used several types.
+    /// Returns the content at this place; it has several elements if concurrent writes used several
+    /// types.
     pub(crate) fn views(&self, snapshot: &Snapshot) -> Result<Vec<View>, Failure> {
         Ok(nested::views_at(snapshot.view().clone(), &self.path)?)
     }
@@ -166,7 +168,8 @@ impl Target {
     }
 }
 
-/// Reads the lifetimes that a write keeps. Without a quorum, a weak or sloppy write takes those of one replica.
+/// Reads the lifetimes that a write keeps. Without a quorum, a weak or sloppy write takes those of
+/// one replica.
 pub(crate) async fn read_lifetimes(key: &Key) -> Result<Snapshot, Failure> {
     match key.read_before_write().await? {
         Some(snapshot) => Ok(snapshot),

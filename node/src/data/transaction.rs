@@ -14,9 +14,11 @@ use crate::terminal::value::source;
 
 /// Change up to 100 keys of consistent keyspaces: all of them, or none.
 ///
-/// The input is a JSON list of actions, each on another key. An action is a put, document, patch, add, delete, check or get:
+/// The input is a JSON list of actions, each on another key. An action is a put, document, patch,
+/// add, delete, check or get:
 ///
-/// [{"at": "core/stock/lamp", "add": -1, "least": 0}, {"at": "core/orders/17", "put": "lamp", "if_absent": true}]
+/// [{"at": "core/stock/lamp", "add": -1, "least": 0}, {"at": "core/orders/17", "put": "lamp",
+/// "if_absent": true}]
 #[derive(Debug, clap::Args)]
 pub(crate) struct TransactionArgs {
     /// The file with the actions; `-` reads standard input.

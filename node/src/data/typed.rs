@@ -1,7 +1,8 @@
 //! Commands for each data type: `register`, `counter`, `set`, `map`, `flag`.
 //!
-//! A missing counter, set, flag or map reads as zero, empty, off and empty. Operations that depend on the
-//! observed content (remove, clear, reset, disable, delete) read it first, inside the client.
+//! A missing counter, set, flag or map reads as zero, empty, off and empty. Operations that depend
+//! on the observed content (remove, clear, reset, disable, delete) read it first, inside the
+//! client.
 
 use serde_json::json;
 use shoal_protocol::object::{Element, Operation, TypeTag, View};
@@ -185,7 +186,8 @@ pub(crate) async fn set(
 
 /// Maps: fields of any type.
 ///
-/// To change a field that is a counter, set, flag or map, use the commands of that type with --field.
+/// To change a field that is a counter, set, flag or map, use the commands of that type with
+/// --field.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum MapCommand {
     /// Print the map, or with --field one of its fields.

@@ -1,7 +1,8 @@
-//! `shoal watch`: prints a line for every change, or passes the lines to a command in batches, until it is stopped.
+//! `shoal watch`: prints a line for every change, or passes the lines to a command in batches,
+//! until it is stopped.
 //!
-//! Invariant: a position is stored only after the command has succeeded with all lines before it. Printing stores none, because a
-//! line in a pipe may never be handled.
+//! Invariant: a position is stored only after the command has succeeded with all lines before it.
+//! Printing stores none, because a line in a pipe may never be handled.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -33,8 +34,9 @@ use crate::terminal::value::plain_view;
 
 /// Print the new content of each key that changes, one line each, until ctrl-C.
 ///
-/// To miss nothing across restarts, give --position-file and a command. The command runs for each batch of changes, with their
-/// JSON lines on standard input. If it fails, the watch ends with its exit code, and the next one repeats the batch.
+/// To miss nothing across restarts, give --position-file and a command. The command runs for each
+/// batch of changes, with their JSON lines on standard input. If it fails, the watch ends with its
+/// exit code, and the next one repeats the batch.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// KEYSPACE, KEYSPACE/COLLECTION, KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
@@ -46,11 +48,12 @@ pub(crate) struct Args {
     /// Start with the next change, or with the current content.
     #[arg(long, value_enum, default_value = "now")]
     from: Begin,
-    /// Continue at this position, or start at --from if it is empty. Prints JSON, with a line {"position":...} after each batch:
-    /// store it when the work for the lines before it is done.
+    /// Continue at this position, or start at --from if it is empty. Prints JSON, with a line
+    /// {"position":...} after each batch: store it when the work for the lines before it is done.
     #[arg(long, conflicts_with = "command")]
     position: Option<String>,
-    /// Store the position in this file whenever the command has succeeded. If the file exists, continue there instead of --from.
+    /// Store the position in this file whenever the command has succeeded. If the file exists,
+    /// continue there instead of --from.
     #[arg(long, value_name = "FILE", requires = "command", conflicts_with = "position")]
     position_file: Option<PathBuf>,
     /// The command with its arguments.
@@ -104,8 +107,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
 }
 
-/// Waits until no other watch uses a position file. Commands inherit the lock, because one that has outlived its watch would
-/// otherwise write its older batch last.
+/// Waits until no other watch uses a position file. Commands inherit the lock, because one that has
+/// outlived its watch would otherwise write its older batch last.
 fn lock_position(position_file: &Path) -> Result<File, Failure> {
     let path = position_file.with_added_extension("lock");
     let lock = || -> std::io::Result<File> {
@@ -122,7 +125,8 @@ fn lock_position(position_file: &Path) -> Result<File, Failure> {
 }
 
 impl Args {
-    /// Collects the lines of the next batch. There may be none, because a position also advances while nothing changes.
+    /// Collects the lines of the next batch. There may be none, because a position also advances
+    /// while nothing changes.
     async fn gather(
         &self,
         changes: &mut Watch,

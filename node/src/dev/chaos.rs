@@ -1,9 +1,10 @@
 //! `shoal dev chaos`: runs a command under random faults, then checks that the replicas agree.
 //!
-//! Shape: this process draws the faults, and orders them from the running `shoal dev`. The timeline goes to standard
-//! error, because standard output belongs to the command.
-//! Invariants: one node has a fault at a time, and the next fault waits until the cluster has recovered. This process
-//! holds a lock, and `shoal dev` heals its faults when that is free, so none outlasts the process.
+//! Shape: this process draws the faults, and orders them from the running `shoal dev`. The timeline
+//! goes to standard error, because standard output belongs to the command.
+//! Invariants: one node has a fault at a time, and the next fault waits until the cluster has
+//! recovered. This process holds a lock, and `shoal dev` heals its faults when that is free, so
+//! none outlasts the process.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -29,8 +30,8 @@ use crate::terminal::output::{note, plural};
 
 /// Run a command under random faults, then heal the cluster and check that its replicas agree.
 ///
-/// One node has a fault at a time. The command finds the cluster in SHOAL_URL. The exit code is that of the command, or
-/// 1 if the command succeeds and the cluster does not recover.
+/// One node has a fault at a time. The command finds the cluster in SHOAL_URL. The exit code is
+/// that of the command, or 1 if the command succeeds and the cluster does not recover.
 #[derive(Debug, clap::Args)]
 pub(super) struct ChaosArgs {
     /// The same seed gives the same sequence of faults [default: random].
@@ -130,7 +131,8 @@ impl<'a> ChaosRun<'a> {
         Ok(Self { began: Instant::now(), ..chaos })
     }
 
-    /// Injects and heals faults until `end`. Only waits are cancelled: an abandoned order could overtake the next one.
+    /// Injects and heals faults until `end`. Only waits are cancelled: an abandoned order could
+    /// overtake the next one.
     async fn inject_until(&self, mut storm: Storm, end: impl Future) -> Result<(), Failure> {
         let mut end = pin!(end);
         loop {
@@ -176,7 +178,8 @@ impl<'a> ChaosRun<'a> {
             && classes.all(|class| class.n >= 3 && class.w != 1))
     }
 
-    /// Waits until every two holders of every partition have found their copies equal, after this call.
+    /// Waits until every two holders of every partition have found their copies equal, after this
+    /// call.
     async fn check(&self) -> Result<(), Failure> {
         self.until_whole().await?;
         let since = Instant::now();

@@ -82,9 +82,10 @@ impl Child {
         })
     }
 
-    /// Starts the process in its own process group, so that ctrl-C reaches only the parent, which then stops
-    /// all nodes. `addresses` are those of all nodes, and the first two are the seeds: if one loses its data, it
-    /// learns from the other that there is a cluster (docs/design/layouts.md#formation).
+    /// Starts the process in its own process group, so that ctrl-C reaches only the parent, which
+    /// then stops all nodes. `addresses` are those of all nodes, and the first two are the seeds:
+    /// if one loses its data, it learns from the other that there is a cluster
+    /// (docs/design/layouts.md#formation).
     pub(super) fn spawn(&mut self, addresses: &[SocketAddr], links: &Links) -> Result<(), Failure> {
         let log = private_files::open(private_files::options().append(true), &self.log);
         let log = log.map_err(|error| Failure::file(&self.log, &error))?;
@@ -168,7 +169,8 @@ impl Child {
         Ok(())
     }
 
-    /// Suspends the process. If `shoal dev` is killed, the kernel continues it, because its process group is orphaned.
+    /// Suspends the process. If `shoal dev` is killed, the kernel continues it, because its process
+    /// group is orphaned.
     pub(super) fn pause(&mut self) -> Result<(), Failure> {
         suspend(self.pid, true)?;
         self.fault = Some(Fault::Pause);

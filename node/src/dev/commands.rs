@@ -1,7 +1,9 @@
-//! `shoal dev stop`, `start`, `add` and `remove`: change the nodes of a running development cluster.
+//! `shoal dev stop`, `start`, `add` and `remove`: change the nodes of a running development
+//! cluster.
 //!
-//! Shape: the running `shoal dev` only stops and starts processes. These commands do the waiting, so that it stays
-//! free for other orders. Invariant: the data of a node is deleted only after the cluster has let the node go.
+//! Shape: the running `shoal dev` only stops and starts processes. These commands do the waiting,
+//! so that it stays free for other orders. Invariant: the data of a node is deleted only after the
+//! cluster has let the node go.
 
 use std::path::Path;
 
@@ -25,7 +27,8 @@ pub(super) enum DevCommand {
     Chaos(chaos::ChaosArgs),
     /// Print an access token of a user of the development login. It lasts 24 hours.
     Token(login::DevTokenArgs),
-    /// Run only the development login, for another cluster on this machine, and apply a policy to that cluster.
+    /// Run only the development login, for another cluster on this machine, and apply a policy to
+    /// that cluster.
     Login(login::LoginArgs),
 }
 
@@ -42,7 +45,8 @@ pub(super) enum NodeCommand {
         /// Name of the node, such as n3.
         node: String,
     },
-    /// Start a new node on the next port, and wait until it has joined. Its share of the data follows.
+    /// Start a new node on the next port, and wait until it has joined. Its share of the data
+    /// follows.
     Add {
         /// Its region, which can be a new one [default: that of the first node].
         #[arg(long, value_parser = crate::cluster::region::name)]

@@ -1,10 +1,12 @@
-//! The port on which `shoal dev` takes orders, from `shoal dev stop` and its like, and from the demo page.
+//! The port on which `shoal dev` takes orders, from `shoal dev stop` and its like, and from the
+//! demo page.
 //!
-//! Shape: `POST /` on a free port of 127.0.0.1, with a `NodeOrder` as JSON and `Authorization: Bearer SECRET`. The
-//! response is an `OrderOutcome`. Port and secret are new at each start. Commands find them in `connect-info`; the page
-//! finds the port and a weaker secret in the link that `shoal dev` prints.
-//! Invariants: nodes have no such port. An order needs the secret and this port's own `Host`. A page must come from
-//! this machine. Its secret can only stop, start, isolate and heal nodes.
+//! Shape: `POST /` on a free port of 127.0.0.1, with a `NodeOrder` as JSON and
+//! `Authorization: Bearer SECRET`. The response is an `OrderOutcome`. Port and secret are new at
+//! each start. Commands find them in `connect-info`; the page finds the port and a weaker secret in
+//! the link that `shoal dev` prints.
+//! Invariants: nodes have no such port. An order needs the secret and this port's own `Host`. A
+//! page must come from this machine. Its secret can only stop, start, isolate and heal nodes.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -41,7 +43,8 @@ pub(super) enum NodeOrder {
     List,
     Stop(String),
     Start(String),
-    /// Start a new node in this region, or in that of the first node. It is the last one in the response.
+    /// Start a new node in this region, or in that of the first node. It is the last one in the
+    /// response.
     Add(Option<String>),
     /// Stop a node and delete its data. The caller has taken it out of the layout before.
     Remove(String),
@@ -207,8 +210,8 @@ async fn respond(
     }
 }
 
-/// Whether a request was sent to this port by its address, which rules out DNS rebinding, and comes from a program or
-/// from a page of this machine.
+/// Whether a request was sent to this port by its address, which rules out DNS rebinding, and comes
+/// from a program or from a page of this machine.
 fn is_local(access: &ControlAccess, headers: &HeaderMap) -> bool {
     let is_local_page = |origin: &HeaderValue| {
         let authority =

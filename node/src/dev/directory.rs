@@ -1,9 +1,9 @@
 //! The directory of a development cluster: its secret, size, data, logs and running processes.
 //!
-//! Shape: the file `nodes` counts the nodes that the cluster has ever had, and `n3.removed` says that n3 is gone.
-//! With regions, `n3.region` names that of n3.
-//! Invariants: a lock allows one `shoal dev` at a time; the system releases it when the process ends. The name of a
-//! removed node is not used again, because the cluster remembers that node.
+//! Shape: the file `nodes` counts the nodes that the cluster has ever had, and `n3.removed` says
+//! that n3 is gone. With regions, `n3.region` names that of n3.
+//! Invariants: a lock allows one `shoal dev` at a time; the system releases it when the process
+//! ends. The name of a removed node is not used again, because the cluster remembers that node.
 
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
@@ -33,7 +33,8 @@ pub(super) struct DevDirectory {
 }
 
 impl DevDirectory {
-    /// Opens the directory, or creates it for this number of nodes, which are dealt to the regions in turn.
+    /// Opens the directory, or creates it for this number of nodes, which are dealt to the regions
+    /// in turn.
     pub(super) fn open(
         path: &Path,
         nodes: Option<u16>,
@@ -199,7 +200,8 @@ fn try_lock(path: &Path) -> Result<Option<File>, Failure> {
     }
 }
 
-/// Refuses the data of another version. The nodes would do so, too, but only after writing to their logs.
+/// Refuses the data of another version. The nodes would do so, too, but only after writing to their
+/// logs.
 fn check_formats(directory: &Path) -> Result<(), Failure> {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         DirectoryDisk::check_format(&entry.path()).map_err(|error| {

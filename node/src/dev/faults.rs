@@ -1,6 +1,8 @@
-//! `shoal dev kill`, `pause`, `wipe`, `isolate`, `delay` and `heal`: single faults in a running development cluster.
+//! `shoal dev kill`, `pause`, `wipe`, `isolate`, `delay` and `heal`: single faults in a running
+//! development cluster.
 //!
-//! Invariant: a fault applies when its command returns, and lasts until `heal` or the end of `shoal dev`.
+//! Invariant: a fault applies when its command returns, and lasts until `heal` or the end of
+//! `shoal dev`.
 
 use std::time::Duration;
 

@@ -41,8 +41,9 @@ pub(super) fn print(
     out.flush()
 }
 
-/// Returns the links to the console and to the demo. The fragment, which a browser sends to no server, lets the demo
-/// stop and start nodes. With a policy, it also gives both pages the operator's token.
+/// Returns the links to the console and to the demo. The fragment, which a browser sends to no
+/// server, lets the demo stop and start nodes. With a policy, it also gives both pages the
+/// operator's token.
 fn links(directory: &DevDirectory, info: &DevInfo) -> [String; 2] {
     let address = info.nodes.first().map_or("", |node| &node.address);
     let access =

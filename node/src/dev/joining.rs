@@ -1,10 +1,10 @@
 //! Fits a node that was started by hand to the development cluster of its seeds.
 //!
-//! Why: such a cluster has a secret and usually needs no tokens, while a node with a secret asks for tokens by default.
-//! Clients would be refused by one node and served by the others.
-//! Invariants: only the default of `auth` is replaced, never a setting. Access control goes off only for a node that no
-//! other machine or proxy can reach, and only if seeds that prove the cluster secret belong to a development cluster and
-//! all of those that respond need no token.
+//! Why: such a cluster has a secret and usually needs no tokens, while a node with a secret asks
+//! for tokens by default. Clients would be refused by one node and served by the others.
+//! Invariants: only the default of `auth` is replaced, never a setting. Access control goes off
+//! only for a node that no other machine or proxy can reach, and only if seeds that prove the
+//! cluster secret belong to a development cluster and all of those that respond need no token.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use tracing::warn;
 use super::CLUSTER_NAME;
 use crate::terminal::failure::{CONFIG, Failure};
 
-/// Checks the cluster's name against the seeds and, unless `is_auth_set`, takes over their access control.
+/// Checks the cluster's name against the seeds and, unless `is_auth_set`, takes over their access
+/// control.
 pub(crate) async fn fit(config: &mut ServerConfig, is_auth_set: bool) -> Result<(), Failure> {
     let Some(secrets) = config.secrets.as_ref().filter(|_| config.listen.ip().is_loopback()) else {
         return Ok(());
@@ -80,7 +81,8 @@ async fn query_seeds(
     Ok(responses.into_iter().flatten().flatten().collect())
 }
 
-/// Only a node without access control accepts this token. With no token at all, the client would use `SHOAL_TOKEN`.
+/// Only a node without access control accepts this token. With no token at all, the client would
+/// use `SHOAL_TOKEN`.
 const INVALID_TOKEN: &str = "shoal_none";
 /// Guess: a multiple of what a busy machine needs.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,9 +1,10 @@
 //! The development login: an OpenID Connect provider that takes the place of a policy's issuers.
 //!
-//! Shape: the policy is applied with this provider's URLs and with its key pinned, so nodes need not reach it. The
-//! file is applied again whenever its content changes.
+//! Shape: the policy is applied with this provider's URLs and with its key pinned, so nodes need
+//! not reach it. The file is applied again whenever its content changes.
 //! Source: docs/guides/login.md#the-development-login.
-//! Invariants: nodes never serve this login. `shoal dev login` needs the cluster secret, and replaces no real issuer.
+//! Invariants: nodes never serve this login. `shoal dev login` needs the cluster secret, and
+//! replaces no real issuer.
 
 mod provider;
 mod routes;
@@ -75,7 +76,8 @@ impl DevLogin {
             Failure::new(LISTEN, format!("the login cannot listen on {address}: {error}"))
         })?;
         let provider = Arc::new(Provider::new(listener.local_addr()?.port(), operator_token));
-        // An open page can renew its token before the nodes serve, and a refusal would end its login.
+        // An open page can renew its token before the nodes serve, and a refusal would end its
+        // login.
         *provider.issuers() = issuers;
         control::serve(listener, routes::routes(Arc::clone(&provider)));
         Ok(Self { provider, file })
@@ -239,7 +241,8 @@ pub(super) async fn token(
     if out.is_json() { out.document(&json!({ "token": token })) } else { out.line(token) }
 }
 
-/// Returns the address of the login for nodes from `port_base` on. Added nodes take the ports above.
+/// Returns the address of the login for nodes from `port_base` on. Added nodes take the ports
+/// above.
 pub(super) fn address(port: Option<u16>, port_base: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port.unwrap_or(port_base - 1)).into()
 }
@@ -257,7 +260,8 @@ fn needed_claims(policy: &Policy) -> BTreeMap<String, Claims> {
     issuers
 }
 
-/// Returns the URL from which the ids of an issuer's users follow. It is the same on every port, and no real provider's.
+/// Returns the URL from which the ids of an issuer's users follow. It is the same on every port,
+/// and no real provider's.
 fn former_url(issuer: &str) -> String {
     format!("https://development.invalid/{issuer}")
 }

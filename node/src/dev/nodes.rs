@@ -1,7 +1,9 @@
 //! The processes of a development cluster: starts, stops, adds and removes them.
 //!
-//! Shape: the node with number `k` is called `nk`, and listens on the `k`th port from the first one.
-//! Invariant: a node that was stopped by an order stays stopped until an order, or the next `shoal dev`, starts it.
+//! Shape: the node with number `k` is called `nk`, and listens on the `k`th port from the first
+//! one.
+//! Invariant: a node that was stopped by an order stays stopped until an order, or the next
+//! `shoal dev`, starts it.
 
 mod injection;
 

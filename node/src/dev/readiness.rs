@@ -1,4 +1,5 @@
-//! Waits until the nodes of a development cluster serve, and creates the keyspaces that the examples use.
+//! Waits until the nodes of a development cluster serve, and creates the keyspaces that the
+//! examples use.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use super::login::DevLogin;
 use crate::terminal::failure::{Failure, NOT_SERVING};
 use crate::terminal::output::plural;
 
-/// Waits until every node serves and reaches all others, then creates the missing keyspaces and applies the policy.
+/// Waits until every node serves and reaches all others, then creates the missing keyspaces and
+/// applies the policy.
 pub(super) async fn of_cluster(
     url: &ClusterUrl,
     token: &str,
@@ -61,8 +63,8 @@ pub(super) async fn ensure_keyspace(
     }
 }
 
-/// Waits until the node at `address` serves and reaches all running nodes. `running_count` is called before each
-/// attempt, and can end the wait with a failure.
+/// Waits until the node at `address` serves and reaches all running nodes. `running_count` is
+/// called before each attempt, and can end the wait with a failure.
 pub(super) async fn of_node(
     cluster: &ClusterUrl,
     address: &str,
@@ -90,8 +92,9 @@ pub(super) async fn of_node(
     }
 }
 
-/// Returns `None` if the node at `url` serves and reaches all others, otherwise what is missing. A node that
-/// has just restarted serves before it has found the others, and would then respond from one replica.
+/// Returns `None` if the node at `url` serves and reaches all others, otherwise what is missing. A
+/// node that has just restarted serves before it has found the others, and would then respond from
+/// one replica.
 async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<String>, Error> {
     let client =
         Client::builder().deadline(REQUEST_TIMEOUT).access_token(token).connect(url).await?;
@@ -106,7 +109,8 @@ async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<St
     Ok(status.serving.err().filter(|_| !is_enough).or_else(alone))
 }
 
-/// Returns whether a node reaches too few of the members that confirm its directory (docs/design/regions.md#starting-in-a-split).
+/// Returns whether a node reaches too few of the members that confirm its directory
+/// (docs/design/regions.md#starting-in-a-split).
 fn is_in_minority(status: &Status) -> bool {
     let own = status.members.iter().find(|member| member.endpoint.node == status.node);
     let is_near = |member: &MemberStatus| {

@@ -1,7 +1,8 @@
 //! Turns an abort of redb into an exit that names the file.
 //!
-//! Shape: on some damage redb panics again while it unwinds, which nothing can catch. Only the panic hook runs before
-//! the abort. It leaves a marker, so that the next start checks the file before it is used.
+//! Shape: on some damage redb panics again while it unwinds, which nothing can catch. Only the
+//! panic hook runs before the abort. It leaves a marker, so that the next start checks the file
+//! before it is used.
 //! Source: docs/design/storage.md#damaged-stores.
 
 use std::path::PathBuf;

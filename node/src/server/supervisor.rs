@@ -1,5 +1,5 @@
-//! Reports the state of this process to a supervisor: systemd with `Type=notify`, or another one with the
-//! same protocol.
+//! Reports the state of this process to a supervisor: systemd with `Type=notify`, or another one
+//! with the same protocol.
 
 /// A state that is reported to the supervisor.
 #[derive(Clone, Copy, Debug)]

@@ -33,7 +33,8 @@ pub(crate) fn variables() -> Result<Vec<(String, String)>, Failure> {
     text.collect()
 }
 
-/// Returns the `SHOAL_*` variables that neither a server nor a command reads; most are typing mistakes.
+/// Returns the `SHOAL_*` variables that neither a server nor a command reads; most are typing
+/// mistakes.
 pub(crate) fn unknown_variables() -> Vec<String> {
     let of_settings: Vec<String> = settings().collect();
     let is_unknown = |(name, value): &(String, String)| {
@@ -44,8 +45,8 @@ pub(crate) fn unknown_variables() -> Vec<String> {
     variables().unwrap_or_default().into_iter().filter(is_unknown).map(|(name, _)| name).collect()
 }
 
-/// Lists the variables of a server's settings. Each is named after its flag; `found_alone` and `from_snapshot` have none,
-/// because they must be given explicitly.
+/// Lists the variables of a server's settings. Each is named after its flag; `found_alone` and
+/// `from_snapshot` have none, because they must be given explicitly.
 fn settings() -> impl Iterator<Item = String> {
     let flags = Settings::augment_args(Command::new("settings"));
     let names: Vec<String> =
@@ -56,8 +57,8 @@ fn settings() -> impl Iterator<Item = String> {
         .map(|name| format!("SHOAL_{name}"))
 }
 
-/// Whether Kubernetes set this variable. It describes a service called `shoal` or `shoal-...` to every
-/// container: `SHOAL_SERVICE_HOST=10.0.0.1`, `SHOAL_PORT=tcp://10.0.0.1:7400`,
+/// Whether Kubernetes set this variable. It describes a service called `shoal` or `shoal-...` to
+/// every container: `SHOAL_SERVICE_HOST=10.0.0.1`, `SHOAL_PORT=tcp://10.0.0.1:7400`,
 /// `SHOAL_PORT_7400_TCP_PROTO=tcp`.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let is_port = name.ends_with("_PORT") && value.contains("://");

@@ -1,7 +1,7 @@
 //! The errors of commands: a code, a message, an optional hint and an exit code.
 //!
-//! The codes of the client and the cluster come from `shoal_client`; docs/reference/cli.md lists the others, which are
-//! the constants here.
+//! The codes of the client and the cluster come from `shoal_client`; docs/reference/cli.md lists
+//! the others, which are the constants here.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -34,7 +34,8 @@ enum FailureKind {
     Exit(u8),
 }
 
-/// How scripts recognize a failure: by the name in its message, and by the exit code of the process.
+/// How scripts recognize a failure: by the name in its message, and by the exit code of the
+/// process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FailureCode {
     name: &'static str,
@@ -131,7 +132,8 @@ impl Failure {
     }
 }
 
-/// Names the grant that a write needs, if its lookup or its read was refused. A `write` grant includes reading.
+/// Names the grant that a write needs, if its lookup or its read was refused. A `write` grant
+/// includes reading.
 pub(crate) fn to_write(mut failure: Failure) -> Failure {
     if failure.code() == "forbidden" {
         failure.message = failure.message.replace(" read:", " write:");
@@ -270,7 +272,8 @@ pub(crate) const INCOMPLETE: FailureCode = FailureCode { name: "incomplete", exi
 pub(crate) const INPUT: FailureCode = FailureCode { name: "input", exit: 1 };
 /// Some records were not imported or restored.
 pub(crate) const IMPORT: FailureCode = FailureCode { name: "import", exit: 1 };
-/// A repository lacks the backup, is locked, or belongs to another cluster; or the backup was interrupted.
+/// A repository lacks the backup, is locked, or belongs to another cluster; or the backup was
+/// interrupted.
 pub(crate) const BACKUP: FailureCode = FailureCode { name: "backup", exit: 1 };
 /// A restore needs an empty keyspace.
 pub(crate) const NOT_EMPTY: FailureCode = FailureCode { name: "not_empty", exit: 5 };

@@ -1,8 +1,9 @@
 //! The log of a server, written to standard error as text or as one JSON object per line.
 //!
-//! Invariant: an event is one line, even if it contains text from clients. The tracing library escapes string
-//! fields, but neither messages nor errors; so all text passes through `OneLine`. JSON escapes everything by
-//! itself. A client can make libraries warn about each of its packets, so their lines are limited.
+//! Invariant: an event is one line, even if it contains text from clients. The tracing library
+//! escapes string fields, but neither messages nor errors; so all text passes through `OneLine`.
+//! JSON escapes everything by itself. A client can make libraries warn about each of its packets,
+//! so their lines are limited.
 
 use std::fmt;
 use std::io::IsTerminal;

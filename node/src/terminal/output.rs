@@ -1,7 +1,7 @@
 //! The output of a command: data on standard output, notes on standard error.
 //!
-//! Invariant: a missing reader causes no panic. On standard output it is an error that ends the command; on
-//! standard error it is ignored.
+//! Invariant: a missing reader causes no panic. On standard output it is an error that ends the
+//! command; on standard error it is ignored.
 
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -29,7 +29,8 @@ impl Output {
         }
     }
 
-    /// Puts queues before standard output and standard error, so that printing never waits for a reader.
+    /// Puts queues before standard output and standard error, so that printing never waits for a
+    /// reader.
     pub(crate) fn never_block(&mut self) {
         queued::queue_stderr();
         self.stdout = BufWriter::new(Box::new(queued::queue(io::stdout())));
@@ -45,8 +46,8 @@ impl Output {
         self.is_terminal
     }
 
-    /// Prints one or more lines. On a terminal, control characters are escaped: values can contain them to
-    /// hide or fake other lines.
+    /// Prints one or more lines. On a terminal, control characters are escaped: values can contain
+    /// them to hide or fake other lines.
     pub(crate) fn line(&mut self, line: impl fmt::Display) -> Result<(), Failure> {
         if !self.is_terminal() {
             return Ok(writeln!(self.stdout, "{line}")?);
@@ -68,7 +69,8 @@ impl Output {
         Ok(self.stdout.write_all(b"\n")?)
     }
 
-    /// Prints a table; the first row holds the column heads. Control characters in cells are escaped.
+    /// Prints a table; the first row holds the column heads. Control characters in cells are
+    /// escaped.
     pub(crate) fn table(&mut self, rows: &[Vec<String>]) -> Result<(), Failure> {
         let rows: Vec<Vec<String>> =
             rows.iter().map(|row| row.iter().map(|cell| escaped(cell)).collect()).collect();
@@ -104,7 +106,8 @@ fn harmless(text: &str) -> String {
         .collect()
 }
 
-/// Escapes the control characters that JSON allows in strings. Between the values of stored JSON, white space stays.
+/// Escapes the control characters that JSON allows in strings. Between the values of stored JSON,
+/// white space stays.
 fn harmless_json(text: &str) -> String {
     let is_harmful = |c: char| is_formatting(c) && !c.is_ascii_whitespace();
     text.chars()
@@ -112,7 +115,8 @@ fn harmless_json(text: &str) -> String {
         .collect()
 }
 
-/// Prints a note on standard error. Control characters are escaped, because a note can quote what a client has stored.
+/// Prints a note on standard error. Control characters are escaped, because a note can quote what a
+/// client has stored.
 pub(crate) fn note(remark: impl fmt::Display) {
     queued::write_stderr(&harmless(&format!("{remark}\n")));
 }

@@ -1,6 +1,8 @@
-//! Output that never blocks, for `shoal server` and `shoal dev`: a reader that stalls must not stop a node.
+//! Output that never blocks, for `shoal server` and `shoal dev`: a reader that stalls must not stop
+//! a node.
 //!
-//! Shape: lines wait in a bounded queue for a thread that writes them. A full queue drops new lines, and counts them.
+//! Shape: lines wait in a bounded queue for a thread that writes them. A full queue drops new
+//! lines, and counts them.
 //! Invariant: the end of the process waits for these threads for at most `FLUSH_WITHIN` each.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -52,7 +54,8 @@ pub(crate) struct FlushAtExit;
 impl Drop for FlushAtExit {
     fn drop(&mut self) {
         for (guard, ended) in THREADS.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
-            // The guard of a full queue complains on standard output, which may be the same full pipe.
+            // The guard of a full queue complains on standard output, which may be the same full
+            // pipe.
             let _ = std::thread::Builder::new().spawn(move || drop(guard));
             let _ = ended.recv_timeout(FLUSH_WITHIN);
         }
@@ -93,5 +96,6 @@ static THREADS: Mutex<Vec<(WorkerGuard, mpsc::Receiver<()>)>> = Mutex::new(Vec::
 
 /// About a megabyte of ordinary lines.
 const LINES_MAX: usize = 4_096;
-/// Guess: enough for a reader on a busy machine, and well below the 10 s after which container engines kill.
+/// Guess: enough for a reader on a busy machine, and well below the 10 s after which container
+/// engines kill.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);

@@ -1,7 +1,9 @@
 //! An output file that replaces an existing one only when it is complete.
 //!
-//! Shape: the content is written to `FILE.partial`, which is then renamed. Symbolic links are followed, and stay.
-//! Invariant: at any moment, also after a crash, `FILE` has all of its old content or all of the new.
+//! Shape: the content is written to `FILE.partial`, which is then renamed. Symbolic links are
+//! followed, and stay.
+//! Invariant: at any moment, also after a crash, `FILE` has all of its old content or all of the
+//! new.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -18,7 +20,8 @@ pub(crate) struct Replacement {
 }
 
 impl Replacement {
-    /// Opens the replacement for `path`; `None` if that is a pipe, a device or a descriptor such as `/dev/stdout`.
+    /// Opens the replacement for `path`; `None` if that is a pipe, a device or a descriptor such as
+    /// `/dev/stdout`.
     pub(crate) fn open(path: &Path) -> io::Result<Option<Self>> {
         let Some(target) = regular_file(path)? else { return Ok(None) };
         if target.exists() {
@@ -40,7 +43,8 @@ impl Replacement {
         }
     }
 
-    /// Replaces the target durably. The file gets the owner, group and mode of the old one, as far as this user can give them.
+    /// Replaces the target durably. The file gets the owner, group and mode of the old one, as far
+    /// as this user can give them.
     pub(crate) fn commit(&self) -> io::Result<()> {
         #[cfg(unix)]
         if let Ok(old) = self.target.metadata() {

@@ -19,8 +19,8 @@ pub(crate) async fn stop_ordered() -> io::Result<()> {
     Ok(())
 }
 
-/// Waits for signals that stop a server; it can be called repeatedly. SIGHUP is not among them, because it
-/// reloads certificates.
+/// Waits for signals that stop a server; it can be called repeatedly. SIGHUP is not among them,
+/// because it reloads certificates.
 #[cfg(unix)]
 pub(crate) fn server_stops() -> io::Result<impl AsyncFnMut()> {
     let mut signals = listen(&[SignalKind::interrupt(), SignalKind::terminate()])?;
@@ -48,7 +48,8 @@ async fn first_of(signals: &mut [Signal]) {
         .await;
 }
 
-/// Returns whether this process ignores the signal with this number. `sigaction` would need unsafe code.
+/// Returns whether this process ignores the signal with this number. `sigaction` would need unsafe
+/// code.
 #[cfg(unix)]
 pub(crate) fn is_ignored(number: i32) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

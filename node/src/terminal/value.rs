@@ -1,8 +1,8 @@
 //! Parses and prints values on the command line.
 //!
-//! Values are JSON by default, and a bare word is refused: `milk` and `"milk"` may look the same to a user,
-//! but not to a program. White space between JSON tokens is removed, so that a value is one line; numbers and
-//! the order of members are kept.
+//! Values are JSON by default, and a bare word is refused: `milk` and `"milk"` may look the same to
+//! a user, but not to a program. White space between JSON tokens is removed, so that a value is one
+//! line; numbers and the order of members are kept.
 
 use std::io::Read;
 use std::path::Path;
@@ -42,7 +42,8 @@ pub(crate) struct ValueArgs {
 }
 
 impl ValueArgs {
-    /// Returns a handle that gives written values the expiry of these arguments, by the time of the cluster.
+    /// Returns a handle that gives written values the expiry of these arguments, by the time of the
+    /// cluster.
     pub(crate) fn expiring(&self, key: Key) -> Key {
         self.lifetime().map_or(key.clone(), |time| key.expires_in(time))
     }
@@ -85,8 +86,8 @@ pub(crate) fn source(argument: &str) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// Checks and compacts JSON. Files and standard input may be secret, so an error quotes only text from the
-/// command line.
+/// Checks and compacts JSON. Files and standard input may be secret, so an error quotes only text
+/// from the command line.
 fn json(text: &str, argument: &str) -> Result<String, Failure> {
     minify::compact(text).map_err(|error| {
         let failure = Failure::usage(format!("the value is not JSON: {error}"));

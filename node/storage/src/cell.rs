@@ -1,7 +1,7 @@
 //! Cells: a node's data is divided among several stores.
 //!
-//! Shape: a node has S stores; S is fixed when its data directory is created. Partition p is in store p mod
-//! S. The first is the *home* store: it also keeps what belongs to the node as a whole.
+//! Shape: a node has S stores; S is fixed when its data directory is created. Partition p is in
+//! store p mod S. The first is the *home* store: it also keeps what belongs to the node as a whole.
 //! Source: docs/design/storage.md#cells.
 
 use std::fmt;
@@ -13,7 +13,8 @@ use shoal_protocol::id::Partition;
 pub struct CellId(pub u8);
 
 impl CellId {
-    /// The home cell. It also keeps the node's own blobs, and its incarnation is the node's incarnation.
+    /// The home cell. It also keeps the node's own blobs, and its incarnation is the node's
+    /// incarnation.
     pub const HOME: Self = Self(0);
 
     #[must_use]

@@ -1,9 +1,10 @@
 //! Messages of a store: effects to its engine, completions from it, and events for the replica.
 //!
-//! Rule: each effect belongs to an I/O thread. An I/O thread performs its effects in order; the I/O threads work in
-//! parallel. Completions of one kind arrive in the order of their effects. Completions of different kinds may arrive in
-//! any order and with any delay. Reads are the exception: they are performed and completed in any order. Each sees at least
-//! the commits that were reported before it was requested.
+//! Rule: each effect belongs to an I/O thread. An I/O thread performs its effects in order; the I/O
+//! threads work in parallel. Completions of one kind arrive in the order of their effects.
+//! Completions of different kinds may arrive in any order and with any delay. Reads are the
+//! exception: they are performed and completed in any order. Each sees at least the commits that
+//! were reported before it was requested.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,16 +43,16 @@ pub enum StoreEffect {
     Rows(RowsEffect),
     /// Work of the I/O thread that reads rows.
     Reads(ReadEffect),
-    /// For the owner of the engine: drop the failed engine and all its pending effects, and open another one,
-    /// until that succeeds. `Reopened` follows.
+    /// For the owner of the engine: drop the failed engine and all its pending effects, and open
+    /// another one, until that succeeds. `Reopened` follows.
     Reopen,
 }
 
 /// Work on the WAL and the meta file.
 #[derive(Clone, Debug)]
 pub enum WalEffect {
-    /// Write this record to the WAL, after those before it, and sync. `Synced` follows, once for all records
-    /// synced together.
+    /// Write this record to the WAL, after those before it, and sync. `Synced` follows, once for
+    /// all records synced together.
     Append(WalRecord),
     /// Drop WAL records that are in the rows. There is no response.
     Trim {
@@ -72,7 +73,8 @@ pub enum WalEffect {
 /// Work that writes rows, or needs them unchanged while it runs.
 #[derive(Clone, Debug)]
 pub enum RowsEffect {
-    /// Join a piece of a frozen memtable into the rows. All its records are synced. `Flushed` follows.
+    /// Join a piece of a frozen memtable into the rows. All its records are synced. `Flushed`
+    /// follows.
     Flush(Flush),
     /// Join sorted objects that are not in the WAL into the rows. `Ingested` follows.
     Ingest(Ingest),
@@ -80,7 +82,8 @@ pub enum RowsEffect {
     Drop(DropRows),
     /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` follows.
     Sweep(Sweep),
-    /// Hold the snapshots of these cuts, and no others. A new cut gets the present rows. `Held` follows, and returns `reads`.
+    /// Hold the snapshots of these cuts, and no others. A new cut gets the present rows. `Held`
+    /// follows, and returns `reads`.
     Hold { cuts: BTreeSet<CutId>, reads: Vec<TreeRead> },
     /// Check suspect ranges, or end a quarantine. `RangesRepaired` follows.
     RangeRepair(RangeRepair),
@@ -105,7 +108,8 @@ pub enum ReadEffect {
     Partitions,
     /// Make one step of a measurement. `RepairEvent::Usage` follows.
     Usage(Box<UsageTask>),
-    /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush. `Weighed` follows.
+    /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush.
+    /// `Weighed` follows.
     Weigh { key: RowKey, bytes: usize, rows_count: usize },
 }
 
@@ -204,13 +208,15 @@ pub struct FeedRequest {
 pub enum FeedContent {
     /// The last change of each key, with its object. Rows that were removed are left out.
     Objects,
-    /// Every changed key, at least once, also if its row was removed. No row is read, and the objects are empty.
+    /// Every changed key, at least once, also if its row was removed. No row is read, and the
+    /// objects are empty.
     ///
-    /// A key that changes again can move to the end of the feed. So a reader has all changes up to some
-    /// `Store::feed_limit` only when it has reached a finished page after that. The floor is that of `keyspace`,
-    /// so the keys of other keyspaces can be incomplete.
+    /// A key that changes again can move to the end of the feed. So a reader has all changes up to
+    /// some `Store::feed_limit` only when it has reached a finished page after that. The floor is
+    /// that of `keyspace`, so the keys of other keyspaces can be incomplete.
     Keys { keyspace: KeyspaceId },
-    /// The last change of each key in a watch's scope, with an empty object. A row of the scope that was removed is a gap.
+    /// The last change of each key in a watch's scope, with an empty object. A row of the scope
+    /// that was removed is a gap.
     Watched { scope: Vec<u8> },
 }
 
@@ -242,8 +248,8 @@ pub enum StoreDone {
     Synced {
         /// The last one.
         through: Lsn,
-        /// Bytes written to the WAL since it was opened. The size of the WAL decides when a memtable is
-        /// frozen.
+        /// Bytes written to the WAL since it was opened. The size of the WAL decides when a
+        /// memtable is frozen.
         wal_end: u64,
     },
     /// Rows were read.
@@ -272,7 +278,8 @@ pub enum StoreDone {
     },
     /// A chunk of rows is removed durably: no crash brings them back.
     Dropped {
-        /// The request, whose `from` is now the start of the next step, or `None` after the last one.
+        /// The request, whose `from` is now the start of the next step, or `None` after the last
+        /// one.
         work: DropRows,
         /// Amount of data written.
         written: WriteVolume,
@@ -300,8 +307,8 @@ pub enum StoreDone {
     Leased(StoreLeases),
     /// The blob is durable.
     Persisted { persist_id: PersistId },
-    /// The engine failed. Unfinished work may or may not be on disk. No other completion follows before
-    /// `Reopened`, or a second failure that is `Unusable`.
+    /// The engine failed. Unfinished work may or may not be on disk. No other completion follows
+    /// before `Reopened`, or a second failure that is `Unusable`.
     Failed(StoreFailure),
     /// The engine was opened again, with the state on disk.
     Reopened(Box<Recovered>),
@@ -312,12 +319,14 @@ pub enum StoreDone {
 pub enum StoreEvent {
     /// `synced()` has grown.
     Synced,
-    /// The reads of these keys have ended. `visible` now returns them, or reads again those that were left out.
+    /// The reads of these keys have ended. `visible` now returns them, or reads again those that
+    /// were left out.
     Ready {
         /// In the order of the requests.
         keys: Vec<RowKey>,
     },
-    /// These rows cannot be read. They are shown neither as data nor as absent until `heal` repairs them.
+    /// These rows cannot be read. They are shown neither as data nor as absent until `heal` repairs
+    /// them.
     Damaged { keys: Vec<RowKey> },
     /// A page of visible, synced objects.
     Scanned {
@@ -340,10 +349,10 @@ pub enum StoreEvent {
     FreeSpace,
     /// A lease became durable: `leases()` changed.
     Leased,
-    /// The store acknowledges and serves nothing until `Reopened`. Pending loads, scans, persists and leases
-    /// are dropped. For every delta above `synced()` it is unknown whether it was stored. Callers must discard
-    /// the lsns of these deltas: they are never used again, so a later, higher `synced()` says nothing about
-    /// them.
+    /// The store acknowledges and serves nothing until `Reopened`. Pending loads, scans, persists
+    /// and leases are dropped. For every delta above `synced()` it is unknown whether it was
+    /// stored. Callers must discard the lsns of these deltas: they are never used again, so a
+    /// later, higher `synced()` says nothing about them.
     Failed(StoreFailure),
     /// The store works again, with everything that it ever reported as synced.
     Reopened {
@@ -352,7 +361,8 @@ pub enum StoreEvent {
     },
 }
 
-/// An event for repair and handoff: the response to one of their requests, or the news that rows have changed.
+/// An event for repair and handoff: the response to one of their requests, or the news that rows
+/// have changed.
 #[derive(Clone, Debug)]
 pub enum RepairEvent {
     /// A page of a scan that the replica did not begin: a scan of hints.
@@ -370,8 +380,8 @@ pub enum RepairEvent {
         /// Each partition with the amount of its data.
         partitions: BTreeMap<Partition, Amount>,
     },
-    /// The rows changed through a flush, so `flushed_through()` may have grown. (`Ingested`, `Dropped`,
-    /// `Purged` and `Verified` report other changes.)
+    /// The rows changed through a flush, so `flushed_through()` may have grown. (`Ingested`,
+    /// `Dropped`, `Purged` and `Verified` report other changes.)
     Flushed,
     /// The objects are durable and visible.
     Ingested {
@@ -387,8 +397,8 @@ pub enum RepairEvent {
     },
     /// A sweep has removed or rewritten rows of these partitions.
     Purged { partitions: BTreeSet<Partition> },
-    /// Rows may be missing in these ranges, until `Store::release`. Any work on the rows can report that, and the first after
-    /// each opening repeats it.
+    /// Rows may be missing in these ranges, until `Store::release`. Any work on the rows can report
+    /// that, and the first after each opening repeats it.
     Quarantined { partition: Partition, quarantine: Quarantine },
     /// Result of `verify`.
     Verified { partition: Partition, report: Box<VerifyReport> },
@@ -401,8 +411,8 @@ pub enum RepairEvent {
 /// A page of a change feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeedPage {
-    /// In lsn order. A change from a row has the whole object; a change from a memtable has the join of its
-    /// deltas.
+    /// In lsn order. A change from a row has the whole object; a change from a memtable has the
+    /// join of its deltas.
     pub changes: Vec<FeedRow>,
     /// Rows changed in this part of the feed that cannot be read.
     pub damaged: Vec<RowKey>,
@@ -410,8 +420,8 @@ pub struct FeedPage {
     pub next: Lsn,
     /// The end of the feed at the moment.
     pub limit: Lsn,
-    /// Older changes were removed from the feed. A reader that continues from below this lsn has missed
-    /// changes, and must compare digests.
+    /// Older changes were removed from the feed. A reader that continues from below this lsn has
+    /// missed changes, and must compare digests.
     pub floor: Lsn,
     /// Whether there are no further changes for now.
     pub finished: bool,
@@ -423,13 +433,15 @@ pub enum DiskSpace {
     /// Enough for all writes.
     #[default]
     Enough,
-    /// Enough only with the space of removed rows inside the files: all writes are taken, and the WAL stays small.
+    /// Enough only with the space of removed rows inside the files: all writes are taken, and the
+    /// WAL stays small.
     Reused,
     /// Less than twice the reserve: each tenant may add only a little.
     Scarce,
     /// Less than the reserve: client writes that need more space are refused.
     Low,
-    /// Almost none: the reserved ballast file was deleted so that reads, deletes and repair can continue.
+    /// Almost none: the reserved ballast file was deleted so that reads, deletes and repair can
+    /// continue.
     None,
 }
 
@@ -490,8 +502,8 @@ pub struct Recovered {
     pub free_space: DiskSpace,
     pub rows: RowsAt,
     pub blobs: BTreeMap<String, Bytes>,
-    /// WAL records that are missing or unreadable: acknowledged writes are lost here. The caller must begin a
-    /// new incarnation and catch up before it serves requests.
+    /// WAL records that are missing or unreadable: acknowledged writes are lost here. The caller
+    /// must begin a new incarnation and catch up before it serves requests.
     pub damaged_records: usize,
 }
 

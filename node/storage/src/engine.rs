@@ -1,13 +1,14 @@
-//! The storage engine: performs a store's effects on a write-ahead log (WAL) and on redb, with blocking calls.
+//! The storage engine: performs a store's effects on a write-ahead log (WAL) and on redb, with
+//! blocking calls.
 //!
-//! Shape: the files are `wal-*` (every change is synced here first), `rows*.redb` (rows, digests, change feed)
-//! and `meta.redb` (identity, leases, blobs). All `Append`s of one call become one group of the WAL (group
-//! commit). A `Flush` joins a frozen memtable into the rows in sorted chunks. The work is divided into three
-//! I/O threads, which the host runs in separate threads.
+//! Shape: the files are `wal-*` (every change is synced here first), `rows*.redb` (rows, digests,
+//! change feed) and `meta.redb` (identity, leases, blobs). All `Append`s of one call become one
+//! group of the WAL (group commit). A `Flush` joins a frozen memtable into the rows in sorted
+//! chunks. The work is divided into three I/O threads, which the host runs in separate threads.
 //! Source: docs/design/storage.md.
-//! Invariants: every value is sealed by `row` and checked when read; redb runs under `catch_unwind`; after
-//! the first error or panic in an I/O thread, the engine must be opened again; everything reported as done stays
-//! done.
+//! Invariants: every value is sealed by `row` and checked when read; redb runs under
+//! `catch_unwind`; after the first error or panic in an I/O thread, the engine must be opened
+//! again; everything reported as done stays done.
 
 pub mod cells;
 pub mod damage;
@@ -45,9 +46,9 @@ pub struct Engine<D: Disk> {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Performs `effects`, I/O thread by I/O thread, and returns the completions. `Failed` is always the last
-    /// completion; after it, the engine performs nothing. The store then asks for `Reopen`: the engine's owner must
-    /// drop it and open another one.
+    /// Performs `effects`, I/O thread by I/O thread, and returns the completions. `Failed` is
+    /// always the last completion; after it, the engine performs nothing. The store then asks for
+    /// `Reopen`: the engine's owner must drop it and open another one.
     pub fn perform(&mut self, effects: Vec<StoreEffect>) -> Vec<StoreDone> {
         let mut wal = Vec::new();
         let mut rows = Vec::new();
@@ -95,7 +96,8 @@ fn failed_in(done: &[StoreDone]) -> bool {
 /// Runs redb code. It panics on some damaged pages; a panic becomes a failure.
 fn guarded<T>(work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
     let outer = damage::HAS_PANICKED.replace(Some(false));
-    // A panic can leave only the database in an inconsistent state, and that is closed and never used again.
+    // A panic can leave only the database in an inconsistent state, and that is closed and never
+    // used again.
     let caught = catch_unwind(AssertUnwindSafe(work));
     damage::HAS_PANICKED.set(outer);
     caught.unwrap_or_else(|panic| Err(StoreFailure::Panicked { reason: message(&*panic) }))
@@ -114,8 +116,8 @@ fn failed(error: impl Into<redb::Error>) -> StoreFailure {
     } else if matches!(error, redb::Error::LockPoisoned(_)) {
         StoreFailure::Panicked { reason: error.to_string() }
     } else {
-        // The file was not written by this program: an invalid tree, or a missing table or one of another
-        // type.
+        // The file was not written by this program: an invalid tree, or a missing table or one of
+        // another type.
         StoreFailure::Damaged { reason: error.to_string() }
     }
 }

@@ -1,11 +1,13 @@
 //! Change feed of a partition: the changes after an lsn, in lsn order.
 //!
-//! Shape: a page merges the feed of the rows with the memtables. A change is (key, lsn, object). From a row
-//! it has the whole object, from a memtable the join of its deltas. A reader that has the object as of some
-//! lsn, and joins all later changes of the key, has the current object.
+//! Shape: a page merges the feed of the rows with the memtables. A change is (key, lsn, object).
+//! From a row it has the whole object, from a memtable the join of its deltas. A reader that has
+//! the object as of some lsn, and joins all later changes of the key, has the current object.
 //! Source: docs/design/storage.md#change-feed.
-//! Invariants: a page has no change above `Store::feed_limit`, or `Store::watch_limit` for a watch, so a reader that continues from `next`
-//! misses nothing. (A page of keys goes on to `Store::feed_end`.) Below `floor`, entries were removed, and the reader must compare digests instead.
+//! Invariants: a page has no change above `Store::feed_limit`, or `Store::watch_limit` for a watch,
+//! so a reader that continues from `next` misses nothing. (A page of keys goes on to
+//! `Store::feed_end`.) Below `floor`, entries were removed, and the reader must compare digests
+//! instead.
 
 mod hidden;
 pub(crate) mod intents;
@@ -97,8 +99,8 @@ pub(crate) fn join_feed(
         changes
             .extend(held.into_iter().map(|(key, entry)| (entry.lsn, FeedChange::Held(key, entry))));
     }
-    // A row that was just flushed is still in a memtable, with the same lsn. The row has the whole object, so
-    // it wins.
+    // A row that was just flushed is still in a memtable, with the same lsn. The row has the whole
+    // object, so it wins.
     changes.extend(read.rows.into_iter().map(|change| (change.lsn, FeedChange::Row(change))));
 
     let next = horizon.max(request.after);

@@ -1,12 +1,13 @@
-//! Storage for hinted handoff: hints are the writes that a node keeps for other nodes. They are rows of the same
-//! stores, in places that no keyspace uses.
+//! Storage for hinted handoff: hints are the writes that a node keeps for other nodes. They are
+//! rows of the same stores, in places that no keyspace uses.
 //!
-//! Shape: a hint for an object in partition (n, r, w, index) is in partition (n | 0x80, r, w, index). The
-//! target node's id takes the place of the keyspace id, and the real keyspace id (8 bytes, big-endian) stands
-//! before the collection. So deltas of one object for one node are joined; all hints for one node and
-//! partition form one extent; and they are in the same cell as the partition.
-//! Invariants: a replication class has at most 15 replicas, so these places contain only hints. Only this file converts
-//! between node ids and keyspace ids.
+//! Shape: a hint for an object in partition (n, r, w, index) is in partition (n | 0x80, r, w,
+//! index). The target node's id takes the place of the keyspace id, and the real keyspace id (8
+//! bytes, big-endian) stands before the collection. So deltas of one object for one node are
+//! joined; all hints for one node and partition form one extent; and they are in the same cell as
+//! the partition.
+//! Invariants: a replication class has at most 15 replicas, so these places contain only hints.
+//! Only this file converts between node ids and keyspace ids.
 
 use std::ops::Bound;
 
@@ -38,7 +39,8 @@ impl HintKey<'_> {
         RowKey::new(partition, &stored)
     }
 
-    /// Returns the place of the object that a hint's row changes; `None` if the key is too short for a hint.
+    /// Returns the place of the object that a hint's row changes; `None` if the key is too short
+    /// for a hint.
     #[must_use]
     pub fn place_of(row: &RowKey) -> Option<Place> {
         let Place { collection, key, .. } = row.place();
@@ -74,7 +76,8 @@ impl HintGroup {
         key.as_bytes()[..key.as_bytes().len() - 2].to_vec()
     }
 
-    /// Returns the scan for one page of these hints. `after` has the collection and key of the last row so far.
+    /// Returns the scan for one page of these hints. `after` has the collection and key of the last
+    /// row so far.
     #[must_use]
     pub fn scan(
         self,
@@ -109,7 +112,8 @@ pub const fn hint_partition(partition: Partition) -> Partition {
     }
 }
 
-/// Returns the partition that the hints in `partition` belong to. Any other partition is returned unchanged.
+/// Returns the partition that the hints in `partition` belong to. Any other partition is returned
+/// unchanged.
 #[must_use]
 pub const fn data_partition(partition: Partition) -> Partition {
     Partition {

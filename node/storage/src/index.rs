@@ -1,10 +1,11 @@
 //! Secondary indexes of a store: their definitions, and lookups.
 //!
-//! Shape: **index = entries in the rows file ∪ postings of the memtables.** Each term of a merge is a term of one of its
-//! sides, unless that side is wild. So no write reads its row, except for compound indexes and sums (`whole_rows`).
+//! Shape: **index = entries in the rows file ∪ postings of the memtables.** Each term of a merge is
+//! a term of one of its sides, unless that side is wild. So no write reads its row, except for
+//! compound indexes and sums (`whole_rows`).
 //! Source: docs/design/storage.md#indexes.
-//! Invariants: a page names every row that had a term in its range throughout the lookup, and may name others. It leaves
-//! only when the deltas that have shaped it are synced.
+//! Invariants: a page names every row that had a term in its range throughout the lookup, and may
+//! name others. It leaves only when the deltas that have shaped it are synced.
 
 pub(crate) mod entry;
 pub(crate) mod first;
@@ -55,7 +56,8 @@ pub struct LookupRequest {
     /// See `Section::wild_range`.
     lists_sums: bool,
     skip_scan: Option<SkipScan>,
-    /// The requested ranges in that section, and that of the wild rows. Both come with the entries found so far.
+    /// The requested ranges in that section, and that of the wild rows. Both come with the entries
+    /// found so far.
     pub(crate) searches: [(Vec<EntryRange>, FirstEntries); 2],
     /// The last delta that has changed the postings of the partitions.
     pub(crate) lsn: Lsn,
@@ -167,7 +169,8 @@ impl Lookups {
 }
 
 impl Store {
-    /// Sets the indexes. Sweeps build the new ones, and remove all others. Call it together with `set_lww`.
+    /// Sets the indexes. Sweeps build the new ones, and remove all others. Call it together with
+    /// `set_lww`.
     pub fn set_indexes(&mut self, indexes: &Arc<Indexes>) {
         if self.rules.indexes != *indexes {
             let before = ids(&self.rules.indexes);
@@ -198,7 +201,8 @@ impl Store {
     /// Reads a page of an index. `StoreEvent::LookedUp` follows with the returned id.
     ///
     /// # Errors
-    /// `NotIndexed`: the index is unknown, not built, or does not cover the collection. `Storage`: the engine has failed.
+    /// `NotIndexed`: the index is unknown, not built, or does not cover the collection. `Storage`:
+    /// the engine has failed.
     pub fn look_up(
         &mut self,
         lookup: &PeerLookup,
@@ -267,7 +271,8 @@ impl Store {
         request.lists_sums = lists_sums;
         request.searches[1].0 = vec![section.wild_range(own, lists_sums)];
 
-        // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
+        // The postings are read first. A flush moves entries only from them to the file, and so
+        // cannot hide one.
         let postings = &self.memtables.postings;
         request.search_memory(postings.entries());
         request.lsn = lookup
@@ -307,7 +312,8 @@ impl Store {
         self.lookups.release(self.synced(), events);
     }
 
-    /// Returns whether a flush would probably remove most entries of a page, as at the head of a queue.
+    /// Returns whether a flush would probably remove most entries of a page, as at the head of a
+    /// queue.
     fn is_mostly_stale(&self, request: &LookupRequest) -> bool {
         let row_of = |whole: &[u8]| {
             let section = Section::of(whole)?;
@@ -329,7 +335,8 @@ impl Store {
         self.begin_backfill(ids(&self.rules.indexes));
     }
 
-    /// Returns when `backfill` is due. That is also after the first addition to an indexed field, which the node must learn of.
+    /// Returns when `backfill` is due. That is also after the first addition to an indexed field,
+    /// which the node must learn of.
     pub(crate) fn next_backfill(&self) -> Option<Instant> {
         let Lookups { backfilled, whole, summed_count, backfill_at, .. } = &self.lookups;
         let has_news = *summed_count != self.memtables.postings.summed_count();
@@ -337,7 +344,8 @@ impl Store {
             .then_some(*backfill_at)
     }
 
-    /// Adds the postings of some older deltas, if that is due. They can be far larger than these, and then wait for a flush.
+    /// Adds the postings of some older deltas, if that is due. They can be far larger than these,
+    /// and then wait for a flush.
     pub(crate) fn backfill(&mut self, now: Instant, out: &mut Vec<StoreEffect>) {
         if self.next_backfill().is_some_and(|at| at <= now) {
             self.lookups.backfill_at = now + BACKFILL_PERIOD;
@@ -377,7 +385,8 @@ pub(crate) fn ids(indexes: &Indexes) -> BTreeSet<(KeyspaceId, IndexId)> {
         .collect()
 }
 
-/// Stale entries at the beginning of a page that are worth an early flush. Guess: they double the cost of a short query.
+/// Stale entries at the beginning of a page that are worth an early flush. Guess: they double the
+/// cost of a short query.
 const STALE_COUNT: usize = 16;
 /// Time between the steps of a backfill. Guess: twice as long as a step takes.
 const BACKFILL_PERIOD: Duration = Duration::from_millis(5);

@@ -1,13 +1,16 @@
 //! Checks of invariants: the result that all of them share, and the check of a whole store.
 //!
-//! Shape: each part recounts its own sums and indexes. `Store::check_invariants` adds what must hold between the parts.
-//! Source: docs/decisions/0055. Invariant: a check changes nothing, and equal states give the same violation.
+//! Shape: each part recounts its own sums and indexes. `Store::check_invariants` adds what must
+//! hold between the parts.
+//! Source: docs/decisions/0055. Invariant: a check changes nothing, and equal states give the same
+//! violation.
 
 use std::fmt;
 
 use crate::Store;
 
-/// An invariant that does not hold. This is a defect of Shoal, never a fault of a client, a peer or a disk.
+/// An invariant that does not hold. This is a defect of Shoal, never a fault of a client, a peer or
+/// a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The statement that is false, or the name of the sum that is wrong.
@@ -54,7 +57,8 @@ pub const fn ensure_count(
 }
 
 impl Store {
-    /// Checks everything that the store has in memory. This visits every entry, so only tests and the simulator call it.
+    /// Checks everything that the store has in memory. This visits every entry, so only tests and
+    /// the simulator call it.
     ///
     /// # Errors
     /// The first invariant that does not hold.

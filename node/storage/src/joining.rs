@@ -1,12 +1,13 @@
 //! Joining a new delta into cache, memtable and WAL.
 //!
-//! Shape: if the object is cached and not much larger than the delta, the memtable takes the whole object, which
-//! avoids decoding and joining its own entry. Otherwise the delta is joined into the memtable's entry. The WAL
-//! gets the delta. If values of an `lww` keyspace lost, the WAL also gets their removal. When an entry first takes the
-//! whole object, so does the WAL: a replay reads no rows, and would keep all parts of later deltas that the row covers.
+//! Shape: if the object is cached and not much larger than the delta, the memtable takes the whole
+//! object, which avoids decoding and joining its own entry. Otherwise the delta is joined into the
+//! memtable's entry. The WAL gets the delta. If values of an `lww` keyspace lost, the WAL also gets
+//! their removal. When an entry first takes the whole object, so does the WAL: a replay reads no
+//! rows, and would keep all parts of later deltas that the row covers.
 //! Source: docs/decisions/0036.
-//! Invariant: a memtable's entry contains every change of the object that was logged since the last freeze, and
-//! no change that was not logged.
+//! Invariant: a memtable's entry contains every change of the object that was logged since the last
+//! freeze, and no change that was not logged.
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
@@ -20,9 +21,9 @@ use crate::memtable::Delta;
 use crate::read::cache::CacheJoin;
 
 impl Store {
-    /// Joins `delta` without reading its row, and logs `bytes`, its canonical form. The delta is durable, and
-    /// may be acknowledged, once `synced()` has reached the returned lsn. While the store does not serve,
-    /// nothing is stored and the returned lsn is never reached.
+    /// Joins `delta` without reading its row, and logs `bytes`, its canonical form. The delta is
+    /// durable, and may be acknowledged, once `synced()` has reached the returned lsn. While the
+    /// store does not serve, nothing is stored and the returned lsn is never reached.
     pub fn apply(
         &mut self,
         key: &RowKey,
@@ -33,14 +34,15 @@ impl Store {
         self.join(key, delta, WalPayload { bytes, heals: false }, out)
     }
 
-    /// Returns whether `key` has so many deltas that it must take no more until the running flush has ended.
+    /// Returns whether `key` has so many deltas that it must take no more until the running flush
+    /// has ended.
     #[must_use]
     pub fn awaits_flush(&self, key: &RowKey) -> bool {
         self.memtables.is_swollen(key)
     }
 
-    /// Repairs a damaged row. `whole` must be joined from enough other replicas to contain every write
-    /// acknowledged so far. Afterwards the object can be shown again.
+    /// Repairs a damaged row. `whole` must be joined from enough other replicas to contain every
+    /// write acknowledged so far. Afterwards the object can be shown again.
     pub fn heal(
         &mut self,
         key: &RowKey,
@@ -110,8 +112,8 @@ impl Store {
         lsn
     }
 
-    /// Joins a delta into the memtable's entry. `lost_here` has the values that lost in the cache, if the
-    /// object is cached. If any value lost, returns the bytes to log instead of the delta.
+    /// Joins a delta into the memtable's entry. `lost_here` has the values that lost in the cache,
+    /// if the object is cached. If any value lost, returns the bytes to log instead of the delta.
     fn join_delta(
         &mut self,
         key: &RowKey,

@@ -1,9 +1,11 @@
 //! Row keys: the place of an object as bytes. Rows, WAL and memtables sort by them.
 //!
-//! Shape: replication class (3 bytes), partition index (2, big-endian), keyspace id (8, big-endian), the
-//! collection with 0x00 written as 0x00 0xff and closed by 0x00 0x00, then the key as it is.
-//! Invariant: byte order of row keys = (partition, keyspace id, collection, key) order, so a partition, a
-//! keyspace in it and a collection in that are each one contiguous range. Source: docs/design/storage.md#rows.
+//! Shape: replication class (3 bytes), partition index (2, big-endian), keyspace id (8,
+//! big-endian), the collection with 0x00 written as 0x00 0xff and closed by 0x00 0x00, then the key
+//! as it is.
+//! Invariant: byte order of row keys = (partition, keyspace id, collection, key) order, so a
+//! partition, a keyspace in it and a collection in that are each one contiguous range. Source:
+//! docs/design/storage.md#rows.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,8 +18,8 @@ use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 use shoal_protocol::peer::PeerScan;
 use smallvec::SmallVec;
 
-/// The place of an object in a store, as bytes that sort in row order. Short keys, which are most, are stored
-/// inline, so that searching a large map reads no other memory for each comparison.
+/// The place of an object in a store, as bytes that sort in row order. Short keys, which are most,
+/// are stored inline, so that searching a large map reads no other memory for each comparison.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RowKey(SmallVec<[u8; INLINE_BYTES]>);
 
@@ -128,7 +130,8 @@ pub struct RowRange {
     pub keyspace: KeyspaceId,
     pub from: Bound<Bytes>,
     pub to: Bound<Bytes>,
-    /// Only keys with this prefix. If the scan is within one collection, the bounds already ensure that.
+    /// Only keys with this prefix. If the scan is within one collection, the bounds already ensure
+    /// that.
     pub key_prefix: Bytes,
     /// Only the rows of this `subtree_scope`. Other collections lie between its `parts`.
     pub subtree: Option<Bytes>,
@@ -298,7 +301,8 @@ pub(crate) fn push_escaped(bytes: &mut impl Extend<u8>, part: &[u8]) {
     bytes.extend(CLOSING);
 }
 
-/// Returns the bytes that name a collection and those below it: `head`, and the name without `CLOSING`.
+/// Returns the bytes that name a collection and those below it: `head`, and the name without
+/// `CLOSING`.
 pub(crate) fn subtree_scope(head: &[u8], root: &[u8]) -> Vec<u8> {
     let mut scope = head.to_vec();
     push_escaped(&mut scope, root);
@@ -358,7 +362,8 @@ const CLOSING: [u8; 2] = [0, 0];
 /// Length of a partition at the beginning of a key.
 pub(crate) const PARTITION_BYTES: usize = 5;
 const HEAD_BYTES: usize = PARTITION_BYTES + 8;
-/// With its length this makes a slot of 48 bytes, and leaves 25 bytes for the names of collection and key.
+/// With its length this makes a slot of 48 bytes, and leaves 25 bytes for the names of collection
+/// and key.
 const INLINE_BYTES: usize = 40;
 
 #[cfg(test)]

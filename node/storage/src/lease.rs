@@ -1,9 +1,10 @@
 //! Leases of lsns: no lsn is used twice, however often the process is killed.
 //!
-//! Shape: the end of the counter's lease is on disk, and a restarted process continues from there. So a crash skips
-//! numbers and repeats none. No other node takes part.
+//! Shape: the end of the counter's lease is on disk, and a restarted process continues from there.
+//! So a crash skips numbers and repeats none. No other node takes part.
 //! Units: blocks of 1,048,576 lsns (guess: one write per million).
-//! Invariant: an lsn may be assigned above the durable end, but it counts as synced only once its lease is durable.
+//! Invariant: an lsn may be assigned above the durable end, but it counts as synced only once its
+//! lease is durable.
 
 use shoal_protocol::id::{Actor, Lsn};
 
@@ -27,8 +28,8 @@ pub(crate) struct LeaseBook {
 }
 
 impl LeaseBook {
-    /// Continues above all numbers that may have been used: the lease's end, and `last`, the last lsn in the
-    /// WAL.
+    /// Continues above all numbers that may have been used: the lease's end, and `last`, the last
+    /// lsn in the WAL.
     pub(crate) fn new(durable: StoreLeases, last: Lsn) -> Self {
         let lsn_next = durable.lsns_end.max(last.0 + 1);
         Self { durable, requested: durable, lsn_next }
@@ -43,7 +44,8 @@ impl LeaseBook {
         Lsn(self.lsn_next - 1)
     }
 
-    /// Returns the last lsn in use. In a store just opened, this is the last one that may have been used.
+    /// Returns the last lsn in use. In a store just opened, this is the last one that may have been
+    /// used.
     pub(crate) fn last_lsn(&self) -> Lsn {
         Lsn(self.lsn_next.saturating_sub(1))
     }

@@ -1,26 +1,28 @@
 //! Storage of one cell: its objects, in memory and on disk.
 //!
-//! `Store` is the core without I/O: memtables, object cache, WAL sequence numbers (lsns), leases. It says
-//! what to write and read (`StoreEffect`) and is told when that is done (`StoreDone`). `engine::Engine` does
-//! the work with blocking calls, on redb over a byte-level disk. The host runs an engine in threads; the
-//! simulator runs it in virtual time.
+//! `Store` is the core without I/O: memtables, object cache, WAL sequence numbers (lsns), leases.
+//! It says what to write and read (`StoreEffect`) and is told when that is done (`StoreDone`).
+//! `engine::Engine` does the work with blocking calls, on redb over a byte-level disk. The host
+//! runs an engine in threads; the simulator runs it in virtual time.
 //!
-//! Shape: **visible object = row ⊔ frozen memtables ⊔ active memtable**, where ⊔ (*join*) merges objects. Storing
-//! a delta joins it into the active memtable without reading its row; only `visible` and `scan` read rows. A full
-//! active memtable is frozen and joined into the rows piece by piece (`Flush`). Each piece is dropped from memory
-//! once it is in the rows, and after the last piece the memtable's WAL records are dropped, too.
-//! Units: bytes of one budget; see `StoreBudget`. Source: docs/design/storage.md#the-visible-object,
-//! docs/decisions/0015.
+//! Shape: **visible object = row ⊔ frozen memtables ⊔ active memtable**, where ⊔ (*join*) merges
+//! objects. Storing a delta joins it into the active memtable without reading its row; only
+//! `visible` and `scan` read rows. A full active memtable is frozen and joined into the rows piece
+//! by piece (`Flush`). Each piece is dropped from memory once it is in the rows, and after the last
+//! piece the memtable's WAL records are dropped, too.
+//! Units: bytes of one budget; see `StoreBudget`. Source:
+//! docs/design/storage.md#the-visible-object, docs/decisions/0015.
 //! Invariants:
-//! - Unsynced data is not shown: a caller shows an object, or acknowledges a delta, only once `synced() >=
-//!   lsn`.
-//! - A row read before a flush is never joined with memtables from after it: each read says which flush it
-//!   saw (`freshness`).
-//! - When an `lww` keyspace drops a losing value, the removal is logged, as a delta of its own or as part of
-//!   the winning one. So the visible object is the join of row and memtables after a crash, too.
+//! - Unsynced data is not shown: a caller shows an object, or acknowledges a delta, only once
+//!   `synced() >= lsn`.
+//! - A row read before a flush is never joined with memtables from after it: each read says which
+//!   flush it saw (`freshness`).
+//! - When an `lww` keyspace drops a losing value, the removal is logged, as a delta of its own or
+//!   as part of the winning one. So the visible object is the join of row and memtables after a
+//!   crash, too.
 //! - A damaged row is never shown, neither as data nor as absent.
-//! - After a failure the store reports nothing as synced, ready or scanned until the engine was reopened and
-//!   its WAL replayed.
+//! - After a failure the store reports nothing as synced, ready or scanned until the engine was
+//!   reopened and its WAL replayed.
 
 mod budget;
 mod cell;
@@ -151,8 +153,9 @@ pub struct Store {
 #[derive(Debug, Default)]
 struct StoreRules {
     digest_key: Option<DigestKey>,
-    /// Keyspaces that keep only the last writer's value. The store treats all others alike, so a new conflict
-    /// mode that drops values needs a rule here; the compiler cannot notice that it is missing.
+    /// Keyspaces that keep only the last writer's value. The store treats all others alike, so a
+    /// new conflict mode that drops values needs a rule here; the compiler cannot notice that it is
+    /// missing.
     lww: Arc<LwwKeyspaces>,
     no_dictionary: Arc<BTreeSet<KeyspaceId>>,
     indexes: Arc<Indexes>,
@@ -209,9 +212,9 @@ impl Store {
         self.rules.lww.contains(key.keyspace())
     }
 
-    /// Sets the keyspaces that keep only the last writer's value. The setting of a keyspace never changes. It
-    /// must be set before any delta of the keyspace is applied, and after a restart before `set_digest_key`;
-    /// otherwise losing values would be flushed into rows.
+    /// Sets the keyspaces that keep only the last writer's value. The setting of a keyspace never
+    /// changes. It must be set before any delta of the keyspace is applied, and after a restart
+    /// before `set_digest_key`; otherwise losing values would be flushed into rows.
     pub fn set_lww(&mut self, keyspaces: LwwKeyspaces) {
         if *self.rules.lww != keyspaces {
             let mut learned = self.rules.lww.differing(&keyspaces);
@@ -221,7 +224,8 @@ impl Store {
         }
     }
 
-    /// Sets the keyspaces for which no compression dictionary is trained. Call it together with `set_lww`.
+    /// Sets the keyspaces for which no compression dictionary is trained. Call it together with
+    /// `set_lww`.
     pub fn set_no_dictionary(&mut self, keyspaces: &Arc<BTreeSet<KeyspaceId>>) {
         self.rules.no_dictionary = Arc::clone(keyspaces);
     }
@@ -249,14 +253,14 @@ impl Store {
         self.memtables.bytes()
     }
 
-    /// Returns the size of the largest object that was read or changed since the last call. All objects that were joined
-    /// for a page count as one.
+    /// Returns the size of the largest object that was read or changed since the last call. All
+    /// objects that were joined for a page count as one.
     pub const fn take_used_bytes(&mut self) -> usize {
         self.cache.take_used_bytes()
     }
 
-    /// Evicts objects if decoding them has filled the whole budget. Every completion evicts, too, but a refused
-    /// write causes none.
+    /// Evicts objects if decoding them has filled the whole budget. Every completion evicts, too,
+    /// but a refused write causes none.
     pub fn evict(&mut self) {
         if self.cache.bytes() > self.budget.bytes {
             self.shrink_cache();
@@ -267,11 +271,11 @@ impl Store {
         self.cache.shrink_to(self.budget.cache_bytes_max(self.memtables.bytes()));
     }
 
-    /// Reads a page of visible objects. `StoreEvent::Scanned` follows with the returned id, once everything
-    /// in the page is synced.
+    /// Reads a page of visible objects. `StoreEvent::Scanned` follows with the returned id, once
+    /// everything in the page is synced.
     ///
-    /// Without a collection, the scan's prefix filters the keys of the whole partition; with one, it selects
-    /// a range.
+    /// Without a collection, the scan's prefix filters the keys of the whole partition; with one,
+    /// it selects a range.
     pub fn scan(&mut self, scan: &PeerScan, out: &mut Vec<StoreEffect>) -> ScanId {
         let request = self.scans.begin(|id| ScanRequest {
             id,
@@ -315,8 +319,8 @@ impl Store {
         }
     }
 
-    /// Stores `bytes` as the blob `name`; `StoreEvent::Persisted` follows with this id. The last blob of
-    /// a name is kept.
+    /// Stores `bytes` as the blob `name`; `StoreEvent::Persisted` follows with this id. The last
+    /// blob of a name is kept.
     pub fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<StoreEffect>) -> PersistId {
         let persist_id = PersistId(self.persists_count);
         self.persists_count += 1;
@@ -351,8 +355,8 @@ impl Store {
         self.progress.appended()
     }
 
-    /// Returns the free space left on the disk. From `Low` on, the caller must refuse client writes, except those
-    /// that shrink an object.
+    /// Returns the free space left on the disk. From `Low` on, the caller must refuse client
+    /// writes, except those that shrink an object.
     #[must_use]
     pub fn free_space(&self) -> DiskSpace {
         self.free_space
@@ -493,7 +497,8 @@ impl Store {
         self.watches.clear();
         self.cuts = Cuts::default();
 
-        // A damaged page that redb has written again passes its check. Panics do not count, because bugs cause them, too.
+        // A damaged page that redb has written again passes its check. Panics do not count, because
+        // bugs cause them, too.
         if let StoreFailure::Damaged { reason } = &failure {
             self.damaged_count += 1;
             if self.damaged_count >= DAMAGED_COUNT_MAX {

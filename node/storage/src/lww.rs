@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::id::KeyspaceId;
 
-/// The keyspaces that keep only the last writer's value, each with its `ttl_max_s` if it is an expiring one.
+/// The keyspaces that keep only the last writer's value, each with its `ttl_max_s` if it is an
+/// expiring one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LwwKeyspaces(pub BTreeMap<KeyspaceId, Option<u32>>);
 

@@ -1,4 +1,5 @@
-//! Background work on the rows: expiry, tombstone garbage collection, row counts, and what repair needs.
+//! Background work on the rows: expiry, tombstone garbage collection, row counts, and what repair
+//! needs.
 
 pub(crate) mod cuts;
 pub(crate) mod dropped_keyspaces;

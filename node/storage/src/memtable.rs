@@ -1,12 +1,13 @@
-//! A memtable: by row key, the join of all deltas since the last freeze. An entry may also include the row's
-//! content.
+//! A memtable: by row key, the join of all deltas since the last freeze. An entry may also include
+//! the row's content.
 //!
-//! Shape: an entry holds canonical bytes. They go into a row or a feed unchanged, and take a third of the
-//! memory of the decoded object (docs/decisions/0015). A reader that needs the object decodes it. An entry
-//! with many joins is kept decoded.
-//! Units: `bytes` is the approximate memory of the entries, including allocations and slots of the map.
-//! Invariants: bytes enter only together with the object that they decode to; the `lsn` of an entry is that
-//! of the last delta joined into it; `last` is the highest lsn seen.
+//! Shape: an entry holds canonical bytes. They go into a row or a feed unchanged, and take a third
+//! of the memory of the decoded object (docs/decisions/0015). A reader that needs the object
+//! decodes it. An entry with many joins is kept decoded.
+//! Units: `bytes` is the approximate memory of the entries, including allocations and slots of the
+//! map.
+//! Invariants: bytes enter only together with the object that they decode to; the `lsn` of an entry
+//! is that of the last delta joined into it; `last` is the highest lsn seen.
 
 pub(crate) mod flush_debt;
 pub(crate) mod flushing;
@@ -75,15 +76,16 @@ impl Memtable {
         self.join_and_drop(key, delta, None);
     }
 
-    /// Joins `delta` of an `lww` keyspace and drops the values that lose. `lost` names values of the object
-    /// that lost elsewhere, which are dropped here, too; the values that lose here are added to it.
+    /// Joins `delta` of an `lww` keyspace and drops the values that lose. `lost` names values of
+    /// the object that lost elsewhere, which are dropped here, too; the values that lose here are
+    /// added to it.
     pub(crate) fn join_lww(&mut self, key: &RowKey, delta: Delta<'_>, lost: &mut Context) {
         self.join_and_drop(key, delta, Some(lost));
     }
 
-    /// Replaces an entry by the canonical bytes of a whole object that already contains it. Takes the lsn of
-    /// the newest delta, and whether it repairs a damaged row. This avoids decoding the entry. Returns whether
-    /// the entry was a whole object before.
+    /// Replaces an entry by the canonical bytes of a whole object that already contains it. Takes
+    /// the lsn of the newest delta, and whether it repairs a damaged row. This avoids decoding the
+    /// entry. Returns whether the entry was a whole object before.
     pub(crate) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) -> bool {
         self.last = self.last.max(lsn);
         let mut entry = MemtableEntry {
@@ -107,7 +109,8 @@ impl Memtable {
         }
     }
 
-    /// Notes that all deltas up to `lsn` were joined, or need not be because they were dropped since.
+    /// Notes that all deltas up to `lsn` were joined, or need not be because they were dropped
+    /// since.
     pub(crate) fn pass(&mut self, lsn: Lsn) {
         self.last = self.last.max(lsn);
     }
@@ -144,8 +147,8 @@ impl Memtable {
         }
     }
 
-    /// Removes entries from the end and returns them: at least one, at most `rows_max`, until they have
-    /// `bytes_max` bytes.
+    /// Removes entries from the end and returns them: at least one, at most `rows_max`, until they
+    /// have `bytes_max` bytes.
     pub(crate) fn split_end(&mut self, rows_max: usize, bytes_max: usize) -> Self {
         let (entries, bytes) = self.entries.split_end(rows_max, bytes_max, row_bytes);
         self.bytes -= bytes;
@@ -180,7 +183,8 @@ impl Memtable {
         self.entries.get(key)
     }
 
-    /// Iterates over all entries in row order. They are sorted now, by the thread that flushes them.
+    /// Iterates over all entries in row order. They are sorted now, by the thread that flushes
+    /// them.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&RowKey, &MemtableEntry)> {
         self.entries.range((Bound::Unbounded, Bound::Unbounded)).collect::<Vec<_>>().into_iter()
     }
@@ -199,7 +203,8 @@ impl Memtable {
         self.bytes + self.orders.bytes()
     }
 
-    /// Returns the part of `bytes` that has grown with the writes. The rest can appear at once, when a feed is read.
+    /// Returns the part of `bytes` that has grown with the writes. The rest can appear at once,
+    /// when a feed is read.
     pub(crate) fn written_bytes(&self) -> usize {
         self.bytes + self.orders.noted_bytes()
     }
@@ -255,8 +260,9 @@ impl MemtableEntry {
         }
     }
 
-    /// Returns whether the deltas weigh more than an object may. Deltas that the row covers can do this, because they change
-    /// nothing and so meet no limit. Each read merges them with the row again, and they become the object if the row ends.
+    /// Returns whether the deltas weigh more than an object may. Deltas that the row covers can do
+    /// this, because they change nothing and so meet no limit. Each read merges them with the row
+    /// again, and they become the object if the row ends.
     pub(crate) fn is_swollen(&self) -> bool {
         !self.is_whole && self.bytes() > JOINED_BYTES_MAX
     }
@@ -308,12 +314,14 @@ fn row_bytes(key: &RowKey, entry: &MemtableEntry) -> usize {
     key_bytes(key) + entry.bytes()
 }
 
-/// Returns the memory of an entry's key. A long key counts twice, because a reader of the feed copies it (see `order`).
+/// Returns the memory of an entry's key. A long key counts twice, because a reader of the feed
+/// copies it (see `order`).
 fn key_bytes(key: &RowKey) -> usize {
     key.as_bytes().len() + key.heap_bytes()
 }
 
-/// Adds `losers` to `lost`. Returns an object that removes all of `lost`, or `None` if there are none.
+/// Adds `losers` to `lost`. Returns an object that removes all of `lost`, or `None` if there are
+/// none.
 fn removal(losers: Context, lost: &mut Context) -> Option<Object> {
     lost.join(&losers);
     (!lost.is_empty()).then(|| Object::of_context(lost.clone()))
@@ -323,16 +331,18 @@ fn decoded(bytes: &[u8]) -> Object {
     Object::decode(bytes).expect("the bytes were decoded before, or were encoded here")
 }
 
-/// An object that took more deltas than this is kept decoded, because it will probably take others. Guess: it
-/// saves work for the few busy objects, and memory for all others.
+/// An object that took more deltas than this is kept decoded, because it will probably take others.
+/// Guess: it saves work for the few busy objects, and memory for all others.
 const ENCODED_JOINS_MAX: u8 = 4;
-/// Memory of the deltas of one key above which its entry is swollen: an object and its removals at their default limits.
+/// Memory of the deltas of one key above which its entry is swollen: an object and its removals at
+/// their default limits.
 const JOINED_BYTES_MAX: usize = 6 << 20;
-/// Flat cost of an entry in bytes: a slot of 88 in a map that is two thirds full, and the allocator's
-/// overhead, less the length of short keys, which is counted separately although they are in the slot.
+/// Flat cost of an entry in bytes: a slot of 88 in a map that is two thirds full, and the
+/// allocator's overhead, less the length of short keys, which is counted separately although they
+/// are in the slot.
 const ENTRY_BYTES: usize = 128;
-/// Memory of a decoded object beyond its weight, in bytes: the struct, a tree for its context, and space for
-/// four register values.
+/// Memory of a decoded object beyond its weight, in bytes: the struct, a tree for its context, and
+/// space for four register values.
 pub(crate) const DECODED_BYTES: usize = size_of::<Object>() + 208 + 400;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Rows as they travel in a page of anti-entropy.
 //!
-//! Shape: 4 bytes (big-endian) with the plain length, then the MessagePack of the rows, compressed as a whole by zstd. With
-//! the length 0 they follow as they are.
+//! Shape: 4 bytes (big-endian) with the plain length, then the MessagePack of the rows, compressed
+//! as a whole by zstd. With the length 0 they follow as they are.
 
 use bytes::Bytes;
 use shoal_protocol::codec;
@@ -24,7 +24,8 @@ pub(crate) fn pack_rows(rows: &Vec<PackedRow>) -> Bytes {
     }
 }
 
-/// Reads the rows of a page. Returns `None` if the bytes are malformed, or would unpack to more than a frame.
+/// Reads the rows of a page. Returns `None` if the bytes are malformed, or would unpack to more
+/// than a frame.
 #[must_use]
 pub fn unpack_rows(packed: &[u8]) -> Option<Vec<PackedRow>> {
     let (length, body) = packed.split_first_chunk()?;

@@ -1,8 +1,8 @@
 //! Progress of a store: which lsns are assigned, which are durable, and which are in the rows.
 //!
-//! Invariants: `durable` never falls while an engine lives. Every record at or below it survives any crash,
-//! and so does every ingested object once it is reported. No new change ever appears at or below
-//! `feed_limit`.
+//! Invariants: `durable` never falls while an engine lives. Every record at or below it survives
+//! any crash, and so does every ingested object once it is reported. No new change ever appears at
+//! or below `feed_limit`.
 
 use std::collections::VecDeque;
 
@@ -103,7 +103,8 @@ impl StoreProgress {
         self.rows.drops += 1;
     }
 
-    /// Notes that the oldest ingestion is in the rows. Records with lower lsns may still be unsynced.
+    /// Notes that the oldest ingestion is in the rows. Records with lower lsns may still be
+    /// unsynced.
     pub(crate) fn ingested(&mut self) {
         if let Some((_, last)) = self.ingesting.pop_front() {
             self.ingested = last;

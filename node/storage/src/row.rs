@@ -1,11 +1,12 @@
 //! Binary format of values in the databases: sealed values and rows.
 //!
-//! Shape: a sealed value is a checksum (8 bytes, over kind, key and body) and the body. The body of a row is
-//! flags (1), lsn (8), the end (8) and the removed length (4) if there are any, and the packed object. In a *long* row, whose plain object exceeds a
-//! page, these precede the object: digest (16), plain length (4), length (4) and checksum (8) of its pieces. Integers
-//! are big-endian.
-//! Invariant: the checksum covers the key, so a value stored under another key counts as damaged. redb does
-//! not verify its checksums when it reads (78 % of flipped bits were returned as data,
+//! Shape: a sealed value is a checksum (8 bytes, over kind, key and body) and the body. The body of
+//! a row is flags (1), lsn (8), the end (8) and the removed length (4) if there are any, and the
+//! packed object. In a *long* row, whose plain object exceeds a page, these precede the object:
+//! digest (16), plain length (4), length (4) and checksum (8) of its pieces. Integers are
+//! big-endian.
+//! Invariant: the checksum covers the key, so a value stored under another key counts as damaged.
+//! redb does not verify its checksums when it reads (78 % of flipped bits were returned as data,
 //! docs/design/storage.md#checksums), so this checksum must.
 
 use shoal_protocol::id::Lsn;
@@ -14,7 +15,8 @@ use shoal_protocol::time::WallTime;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zstd::zstd_safe::get_frame_content_size;
 
-/// Kind of a sealed value. The checksum covers it, so that a value of one kind is not accepted as another.
+/// Kind of a sealed value. The checksum covers it, so that a value of one kind is not accepted as
+/// another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SealedKind {
     Row = 1,
@@ -43,8 +45,8 @@ pub(crate) fn seal(kind: SealedKind, key: &[u8], body: &[&[u8]]) -> Vec<u8> {
     sealed
 }
 
-/// Returns whether a value was sealed under this key, even if it is damaged otherwise. Either part of the checksum shows that,
-/// and the first one without a look at the body.
+/// Returns whether a value was sealed under this key, even if it is damaged otherwise. Either part
+/// of the checksum shows that, and the first one without a look at the body.
 pub(crate) fn has_key(kind: SealedKind, key: &[u8], sealed: &[u8]) -> bool {
     sealed.split_first_chunk().is_some_and(|(found, body)| {
         let found = u64::from_be_bytes(*found);
@@ -98,7 +100,8 @@ pub(crate) struct Packed<'a> {
 }
 
 impl RowSize {
-    /// Returns the size of the row that `value` has decoded to. Of an unreadable row, only the value counts.
+    /// Returns the size of the row that `value` has decoded to. Of an unreadable row, only the
+    /// value counts.
     pub(crate) fn of(row: Option<&Row<'_>>, value: &[u8]) -> Self {
         row.map_or(
             Self { stored: value.len(), plain: value.len(), is_deleted: false, removed: 0 },
@@ -178,8 +181,8 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     bytes.split_off(..N)?.try_into().ok()
 }
 
-/// Computes the checksum with XXH3, which costs a tenth of blake3. It must detect decay, not malice. The meta
-/// file keeps blake3, because it names the format of the other files.
+/// Computes the checksum with XXH3, which costs a tenth of blake3. It must detect decay, not
+/// malice. The meta file keeps blake3, because it names the format of the other files.
 fn checksum(kind: SealedKind, key: &[u8], body: &[u8]) -> [u8; CHECKSUM_BYTES] {
     if kind != SealedKind::Meta {
         let of_key = xxh3_64_with_seed(key, kind as u64);

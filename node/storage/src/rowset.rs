@@ -1,7 +1,8 @@
-//! Data that the engine reads from the rows and writes into them: rows, pages, parts of a feed, digests, and
-//! amounts.
+//! Data that the engine reads from the rows and writes into them: rows, pages, parts of a feed,
+//! digests, and amounts.
 //!
-//! Invariant: damaged data is marked as damaged; it is never returned as content nor left out as absent.
+//! Invariant: damaged data is marked as damaged; it is never returned as content nor left out as
+//! absent.
 
 use bytes::Bytes;
 use shoal_protocol::id::{Lsn, Partition};
@@ -61,7 +62,8 @@ pub struct ScannedRows {
 #[derive(Clone, Debug)]
 pub struct ScannedRow {
     pub key: RowKey,
-    /// Canonical bytes and the lsn of the newest delta. For a damaged row, only the deltas flushed since.
+    /// Canonical bytes and the lsn of the newest delta. For a damaged row, only the deltas flushed
+    /// since.
     pub object: Option<(Bytes, Lsn)>,
     /// Whether the row is unreadable, or replaced an unreadable one.
     pub damaged: bool,
@@ -74,8 +76,8 @@ pub struct FeedRows {
     pub rows: Vec<FeedRow>,
     /// Rows changed in this part that cannot be read.
     pub damaged: Vec<RowKey>,
-    /// The feed is complete only above this. A reader with a lower `after` has missed changes and must
-    /// compare digests.
+    /// The feed is complete only above this. A reader with a lower `after` has missed changes and
+    /// must compare digests.
     pub floor: Lsn,
     /// Lsn from which to request the next page.
     pub through: Lsn,
@@ -105,17 +107,20 @@ pub struct VerifyReport {
     pub rows_bytes: u64,
     /// Rows that cannot be read, or that replaced an unreadable one.
     pub damaged_rows: Vec<RowKey>,
-    /// The partition of each range that is unreadable, in quarantine, or does not match its rows or children.
+    /// The partition of each range that is unreadable, in quarantine, or does not match its rows or
+    /// children.
     pub ranges_wrong: Vec<Partition>,
     /// Partitions with unreadable or wrong counts.
     pub counts_wrong: Vec<Partition>,
-    /// Partitions with wrong row counts or missing expiries. No data is lost: a sweep computes both again.
+    /// Partitions with wrong row counts or missing expiries. No data is lost: a sweep computes both
+    /// again.
     pub uncounted: Vec<Partition>,
     /// Number of rows that were found in their change feed.
     pub feed_entries: u64,
     /// Number of rows above the feed's floor without an entry.
     pub feed_missing: u64,
-    /// Some index entries that are missing or damaged. No data is lost: their sections are built again.
+    /// Some index entries that are missing or damaged. No data is lost: their sections are built
+    /// again.
     pub lost_entries: Vec<Vec<u8>>,
     /// Description of the first damage found.
     pub first_damage: Option<String>,

@@ -1,8 +1,8 @@
 //! The safety rules of a store, each of which a test can switch off.
 //!
-//! Shape: code that keeps a rule first asks `is_broken`. With debug assertions, a test can break one
-//! rule for its thread. In a release build the check is compiled away. The rules of the rest of a
-//! node are in `shoal_core::rules`, so that a new one does not compile this crate again.
+//! Shape: code that keeps a rule first asks `is_broken`. With debug assertions, a test can break
+//! one rule for its thread. In a release build the check is compiled away. The rules of the rest of
+//! a node are in `shoal_core::rules`, so that a new one does not compile this crate again.
 //! Source: docs/design/storage.md, docs/design/repair.md, docs/design/tombstone-gc.md.
 //! Invariant: only tests break rules.
 
@@ -21,7 +21,8 @@ pub enum StorageRule {
     CutsFlush,
     /// A page says so if one of its ranges fails its check.
     DamageProvesNoAbsence,
-    /// A store whose write-ahead log ends before the epoch in its meta file continues as a new incarnation.
+    /// A store whose write-ahead log ends before the epoch in its meta file continues as a new
+    /// incarnation.
     WalEndIsRecorded,
     /// A key is absent only if the keys of its neighbors are intact.
     KeysAreVerified,

@@ -1,7 +1,8 @@
 //! A hash table for the lookups that every request makes.
 //!
-//! Invariant: the order of the hashes never shows, so a core that uses a table is still deterministic. The seed is random,
-//! because clients choose keys and request ids, and must not be able to choose colliding ones.
+//! Invariant: the order of the hashes never shows, so a core that uses a table is still
+//! deterministic. The seed is random, because clients choose keys and request ids, and must not be
+//! able to choose colliding ones.
 #![expect(
     clippy::disallowed_types,
     reason = "no function of `Table` depends on the order of its map"
@@ -123,7 +124,8 @@ fn by_key<K: Ord, V>(a: &(K, V), b: &(K, V)) -> Ordering {
     a.0.cmp(&b.0)
 }
 
-/// A table with capacity for up to this many entries never shrinks. Guess: the requests in flight at a busy node.
+/// A table with capacity for up to this many entries never shrinks. Guess: the requests in flight
+/// at a busy node.
 const KEPT_COUNT: usize = 256;
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
-//! The Merkle tree of a partition as its readers see it: ranges of keys with their hashes, and the rows in them.
+//! The Merkle tree of a partition as its readers see it: ranges of keys with their hashes, and the
+//! rows in them.
 //!
-//! Shape: a *position* is a row key without its partition. The ranges of each level cover all positions, and each bound
-//! of a level is also one of the level below.
-//! Units: bytes of keys and canonical objects, before compression. Source: docs/design/storage.md#merkle-tree.
+//! Shape: a *position* is a row key without its partition. The ranges of each level cover all
+//! positions, and each bound of a level is also one of the level below.
+//! Units: bytes of keys and canonical objects, before compression. Source:
+//! docs/design/storage.md#merkle-tree.
 
 use bytes::Bytes;
 use shoal_protocol::object::Digest;
@@ -37,7 +39,8 @@ impl Default for Fanout {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeRange {
     pub span: KeySpan,
-    /// The hash of the rows, without the bounds; 0 if there are none. `None` if the range has damage, and equals nothing.
+    /// The hash of the rows, without the bounds; 0 if there are none. `None` if the range has
+    /// damage, and equals nothing.
     pub hash: Option<u128>,
     pub rows_count: u64,
     pub bytes: u64,
@@ -85,14 +88,16 @@ pub struct ListedRow {
     pub object: Bytes,
 }
 
-/// The ranges of a partition that have failed their check. They serve no reads and equal nothing until they are released.
+/// The ranges of a partition that have failed their check. They serve no reads and equal nothing
+/// until they are released.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Quarantine {
     /// Grows with each failed check, so that a release cannot cover a later loss.
     pub serial: u64,
     /// Disjoint and ascending.
     pub spans: Vec<KeySpan>,
-    /// Whether rows are known to be missing or outdated. Otherwise, only their sums may have been lost.
+    /// Whether rows are known to be missing or outdated. Otherwise, only their sums may have been
+    /// lost.
     pub has_lost_rows: bool,
 }
 

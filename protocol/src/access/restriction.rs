@@ -1,7 +1,8 @@
 //! Restricted writes: those that only `create`, `delete` or a grant with `fields=` allows.
 //!
-//! Shape: each such grant is one `Restriction`, and a write passes if one of them allows all of it. A delta can name any part of a
-//! key, so it is judged by its effect on a copy. A change of a consistent key carries its condition, and needs no copy.
+//! Shape: each such grant is one `Restriction`, and a write passes if one of them allows all of it.
+//! A delta can name any part of a key, so it is judged by its effect on a copy. A change of a
+//! consistent key carries its condition, and needs no copy.
 //! Source: docs/design/login.md#restricted-writes.
 
 #[cfg(test)]
@@ -123,7 +124,8 @@ impl Restriction {
         }
     }
 
-    /// Checks a change of a consistent key that arrives at `wall`. A patch gets the `parents` of a grant that allows it.
+    /// Checks a change of a consistent key that arrives at `wall`. A patch gets the `parents` of a
+    /// grant that allows it.
     ///
     /// # Errors
     /// As for `check_any`.
@@ -214,7 +216,8 @@ impl WriteRefusal {
             .collect()
     }
 
-    /// Returns the refusal of other content than fields, at the top level or in a parent of listed fields.
+    /// Returns the refusal of other content than fields, at the top level or in a parent of listed
+    /// fields.
     pub(crate) fn no_object(path: &[String]) -> Self {
         if path.is_empty() {
             Self::NoDocument
@@ -230,7 +233,8 @@ impl From<WriteRefusal> for RequestError {
     }
 }
 
-/// Returns whether the keyspace gives this expiry to a write of that date. Two clocks can have set the two.
+/// Returns whether the keyspace gives this expiry to a write of that date. Two clocks can have set
+/// the two.
 pub(crate) fn is_default_expiry(
     spec: &KeyspaceSpec,
     expires_at: Option<WallTime>,

@@ -1,7 +1,8 @@
 //! The rights of one caller, and the decision whether they allow an action.
 //!
-//! Shape: every caller has grants. A user of an issuer and an anonymous caller also have the policy, whose roles can allow
-//! more. The decision reads nothing: where it depends on a group, it names the group.
+//! Shape: every caller has grants. A user of an issuer and an anonymous caller also have the
+//! policy, whose roles can allow more. The decision reads nothing: where it depends on a group, it
+//! names the group.
 //! Source: docs/design/login.md#rights.
 
 use std::sync::Arc;
@@ -38,7 +39,8 @@ pub struct CallerInfo {
 /// What a caller wants to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Action<'a> {
-    /// The right that it needs. `Write` stands for every write, and `Create` is also allowed by grants with `fields=`.
+    /// The right that it needs. `Write` stands for every write, and `Create` is also allowed by
+    /// grants with `fields=`.
     pub right: Right,
     /// The keyspace.
     pub keyspace: &'a KeyspaceName,
@@ -98,10 +100,12 @@ impl Rights {
         Self(Some(Arc::new(LimitedRights { grants, user, policy: Some(Arc::clone(policy)) })))
     }
 
-    /// Returns the rights of a token that the issuer with this name has signed. The caller has verified the token.
+    /// Returns the rights of a token that the issuer with this name has signed. The caller has
+    /// verified the token.
     ///
     /// # Errors
-    /// The reason for refusing the token: its `sub` is invalid, it does not meet `require`, or it gives more than 256 grants.
+    /// The reason for refusing the token: its `sub` is invalid, it does not meet `require`, or it
+    /// gives more than 256 grants.
     pub fn of_claims(policy: &Arc<Policy>, issuer: &str, claims: &Claims) -> Result<Self, String> {
         let (user, grants) = policy.identify(issuer, claims)?;
         Ok(Self::under(policy, CallerInfo { user: Some(user), grants }))
@@ -119,7 +123,8 @@ impl Rights {
         self.0.as_ref()?.user.as_ref()
     }
 
-    /// Returns the policy that gave these rights, if the caller is a user of an issuer or anonymous.
+    /// Returns the policy that gave these rights, if the caller is a user of an issuer or
+    /// anonymous.
     #[must_use]
     #[inline]
     pub fn policy(&self) -> Option<&Policy> {
@@ -142,8 +147,9 @@ impl Rights {
         CallerInfo { user: self.user().cloned(), grants }
     }
 
-    /// Returns the action that remains for a refused write, if that can be a delete and the caller can have the right
-    /// `delete`. This decodes the write. The coordinator must then check that it leaves no part of its key.
+    /// Returns the action that remains for a refused write, if that can be a delete and the caller
+    /// can have the right `delete`. This decodes the write. The coordinator must then check that it
+    /// leaves no part of its key.
     #[must_use]
     pub fn as_delete<'a>(&self, request: &DataRequest, refused: Action<'a>) -> Option<Action<'a>> {
         let delete = Action { right: Right::Delete, ..refused };
@@ -177,7 +183,8 @@ impl Rights {
         )
     }
 
-    /// Returns the grants that write or create the key of an action. Those of roles need `with_groups` first.
+    /// Returns the grants that write or create the key of an action. Those of roles need
+    /// `with_groups` first.
     #[must_use]
     pub fn writing_grants(&self, action: Action<'_>) -> Vec<Grant> {
         let Some(own) = &self.0 else { return vec![Grant::everywhere(Right::Admin)] };
@@ -216,7 +223,8 @@ impl Rights {
         self.decide_by_roles(action)
     }
 
-    /// Returns the group in which a role would allow an action, or else `Forbidden`, whatever the caller's own grants allow.
+    /// Returns the group in which a role would allow an action, or else `Forbidden`, whatever the
+    /// caller's own grants allow.
     #[must_use]
     pub fn decide_by_roles(&self, action: Action<'_>) -> Verdict<'_> {
         let user = self.user().map(|user| user.id);
@@ -241,7 +249,8 @@ impl Rights {
         }
     }
 
-    /// Returns these rights with the grants that the caller has in some groups, each given with its kind.
+    /// Returns these rights with the grants that the caller has in some groups, each given with its
+    /// kind.
     #[must_use]
     pub fn with_groups<'a>(
         &self,
@@ -268,8 +277,8 @@ impl Rights {
         if self.any(|grant| grant.allows(action)) { Ok(()) } else { Err(self.refusal(action)) }
     }
 
-    /// Returns `forbidden`, with the missing grant. The write of an anonymous caller gets `unauthenticated`, so that
-    /// a client keeps it until it has a token.
+    /// Returns `forbidden`, with the missing grant. The write of an anonymous caller gets
+    /// `unauthenticated`, so that a client keeps it until it has a token.
     #[must_use]
     pub fn refusal(&self, action: Action<'_>) -> RequestError {
         let Action { right, keyspace, collection, .. } = action;
@@ -288,7 +297,8 @@ impl Rights {
         RequestError::Forbidden { grant: grant.to_string() }
     }
 
-    /// Returns the `keys=` that a written key lacks. It follows from the grants and the policy, so it reveals nothing of a group.
+    /// Returns the `keys=` that a written key lacks. It follows from the grants and the policy, so
+    /// it reveals nothing of a group.
     fn missed_prefix(&self, action: Action<'_>) -> Option<Bytes> {
         let create = Action { right: Right::Create, ..action };
         if !action.right.is_writing()
@@ -346,7 +356,8 @@ impl Rights {
         }
     }
 
-    /// Returns whether any grant or possible role concerns this keyspace. Then the client may look up its id and settings.
+    /// Returns whether any grant or possible role concerns this keyspace. Then the client may look
+    /// up its id and settings.
     #[must_use]
     pub fn reach(&self, keyspace: &KeyspaceName) -> bool {
         let has_role = |policy: &Policy| {

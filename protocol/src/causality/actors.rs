@@ -1,5 +1,5 @@
-//! The actor table of an encoded object or context: every actor once, in order. Dots refer to an actor by its index
-//! in the table, which takes one byte instead of nine.
+//! The actor table of an encoded object or context: every actor once, in order. Dots refer to an
+//! actor by its index in the table, which takes one byte instead of nine.
 
 use std::collections::BinaryHeap;
 

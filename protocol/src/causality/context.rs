@@ -1,11 +1,12 @@
 //! Causal contexts: a version vector, and ranges of dots that arrived early.
 //!
-//! Shape: for each actor, the vector entry `n` stands for the dots `1..=n`, and a range `(lo, hi]` above it
-//! for `lo + 1..=hi`.
-//! The form is canonical: the ranges of an actor do not overlap or touch each other or the vector entry,
-//! because touching ranges are merged. So equal sets of dots are equal values with equal bytes.
-//! A context can also have a *floor*: a day that stands for all dots of all actors that have ended by it. These actors
-//! have no entries (docs/design/tombstone-gc.md#floors).
+//! Shape: for each actor, the vector entry `n` stands for the dots `1..=n`, and a range `(lo, hi]`
+//! above it for `lo + 1..=hi`.
+//! The form is canonical: the ranges of an actor do not overlap or touch each other or the vector
+//! entry, because touching ranges are merged. So equal sets of dots are equal values with equal
+//! bytes.
+//! A context can also have a *floor*: a day that stands for all dots of all actors that have ended
+//! by it. These actors have no entries (docs/design/tombstone-gc.md#floors).
 //! Cost: every operation is logarithmic in the context that it changes, and linear in its argument.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -58,7 +59,8 @@ impl Context {
         rest
     }
 
-    /// Returns the context with all dots of each actor up to its highest one. A sealed context proves these.
+    /// Returns the context with all dots of each actor up to its highest one. A sealed context
+    /// proves these.
     #[must_use]
     pub fn without_gaps(&self) -> Self {
         let mut filled = self.clone();
@@ -86,7 +88,8 @@ impl Context {
         self.covers_all_after(other, Day::NONE)
     }
 
-    /// Returns whether the context includes every dot of `other`, except those of the actors that have ended by `day`.
+    /// Returns whether the context includes every dot of `other`, except those of the actors that
+    /// have ended by `day`.
     #[must_use]
     pub fn covers_all_after(&self, other: &Self, day: Day) -> bool {
         let is_covered = |(actor, lo, hi): (Actor, _, _)| {
@@ -128,14 +131,15 @@ impl Context {
         }
     }
 
-    /// Returns the dots that `other` does not include. A floor cannot have holes: one above that of `other` stays whole.
+    /// Returns the dots that `other` does not include. A floor cannot have holes: one above that of
+    /// `other` stays whole.
     #[must_use]
     pub fn minus(&self, other: &Self) -> Self {
         self.minus_within(other, &mut { usize::MAX }).unwrap_or_default()
     }
 
-    /// Does the same as `minus`, and takes one of `splits_left` for each range that it splits. Returns `None` as soon as
-    /// none is left.
+    /// Does the same as `minus`, and takes one of `splits_left` for each range that it splits.
+    /// Returns `None` as soon as none is left.
     pub(crate) fn minus_within(&self, other: &Self, splits_left: &mut usize) -> Option<Self> {
         let mut rest =
             Self::of_floor(if self.floor > other.floor { self.floor } else { Day::NONE });
@@ -154,7 +158,8 @@ impl Context {
         Some(rest)
     }
 
-    /// Returns the highest number of `actor`'s dots; 0 if there is none, or if the floor stands for them.
+    /// Returns the highest number of `actor`'s dots; 0 if there is none, or if the floor stands for
+    /// them.
     #[must_use]
     pub fn max(&self, actor: Actor) -> u64 {
         let early = self
@@ -164,8 +169,8 @@ impl Context {
         early.map_or_else(|| self.vector.get(&actor).copied().unwrap_or(0), |(end, _)| end.n)
     }
 
-    /// Returns every range `(actor, lo, hi]`: first the vector entries (`lo` = 0), then the ranges after a
-    /// gap, each in actor order. The floor is not among them.
+    /// Returns every range `(actor, lo, hi]`: first the vector entries (`lo` = 0), then the ranges
+    /// after a gap, each in actor order. The floor is not among them.
     pub fn ranges(&self) -> impl Iterator<Item = (Actor, u64, u64)> {
         self.vector.iter().map(|(actor, n)| (*actor, 0, *n)).chain(self.gaps())
     }
@@ -243,7 +248,8 @@ impl Context {
         })
     }
 
-    /// Returns the canonical bytes: `[actors, ranges]` or `[actors, ranges, floor]`, as in `docs/formats/object.md`.
+    /// Returns the canonical bytes: `[actors, ranges]` or `[actors, ranges, floor]`, as in
+    /// `docs/formats/object.md`.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -284,8 +290,8 @@ impl Context {
         Ok(context)
     }
 
-    /// Writes one entry for each actor of the table: `n` for a plain vector entry (0 = none), otherwise the
-    /// bounds `[lo, hi, lo, hi, ...]`. The floor follows, if there is one.
+    /// Writes one entry for each actor of the table: `n` for a plain vector entry (0 = none),
+    /// otherwise the bounds `[lo, hi, lo, hi, ...]`. The floor follows, if there is one.
     pub(crate) fn write(&self, out: &mut Vec<u8>, actors: &ActorTable) {
         write_array(out, actors.len());
         for actor in actors.iter() {

@@ -1,7 +1,7 @@
 //! Dots: a dot is the `n`-th event of one actor.
 //!
-//! Invariant: a dot always identifies the same mutation of one key; `n` is at least 1. An actor counts its
-//! events on all keys together, so the numbers on one key have gaps.
+//! Invariant: a dot always identifies the same mutation of one key; `n` is at least 1. An actor
+//! counts its events on all keys together, so the numbers on one key have gaps.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! Encoded contexts, as clients hold them: sealed, and valid for one address.
 //!
-//! Shape: version (1 B), keyed hash of the full `Place` (8 B), the context's canonical bytes, key id (1 B),
-//! MAC (16 B, keyed blake3 over everything before it). Text form: base64url without padding. About 12 B per
-//! actor.
+//! Shape: version (1 B), keyed hash of the full `Place` (8 B), the context's canonical bytes, key
+//! id (1 B), MAC (16 B, keyed blake3 over everything before it). Text form: base64url without
+//! padding. About 12 B per actor.
 //! Invariant: `open` returns only contexts that were sealed with the cluster's key for this place.
 
 use std::borrow::Cow;
@@ -57,7 +57,8 @@ impl EncodedContext {
         Self::seal_with(keys, place, |out| context.write_with_actors(out))
     }
 
-    /// Seals the context of an object, as `seal` does. `object` must be bytes that `Object::decode` accepts.
+    /// Seals the context of an object, as `seal` does. `object` must be bytes that `Object::decode`
+    /// accepts.
     ///
     /// # Errors
     /// The bytes do not begin like an object.
@@ -71,8 +72,9 @@ impl EncodedContext {
         })
     }
 
-    /// Returns true if the content is the context of an object, by comparing bytes. `object` must be bytes that `Object::decode`
-    /// accepts. The result can be false for an object with counters, or with values of purged actors.
+    /// Returns true if the content is the context of an object, by comparing bytes. `object` must
+    /// be bytes that `Object::decode` accepts. The result can be false for an object with counters,
+    /// or with values of purged actors.
     #[must_use]
     pub fn is_of(&self, object: &[u8]) -> bool {
         // Both begin with the length of an array, and the object has its version before that.
@@ -124,8 +126,8 @@ impl EncodedContext {
         self.0.iter().nth_back(MAC_BYTES) == keys.0.first().map(|key| &key.id)
     }
 
-    /// Returns the content without checking the seal, which a client cannot do. The content is only a claim until a
-    /// node has opened the context.
+    /// Returns the content without checking the seal, which a client cannot do. The content is only
+    /// a claim until a node has opened the context.
     ///
     /// # Errors
     /// `Malformed`.
@@ -246,8 +248,8 @@ impl ContextKey {
         hash
     }
 
-    /// Returns the first bytes of the keyed hash. Hashing one buffer is twice as fast as feeding a hasher in
-    /// parts, for so few bytes.
+    /// Returns the first bytes of the keyed hash. Hashing one buffer is twice as fast as feeding a
+    /// hasher in parts, for so few bytes.
     fn hash<const N: usize>(&self, bytes: &[u8]) -> [u8; N] {
         *blake3::keyed_hash(&self.key, bytes).as_bytes().first_chunk().expect("a hash has 32 bytes")
     }

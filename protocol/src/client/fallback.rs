@@ -1,13 +1,17 @@
-//! The fallback of a write: what its sender does when a key refuses the form that a session has bound.
+//! The fallback of a write: what its sender does when a key refuses the form that a session has
+//! bound.
 //!
-//! Example: the 201st visitor adds 1 to a counter. The key remembers 200 sessions, so it responds with `Crowded`.
+//! Example: the 201st visitor adds 1 to a counter. The key remembers 200 sessions, so it responds
+//! with `Crowded`.
 //! 1. `Fallback::after` says `WithoutSession`.
-//! 2. The sender makes an `Operate` of the same operation, and sends its `into_fallback`. A replica mints the dot.
-//! 3. If that succeeds, the result is `Written::without_session`. If it fails, `Fallback::reports_first` picks the error.
+//! 2. The sender makes an `Operate` of the same operation, and sends its `into_fallback`. A replica
+//!    mints the dot.
+//! 3. If that succeeds, the result is `Written::without_session`. If it fails,
+//!    `Fallback::reports_first` picks the error.
 //!
 //! A sender that has read the key and found it crowded begins at step 2.
-//! Invariants: an addition counts twice only if its key is crowded and an attempt had an unknown outcome. A write that may be
-//! stored is never reported as refused.
+//! Invariants: an addition counts twice only if its key is crowded and an attempt had an unknown
+//! outcome. A write that may be stored is never reported as refused.
 //! Source: docs/design/data-model.md#crowded-keys and docs/design/data-model.md#dates.
 
 use super::{Operate, Written};
@@ -20,17 +24,17 @@ use crate::time::Hlc;
 pub enum Fallback {
     /// The key has no capacity for the session. Send the operation without it.
     WithoutSession,
-    /// The value would lose against one with this date. Bind the operation again with a later date, or send it without the
-    /// session, so that a replica dates it.
+    /// The value would lose against one with this date. Bind the operation again with a later date,
+    /// or send it without the session, so that a replica dates it.
     DateAfter(Hlc),
-    /// The value would lose, but additions of the same write may be stored already, and would count twice in any other form.
-    /// Send the same bytes without `must_win`.
+    /// The value would lose, but additions of the same write may be stored already, and would count
+    /// twice in any other form. Send the same bytes without `must_win`.
     KeepDate,
 }
 
 impl Fallback {
-    /// Returns the fallback for a `Write` of `operation` that got `refusal`; `None` if another form does not help.
-    /// `may_be_stored`: another attempt of this write had an unknown outcome.
+    /// Returns the fallback for a `Write` of `operation` that got `refusal`; `None` if another form
+    /// does not help. `may_be_stored`: another attempt of this write had an unknown outcome.
     #[must_use]
     pub fn after(
         refusal: &RequestError,
@@ -44,8 +48,8 @@ impl Fallback {
         matches!(refusal, RequestError::Crowded).then_some(Self::WithoutSession)
     }
 
-    /// Returns whether a write that failed in both forms reports the error of the first. A refusal of the second form says
-    /// nothing about an attempt of the first.
+    /// Returns whether a write that failed in both forms reports the error of the first. A refusal
+    /// of the second form says nothing about an attempt of the first.
     #[must_use]
     pub const fn reports_first(first_may_be_stored: bool, second_may_be_stored: bool) -> bool {
         first_may_be_stored && !second_may_be_stored
@@ -53,8 +57,8 @@ impl Fallback {
 }
 
 impl Operate {
-    /// Returns the request as the fallback of a `Write`. An addition names no context. It then replaces the equal additions
-    /// that the replica has, so these do not pile up.
+    /// Returns the request as the fallback of a `Write`. An addition names no context. It then
+    /// replaces the equal additions that the replica has, so these do not pile up.
     #[must_use]
     pub fn into_fallback(mut self) -> Self {
         if !self.operation.observes() {

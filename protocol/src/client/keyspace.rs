@@ -1,7 +1,8 @@
 //! The kinds of keyspaces, and their settings.
 //!
 //! Source: docs/decisions/0102.
-//! Invariant: code matches on a kind or asks for one of its properties, so the compiler lists what a new kind must decide.
+//! Invariant: code matches on a kind or asks for one of its properties, so the compiler lists what
+//! a new kind must decide.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,12 +20,13 @@ pub struct KeyspaceSpec {
     pub layout: KeyspaceLayout,
     /// How replicas agree.
     pub kind: KeyspaceKind,
-    /// Whether nodes compress the values without trained dictionaries, which keep fragments of deleted values on their
-    /// disks. Small values then take more space.
+    /// Whether nodes compress the values without trained dictionaries, which keep fragments of
+    /// deleted values on their disks. Small values then take more space.
     pub no_dictionary: bool,
     /// Default lifetime of register values in seconds.
     pub ttl_s: Option<u32>,
-    /// The level of requests that name none. A consistent keyspace has no levels, and leaves this `Local`.
+    /// The level of requests that name none. A consistent keyspace has no levels, and leaves this
+    /// `Local`.
     #[serde(default, skip_serializing_if = "Level::is_local")]
     pub level: Level,
 }
@@ -38,8 +40,9 @@ pub enum KeyspaceKind {
         conflict: Conflict,
         /// Which acknowledgements count.
         quorum: QuorumMode,
-        /// Makes this an *expiring keyspace*, whose keys leave no tombstones: the longest lifetime of a value in seconds.
-        /// Such a keyspace has only registers, under `lww`, and its `ttl_s` is at most this.
+        /// Makes this an *expiring keyspace*, whose keys leave no tombstones: the longest lifetime
+        /// of a value in seconds. Such a keyspace has only registers, under `lww`, and its `ttl_s`
+        /// is at most this.
         ttl_max_s: Option<u32>,
     },
     /// A majority decides each write, so reads and writes are linearizable; see `conditional`.
@@ -60,7 +63,8 @@ impl KeyspaceSpec {
         }
     }
 
-    /// Returns the settings with this quorum mode and default lifetime; `None` if the kind does not allow the mode.
+    /// Returns the settings with this quorum mode and default lifetime; `None` if the kind does not
+    /// allow the mode.
     #[must_use]
     pub const fn changed(self, quorum: QuorumMode, ttl_s: Option<u32>) -> Option<Self> {
         match self.kind {
@@ -91,8 +95,8 @@ impl KeyspaceSpec {
         Self { ttl_s, ..self }
     }
 
-    /// Returns the rule by which objects are viewed. The value of a consistent key is a sibling of its hidden `Ledger`.
-    /// To learn whether users see siblings, match on `kind`.
+    /// Returns the rule by which objects are viewed. The value of a consistent key is a sibling of
+    /// its hidden `Ledger`. To learn whether users see siblings, match on `kind`.
     #[must_use]
     pub const fn conflict(&self) -> Conflict {
         match self.kind {
@@ -101,7 +105,8 @@ impl KeyspaceSpec {
         }
     }
 
-    /// Returns whether a write with these options is weak or sloppy, or needs one ack. It then needs no quorum for its read.
+    /// Returns whether a write with these options is weak or sloppy, or needs one ack. It then
+    /// needs no quorum for its read.
     #[must_use]
     pub fn is_relaxed_write(&self, w: Option<u8>, quorum: Option<QuorumMode>) -> bool {
         quorum.unwrap_or(self.quorum()) == QuorumMode::Sloppy
@@ -150,7 +155,8 @@ impl KeyspaceKind {
         }
     }
 
-    /// Returns whether rows are Paxos votes: a replica must not forget one, and a proposer confirms what is read.
+    /// Returns whether rows are Paxos votes: a replica must not forget one, and a proposer confirms
+    /// what is read.
     #[must_use]
     pub const fn has_votes(self) -> bool {
         match self {

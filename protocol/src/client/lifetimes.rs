@@ -1,9 +1,11 @@
 //! Lifetimes of values: the default of a keyspace, and the rules of expiring keyspaces.
 //!
-//! Shape: in an expiring keyspace every write, also a delete, is one dated register value that expires within
-//! `ttl_max_s`. So all values that a write can hide expire soon after it, and then its row is not needed any more.
+//! Shape: in an expiring keyspace every write, also a delete, is one dated register value that
+//! expires within `ttl_max_s`. So all values that a write can hide expire soon after it, and then
+//! its row is not needed any more.
 //! Source: docs/decisions/0046.
-//! Invariant: a value that `check_delta` accepts has expired at the `row_end` of every value that wins over it.
+//! Invariant: a value that `check_delta` accepts has expired at the `row_end` of every value that
+//! wins over it.
 
 use super::KeyspaceSpec;
 use crate::error::RequestError;
@@ -11,14 +13,14 @@ use crate::object::{MARKER_FIELD, Object, Operation, PatchError, Value};
 use crate::time::WallTime;
 
 impl KeyspaceSpec {
-    /// Prepares an operation for binding at `wall`. A value without an expiry gets the keyspace's `ttl_s`. In an
-    /// expiring keyspace, a delete becomes a put of a value that has expired. Under `siblings`, the values of a patch replace
-    /// those that were seen.
+    /// Prepares an operation for binding at `wall`. A value without an expiry gets the keyspace's
+    /// `ttl_s`. In an expiring keyspace, a delete becomes a put of a value that has expired. Under
+    /// `siblings`, the values of a patch replace those that were seen.
     ///
     /// # Errors
     /// `BadRequest`: the operation names the field of the marker.
-    /// In an expiring keyspace, `BadRequest`: the operation is not for a register. `Limit`: the value would live
-    /// too long.
+    /// In an expiring keyspace, `BadRequest`: the operation is not for a register. `Limit`: the
+    /// value would live too long.
     pub fn prepare(&self, operation: &mut Operation, wall: WallTime) -> Result<(), RequestError> {
         if matches!(operation, Operation::MapUpdate { field, .. } | Operation::MapRemove { field } if field == MARKER_FIELD)
         {
@@ -44,7 +46,8 @@ impl KeyspaceSpec {
         )
     }
 
-    /// Prepares an operation that a node will bind at `wall`, and checks all that `check_delta` would.
+    /// Prepares an operation that a node will bind at `wall`, and checks all that `check_delta`
+    /// would.
     ///
     /// # Errors
     /// As for `check_delta`.
@@ -67,7 +70,8 @@ impl KeyspaceSpec {
     /// Checks that a bound delta may be written to this keyspace.
     ///
     /// # Errors
-    /// As for `prepare`. In every keyspace, `BadRequest`: a value has an expiry, and a content type that cannot expire.
+    /// As for `prepare`. In every keyspace, `BadRequest`: a value has an expiry, and a content type
+    /// that cannot expire.
     pub fn check_delta(&self, delta: &Object) -> Result<(), RequestError> {
         if delta.outlasts_an_expiry() {
             return Err(cannot_expire());
@@ -78,8 +82,8 @@ impl KeyspaceSpec {
     }
 }
 
-/// Returns when a row of an expiring keyspace can be removed. Many rows end at the same time, which is the end of a
-/// *slot*: an eighth of `ttl_max_s`. A row without a value ends at once.
+/// Returns when a row of an expiring keyspace can be removed. Many rows end at the same time, which
+/// is the end of a *slot*: an eighth of `ttl_max_s`. A row without a value ends at once.
 #[must_use]
 pub fn row_end(object: &Object, ttl_max_s: u32) -> WallTime {
     let Some(value) = object.only_value() else { return WallTime(0) };
@@ -112,7 +116,8 @@ fn after(wall: WallTime, seconds: u32) -> WallTime {
     WallTime(wall.0.saturating_add(1_000 * u64::from(seconds)))
 }
 
-/// Seconds by which a value may live longer than `ttl_max_s`, because two clocks can set its expiry and its date.
+/// Seconds by which a value may live longer than `ttl_max_s`, because two clocks can set its expiry
+/// and its date.
 const TOLERANCE_S: u32 = 30;
 /// Slots in `ttl_max_s`. With more, rows leave sooner and in smaller groups.
 const SLOTS_COUNT: u32 = 8;

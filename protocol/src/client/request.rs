@@ -1,7 +1,7 @@
 //! The requests of clients, in groups. Each part of a node takes the group that it serves.
 //!
-//! The doc of each request names its response, a `ClientResponse`. Requests for single objects are frequent, so
-//! their names have one letter on the wire.
+//! The doc of each request names its response, a `ClientResponse`. Requests for single objects are
+//! frequent, so their names have one letter on the wire.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,8 @@ pub enum ClientRequest {
     /// Read or write data.
     #[serde(rename = "D")]
     Data(DataRequest),
-    /// Up to `BATCH_COUNT_MAX` independent requests, without atomicity. Response: `Batch`, in the same order.
+    /// Up to `BATCH_COUNT_MAX` independent requests, without atomicity. Response: `Batch`, in the
+    /// same order.
     #[serde(rename = "B")]
     Batch(Vec<BatchItem>),
     /// Manage keyspaces.
@@ -30,7 +31,8 @@ pub enum ClientRequest {
     Cluster(ClusterRequest),
     /// Manage credentials.
     Access(AccessRequest),
-    /// Read and write several keys of consistent keyspaces atomically. Response: `Transacted`. Browsers use the JSON API for it.
+    /// Read and write several keys of consistent keyspaces atomically. Response: `Transacted`.
+    /// Browsers use the JSON API for it.
     Transaction(Box<crate::transaction::Transaction>),
 }
 
@@ -40,12 +42,12 @@ pub enum DataRequest {
     /// Read one object. Response: `Got`.
     #[serde(rename = "G")]
     Get(Get),
-    /// Apply a delta that was bound by this connection's session. It can be repeated at any node and counts
-    /// once. Response: `Written`.
+    /// Apply a delta that was bound by this connection's session. It can be repeated at any node
+    /// and counts once. Response: `Written`.
     #[serde(rename = "W")]
     Write(Write),
-    /// Apply an operation that a replica must mint; it may count more than once if repeated. Response:
-    /// `Written`.
+    /// Apply an operation that a replica must mint; it may count more than once if repeated.
+    /// Response: `Written`.
     #[serde(rename = "O")]
     Operate(Operate),
     /// Read a page of a collection, a partition or a keyspace. Response: `Page`.
@@ -54,30 +56,33 @@ pub enum DataRequest {
     Watch(Watch),
     /// Like `Operate`. Response: `Written`, with the delta, which the client merges into its copy.
     OperateOnCopy(OperateOnCopy),
-    /// Read or write a key of a consistent keyspace. A write can be repeated at any node and counts once. Response:
-    /// `Got` for a read, `Decided` for a write.
+    /// Read or write a key of a consistent keyspace. A write can be repeated at any node and counts
+    /// once. Response: `Got` for a read, `Decided` for a write.
     #[serde(rename = "P")]
     Propose(Proposal),
     /// Read for a backup. Browsers make none.
     Backup(Box<crate::backup::BackupRequest>),
-    /// Read or count a page of the rows that match a query. Response: `Page`. Browsers use the JSON API for it.
+    /// Read or count a page of the rows that match a query. Response: `Page`. Browsers use the JSON
+    /// API for it.
     Find(Box<super::Find>),
-    /// Apply an operation that the node binds in this connection's session. It can be repeated at any node and counts once.
-    /// Without a `quorum` it is strict. Response: `Written`.
+    /// Apply an operation that the node binds in this connection's session. It can be repeated at
+    /// any node and counts once. Without a `quorum` it is strict. Response: `Written`.
     Numbered {
         /// The operation.
         operate: Box<Operate>,
         /// Its position among the session's writes to this key, from 1.
         number: u32,
     },
-    /// Like `Propose`, for a write that its sender will not repeat. The node replaces an idempotency key that is refused.
+    /// Like `Propose`, for a write that its sender will not repeat. The node replaces an
+    /// idempotency key that is refused.
     ProposeOnce(Proposal),
-    /// Read what the binding of an operation needs. Response: `Got`, with an excerpt or the whole object. Only a node
-    /// itself makes this request, so it has no encoding.
+    /// Read what the binding of an operation needs. Response: `Got`, with an excerpt or the whole
+    /// object. Only a node itself makes this request, so it has no encoding.
     #[serde(skip)]
     GetPart(Box<Get>, crate::object::Footprint),
-    /// Carry out a `Proposal::of_step`. Response: `Stepped`, and never `Blocked`, because the node settles the intents that it
-    /// meets. A plain read waits for the intent of a write here, and gets `Got`. Only a node itself makes this request.
+    /// Carry out a `Proposal::of_step`. Response: `Stepped`, and never `Blocked`, because the node
+    /// settles the intents that it meets. A plain read waits for the intent of a write here, and
+    /// gets `Got`. Only a node itself makes this request.
     #[serde(skip)]
     Step(Proposal),
 }
@@ -115,8 +120,8 @@ pub enum KeyspaceRequest {
         name: KeyspaceName,
         /// Its settings.
         spec: KeyspaceSpec,
-        /// Where it is stored; `None` for the default area. If another keyspace uses an area of this name, both share it,
-        /// and `regions` may be empty. Otherwise the area is created.
+        /// Where it is stored; `None` for the default area. If another keyspace uses an area of
+        /// this name, both share it, and `regions` may be empty. Otherwise the area is created.
         #[serde(default)]
         area: Option<Area>,
     },
@@ -158,44 +163,45 @@ pub enum ClusterRequest {
     },
     /// Return the node's status and its view of the other nodes. Response: `Status`.
     Status,
-    /// Return every node's view of all members, as far as nodes respond before the deadline. Response:
-    /// `MemberViews`.
+    /// Return every node's view of all members, as far as nodes respond before the deadline.
+    /// Response: `MemberViews`.
     MemberViews,
     /// Change the layout. Response: `Layouts`, once a majority has stored the change.
     ChangeLayout(LayoutChange),
     /// Return the layouts, staged changes and the progress of rebalancing. Response: `Layouts`.
     Layouts,
-    /// Like `Layouts`, with sizes in bytes. Every node is asked for the sizes of its partitions. Response:
-    /// `Layouts`.
+    /// Like `Layouts`, with sizes in bytes. Every node is asked for the sizes of its partitions.
+    /// Response: `Layouts`.
     WeighLayouts,
-    /// Return the state of repair on every node, as far as nodes respond before the deadline. Response:
-    /// `Repair`.
+    /// Return the state of repair on every node, as far as nodes respond before the deadline.
+    /// Response: `Repair`.
     Repair,
     /// Return the state of a key on every replica, and the hints for it. Response: `Explained`.
     Explain {
         /// The key.
         place: Place,
     },
-    /// Drain a node: it hands over the hints that it keeps for others, and refuses client requests until it
-    /// is restarted. Response: `Status`. Repeat until `Status` shows the node as `Parted`; then it can be
-    /// stopped.
+    /// Drain a node: it hands over the hints that it keeps for others, and refuses client requests
+    /// until it is restarted. Response: `Status`. Repeat until `Status` shows the node as `Parted`;
+    /// then it can be stopped.
     Drain {
         /// The node.
         node: NodeId,
     },
-    /// Replace the rate limit of repair on all nodes, also for running transfers. Response: `RepairRate`, once a majority
-    /// has stored it.
+    /// Replace the rate limit of repair on all nodes, also for running transfers. Response:
+    /// `RepairRate`, once a majority has stored it.
     SetRepairRate(RateOverride),
     /// List or change storage quotas. Response: `Quotas`, after the change.
     Quotas(crate::quota::QuotaRequest),
-    /// Record that a backup of all keyspaces, which began at this time, is complete. Response: `BackupRecorded`, once a
-    /// majority has stored it.
+    /// Record that a backup of all keyspaces, which began at this time, is complete. Response:
+    /// `BackupRecorded`, once a majority has stored it.
     RecordBackup(crate::time::WallTime),
-    /// Return every node's report on the other regions. With a `RegionSync`, repeat the request until all nodes report
-    /// that nothing is unsynced. Response: `Regions`.
+    /// Return every node's report on the other regions. With a `RegionSync`, repeat the request
+    /// until all nodes report that nothing is unsynced. Response: `Regions`.
     Regions(Option<crate::region::RegionSync>),
-    /// Pause or resume new transactions on all reachable nodes, for a backup. Response: `PauseSent`; the other nodes do
-    /// not confirm it. `Overloaded`: the last pause of a keyspace is too recent.
+    /// Pause or resume new transactions on all reachable nodes, for a backup. Response:
+    /// `PauseSent`; the other nodes do not confirm it. `Overloaded`: the last pause of a keyspace
+    /// is too recent.
     PauseTransactions {
         /// Unknown keyspaces are ignored.
         keyspaces: Vec<KeyspaceName>,
@@ -218,13 +224,15 @@ pub enum AccessRequest {
     },
     /// Return the access policy. Response: `Policy`.
     Policy,
-    /// Replace the access policy by this result of `Policy::to_json`. Response: `Policy`, once a majority has stored it.
+    /// Replace the access policy by this result of `Policy::to_json`. Response: `Policy`, once a
+    /// majority has stored it.
     SetPolicy(String),
     /// Describe the caller to itself. Response: `Caller`.
     Caller,
     /// List the weights and quotas. Response: `Limits`.
     Limits,
-    /// Change the weight or the quotas of all credentials with one name. Response: `Limits`, once a majority has stored that.
+    /// Change the weight or the quotas of all credentials with one name. Response: `Limits`, once a
+    /// majority has stored that.
     SetLimits {
         /// The name of a valid credential.
         name: String,

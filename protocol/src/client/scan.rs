@@ -1,8 +1,9 @@
 //! Scans and queries: their requests, their pages, and the text form of a cursor.
 //!
-//! Shape: a cursor is a bound between rows, as the MessagePack array `[collection, key]`. An ascending page begins at it,
-//! and a descending one below it. In the order of a field, a term and the field's path follow. A dot precedes the path
-//! if the first page descended. Source: docs/design/queries.md.
+//! Shape: a cursor is a bound between rows, as the MessagePack array `[collection, key]`. An
+//! ascending page begins at it, and a descending one below it. In the order of a field, a term and
+//! the field's path follow. A dot precedes the path if the first page descended. Source:
+//! docs/design/queries.md.
 
 use std::fmt;
 use std::str::FromStr;
@@ -79,8 +80,8 @@ impl Scan {
             && self.to.as_deref().is_none_or(|to| key < to)
     }
 
-    /// Returns the cursor with which a scan of a partition continues at the first key of this collection, or of the next
-    /// one that exists.
+    /// Returns the cursor with which a scan of a partition continues at the first key of this
+    /// collection, or of the next one that exists.
     #[must_use]
     pub fn cursor_before(collection: &Bytes) -> Bytes {
         crate::codec::encode(&(collection, Bytes::new())).freeze()
@@ -102,11 +103,13 @@ impl Scan {
 pub enum ScanScope {
     /// One collection (only under layout `collection`).
     Collection(Bytes),
-    /// All rows of the keyspace in one partition. Scanning each partition is the cheapest way to read a whole keyspace.
+    /// All rows of the keyspace in one partition. Scanning each partition is the cheapest way to
+    /// read a whole keyspace.
     Partition(u16),
     /// All rows of the keyspace, in one order. Each page asks `r` replicas of every partition.
     Keyspace,
-    /// A collection and those below it (`access::is_within`), in one order. Each page asks as many replicas as for `Keyspace`.
+    /// A collection and those below it (`access::is_within`), in one order. Each page asks as many
+    /// replicas as for `Keyspace`.
     Subtree(Bytes),
     /// The rows of a subtree in one partition.
     SubtreeInPartition(Bytes, u16),
@@ -140,9 +143,11 @@ impl ScanScope {
 pub struct Find {
     /// The rows to search, and the size and the cursor of the page.
     pub scan: Scan,
-    /// The conditions and the order. The order is descending if the query or the scan says `reverse`.
+    /// The conditions and the order. The order is descending if the query or the scan says
+    /// `reverse`.
     pub query: Query,
-    /// Whether the page has only the number of its rows, and the query's aggregates. Its cursor then continues only a count.
+    /// Whether the page has only the number of its rows, and the query's aggregates. Its cursor
+    /// then continues only a count.
     pub count: bool,
 }
 
@@ -163,18 +168,22 @@ pub struct Page {
     /// Number of rows that the page has, or would have if it were not a count.
     #[serde(default)]
     pub count: u32,
-    /// Number of rows that were examined for this page, including deleted ones and those that did not match.
+    /// Number of rows that were examined for this page, including deleted ones and those that did
+    /// not match.
     #[serde(default)]
     pub examined: u32,
-    /// The name of the index that has named the rows. Commas separate those that have served an `or` together.
+    /// The name of the index that has named the rows. Commas separate those that have served an
+    /// `or` together.
     #[serde(default)]
     pub index: Option<String>,
-    /// The value of each aggregate of the query over the rows that `count` counts, as JSON. `Subtotals` combines pages.
+    /// The value of each aggregate of the query over the rows that `count` counts, as JSON.
+    /// `Subtotals` combines pages.
     #[serde(default)]
     pub aggregates: Vec<String>,
 }
 
-/// The cursor of a page. Its text form is base64url without padding, and is the same in all clients.
+/// The cursor of a page. Its text form is base64url without padding, and is the same in all
+/// clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Cursor(pub Bytes);

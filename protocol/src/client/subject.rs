@@ -109,10 +109,12 @@ impl DataRequest {
         }
     }
 
-    /// Returns whether the request can be the delete of a key. Only the stored object tells whether it removes all.
+    /// Returns whether the request can be the delete of a key. Only the stored object tells whether
+    /// it removes all.
     pub(crate) fn is_delete(&self) -> bool {
         match self {
-            // The delete of many counters is large. With too many parts it is refused later, so that its client falls back.
+            // The delete of many counters is large. With too many parts it is refused later, so
+            // that its client falls back.
             Self::Write(write) => Object::decode_delta(&write.delta).map_or_else(
                 |error| error == DecodeError::TooMany,
                 |delta| delta.is_removal() && !delta.has_marks(),
@@ -221,7 +223,8 @@ pub fn decode_seen(seen: &[u8]) -> Result<Context, RequestError> {
 /// Returns whether a delta writes content, which takes space.
 #[must_use]
 pub fn brings_content(delta: &Bytes) -> bool {
-    // A value that has expired still takes space. A delta that cannot be read is refused in any case.
+    // A value that has expired still takes space. A delta that cannot be read is refused in any
+    // case.
     delta.len() > REMOVAL_BYTES_MAX
         || !Object::decode(delta).is_ok_and(|delta| delta.is_small_removal())
 }

@@ -1,13 +1,13 @@
 //! Decoding of messages by their types: each type requests the kind of value that it expects.
 //!
-//! Shape: a `serde` deserializer over the reader that objects use. Structs are arrays with their fields in
-//! order. An enum is the name of its variant, or a map from that name to the content. `None` is nil. The
-//! decoder never inspects a value to decide how to read it, so each type needs only one way of reading. That
-//! saves a third of the browser's module.
-//! A struct can grow at its end: extra fields are skipped, and missing ones take their `#[serde(default)]`
-//! (docs/formats/evolution.md).
-//! Invariants: accepts what `rmp-serde` writes, in the shortest form only; tuples and lists have no extra
-//! items; nesting is limited; skipped values count towards all limits.
+//! Shape: a `serde` deserializer over the reader that objects use. Structs are arrays with their
+//! fields in order. An enum is the name of its variant, or a map from that name to the content.
+//! `None` is nil. The decoder never inspects a value to decide how to read it, so each type needs
+//! only one way of reading. That saves a third of the browser's module.
+//! A struct can grow at its end: extra fields are skipped, and missing ones take their
+//! `#[serde(default)]` (docs/formats/evolution.md).
+//! Invariants: accepts what `rmp-serde` writes, in the shortest form only; tuples and lists have no
+//! extra items; nesting is limited; skipped values count towards all limits.
 
 use std::fmt::{Display, Formatter};
 
@@ -29,8 +29,8 @@ pub(super) struct Decoder<'de> {
     why: Why,
 }
 
-/// Decoding has failed. Every type returns this in many places, so it has no content, which saves code in
-/// browsers.
+/// Decoding has failed. Every type returns this in many places, so it has no content, which saves
+/// code in browsers.
 #[derive(Debug)]
 pub(super) struct Failed;
 

@@ -1,7 +1,9 @@
 //! Takes a JSON object apart into the parts of a patch.
 //!
-//! Shape: each value that is not an object becomes one part. Of two members with one name the last counts.
-//! Invariant: the limits are checked before a path is copied, because each part repeats the names above it.
+//! Shape: each value that is not an object becomes one part. Of two members with one name the last
+//! counts.
+//! Invariant: the limits are checked before a path is copied, because each part repeats the names
+//! above it.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +18,14 @@ use crate::object::{
 /// Returns the patch for a JSON merge patch. `null` removes a field, and `{}` changes nothing.
 ///
 /// # Errors
-/// `BadRequest`: the text is not a JSON object, has more than `PATCH_PARTS_MAX` values, or nests too deeply. `Limit`: the
-/// names of a path are too long.
+/// `BadRequest`: the text is not a JSON object, has more than `PATCH_PARTS_MAX` values, or nests
+/// too deeply. `Limit`: the names of a path are too long.
 pub fn merge_patch(json: &str) -> Result<Operation, RequestError> {
     Ok(Operation::Patch(Patch::new(PartList::default().of(json)?)?))
 }
 
-/// Returns the patch that replaces the content of a key by a document. It stores `null` and `{}` like other values.
+/// Returns the patch that replaces the content of a key by a document. It stores `null` and `{}`
+/// like other values.
 ///
 /// # Errors
 /// As for `merge_patch`.

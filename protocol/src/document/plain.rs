@@ -1,7 +1,8 @@
 //! A merge patch of a plain JSON value, as consistent keyspaces apply it.
 //!
 //! Source: RFC 7396 §2.
-//! Invariant: only the objects that the patch names are taken apart. Their members come out sorted by name.
+//! Invariant: only the objects that the patch names are taken apart. Their members come out sorted
+//! by name.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,14 +15,15 @@ use crate::object::{DEPTH_MAX, PATCH_PARTS_MAX};
 /// Returns the JSON text `target` with a merge patch applied.
 ///
 /// # Errors
-/// `BadRequest`: one of the two is not JSON, or the objects of the patch nest deeper than `DEPTH_MAX`.
+/// `BadRequest`: one of the two is not JSON, or the objects of the patch nest deeper than
+/// `DEPTH_MAX`.
 pub fn apply_merge_patch(target: &[u8], patch: &str) -> Result<String, RequestError> {
     let target: &serde_json::value::RawValue = serde_json::from_slice(target).map_err(invalid)?;
     merged(target.get(), &json::compact(patch).map_err(invalid)?, 0)
 }
 
-/// Returns whether a merge patch reaches a part of `target` that is no object, but is one in `parents`. All three are JSON;
-/// the result is `true` if one cannot be read.
+/// Returns whether a merge patch reaches a part of `target` that is no object, but is one in
+/// `parents`. All three are JSON; the result is `true` if one cannot be read.
 #[must_use]
 pub fn replaces_parent(target: &str, patch: &str, parents: &str) -> bool {
     let (Ok(target), Ok(mut patch), Ok(parents)) =

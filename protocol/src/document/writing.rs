@@ -1,6 +1,7 @@
 //! Writes the JSON of an encoded object into one buffer.
 //!
-//! Invariant: the result is that of `Document::of`. A stored value is copied only if it is valid JSON by itself.
+//! Invariant: the result is that of `Document::of`. A stored value is copied only if it is valid
+//! JSON by itself.
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
@@ -59,7 +60,8 @@ fn write_name(name: &str, out: &mut String) {
     out.push(':');
 }
 
-/// Returns true for the usual values that `value_json` leaves unchanged: simple strings, and short JSON without white space.
+/// Returns true for the usual values that `value_json` leaves unchanged: simple strings, and short
+/// JSON without white space.
 fn is_verbatim(text: &str) -> bool {
     if let Some(inner) = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
         return !needs_escapes(inner);
@@ -74,5 +76,6 @@ fn needs_escapes(text: &str) -> bool {
     text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'))
 }
 
-/// Most bytes that are reserved in advance. A few selected fields can be much smaller than their object.
+/// Most bytes that are reserved in advance. A few selected fields can be much smaller than their
+/// object.
 const RESERVED_BYTES_MAX: usize = 4 << 10;

@@ -51,7 +51,8 @@ impl Resource {
         }
     }
 
-    /// Returns the usual time to wait in ms. Queues drain by themselves; the rest is freed only when a client acts.
+    /// Returns the usual time to wait in ms. Queues drain by themselves; the rest is freed only
+    /// when a client acts.
     #[must_use]
     pub const fn retry_after_ms(self) -> u32 {
         match self {
@@ -66,8 +67,8 @@ impl Resource {
 pub enum Quota {
     /// The live bytes in a keyspace or collection. Deletes are still accepted.
     StoredBytes,
-    /// The operations per second of a credential at one node, or the bytes per second of new keys and metadata in a
-    /// keyspace or collection with very many deleted keys.
+    /// The operations per second of a credential at one node, or the bytes per second of new keys
+    /// and metadata in a keyspace or collection with very many deleted keys.
     Rate {
         /// Time to wait in ms.
         retry_after_ms: u32,

@@ -83,7 +83,8 @@ pub struct Invitation {
     pub email: Option<String>,
     /// The time from which it is invalid.
     pub expires_at: WallTime,
-    /// The number of removals since it was made. It admits none of so many first users of `Group::removed`.
+    /// The number of removals since it was made. It admits none of so many first users of
+    /// `Group::removed`.
     #[serde(default)]
     pub removals_count: u16,
 }
@@ -163,7 +164,8 @@ impl Group {
 }
 
 impl RowChange {
-    /// Returns whether the change adds to a row. The others must work on a full disk, because they can take rights away.
+    /// Returns whether the change adds to a row. The others must work on a full disk, because they
+    /// can take rights away.
     #[must_use]
     pub const fn adds(&self) -> bool {
         match self {

@@ -1,8 +1,9 @@
-//! Authorship: checks that a client's delta changes only what its session may change. A node calls this before
-//! it applies or forwards the delta.
+//! Authorship: checks that a client's delta changes only what its session may change. A node calls
+//! this before it applies or forwards the delta.
 //!
-//! Invariant: a session can remove only events that one of its presented contexts has seen, and earlier ones of the
-//! same actors. It can write only under its own new dots, of which each register, flag and element gets at most one.
+//! Invariant: a session can remove only events that one of its presented contexts has seen, and
+//! earlier ones of the same actors. It can write only under its own new dots, of which each
+//! register, flag and element gets at most one.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +31,8 @@ pub enum AuthorError {
     /// The delta speaks of all actors that ended by some day, and nothing proves that day.
     #[error("the delta covers ended actors that its contexts have not seen")]
     UnseenDays,
-    /// The delta holds content under other dots than its new ones, or more than one operation can write.
+    /// The delta holds content under other dots than its new ones, or more than one operation can
+    /// write.
     #[error("the delta holds content that is not its own")]
     ForeignContent,
     /// The delta raises another actor's counter totals, or has sums that no replica can have made.
@@ -39,8 +41,8 @@ pub enum AuthorError {
 }
 
 impl Object {
-    /// Returns the last new dot of this delta if `session` may send it after reading the context `presented`, in a
-    /// cluster that has purged the actors that ended by `horizon`.
+    /// Returns the last new dot of this delta if `session` may send it after reading the context
+    /// `presented`, in a cluster that has purged the actors that ended by `horizon`.
     ///
     /// # Errors
     /// See `AuthorError`.
@@ -70,7 +72,8 @@ impl Object {
         Ok(dot)
     }
 
-    /// Checks that this is the removal of an offline write, from a client that has read `presented`.
+    /// Checks that this is the removal of an offline write, from a client that has read
+    /// `presented`.
     ///
     /// # Errors
     /// See `AuthorError`.
@@ -90,8 +93,9 @@ impl Object {
         presented: &Context,
         horizon: Day,
     ) -> Result<(), AuthorError> {
-        // A floor and a sum of counter cells speak of all actors that have ended by their day. A reset can bring a sum
-        // to a replica that has no floor yet, so a reader cannot always prove a sum. The horizon does that.
+        // A floor and a sum of counter cells speak of all actors that have ended by their day. A
+        // reset can bring a sum to a replica that has no floor yet, so a reader cannot always prove
+        // a sum. The horizon does that.
         let mut summed = Day::NONE;
         self.body.each_cell(&mut |actor, _| {
             summed = summed.max(actor.summed_days().unwrap_or_default().1)
@@ -136,9 +140,9 @@ fn is_written_once(body: &Body) -> bool {
         && map.iter().all(|(_, field)| is_written_once(field))
 }
 
-/// Returns whether every counter reset in `delta` stays within the totals that `current` knows. A reset beyond
-/// them would also remove additions that no replica has seen yet. Actors that have ended by `horizon` add nothing more,
-/// and their totals may be purged.
+/// Returns whether every counter reset in `delta` stays within the totals that `current` knows. A
+/// reset beyond them would also remove additions that no replica has seen yet. Actors that have
+/// ended by `horizon` add nothing more, and their totals may be purged.
 #[must_use]
 pub fn floors_known(current: &Object, delta: &Object, horizon: Day) -> bool {
     body_floors_known(&current.body, &delta.body, horizon)

@@ -1,14 +1,17 @@
 //! Bases: a JSON value in a map field from which the counter or the set in that field starts.
 //!
-//! Why: plain JSON has no counters and sets. A document is written with `"stock": 10`, and patched with an addition
-//! of -1. If that converted the value into a counter, two concurrent patches would each add the 10.
-//! Shape: an integer is the base of a counter, and an array of texts and integers that of a set. Both types stay in the
-//! field, and a view joins them (`edits`). The few lines that read them keep a JSON library out of browsers.
+//! Why: plain JSON has no counters and sets. A document is written with `"stock": 10`, and patched
+//! with an addition of -1. If that converted the value into a counter, two concurrent patches would
+//! each add the 10.
+//! Shape: an integer is the base of a counter, and an array of texts and integers that of a set.
+//! Both types stay in the field, and a view joins them (`edits`). The few lines that read them keep
+//! a JSON library out of browsers.
 //! Source: docs/design/fields.md.
 
 use crate::object::{ContentType, Element, TypeTag, Value};
 
-/// Most bytes of the arrays whose elements are checked for one operation. Guess: reading them takes half a millisecond.
+/// Most bytes of the arrays whose elements are checked for one operation. Guess: reading them takes
+/// half a millisecond.
 pub(super) const BASES_BYTES_MAX: usize = 64 << 10;
 
 impl Value {
@@ -39,7 +42,8 @@ impl Value {
             && start.next() != Some(&b'}')
     }
 
-    /// Returns whether the value can be the base of this type. A long array is judged by its first `bytes_left`, which it uses up.
+    /// Returns whether the value can be the base of this type. A long array is judged by its first
+    /// `bytes_left`, which it uses up.
     pub(super) fn is_base_of(&self, tag: TypeTag, bytes_left: &mut usize) -> bool {
         self.resembled_type() == Some(tag)
             && (self.integer().is_some() || self.first_elements(bytes_left).is_some())

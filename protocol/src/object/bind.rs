@@ -1,13 +1,14 @@
 //! Binding: turns an operation into a delta before it is first sent.
 //!
-//! Shape: the delta follows from the operation, the minter's next dot, and the object that the minter has observed.
-//! Every retry sends the same bytes. The delta covers `(prev, dot]` of its own actor, so a lost earlier delta shows
-//! as a gap in the context.
+//! Shape: the delta follows from the operation, the minter's next dot, and the object that the
+//! minter has observed. Every retry sends the same bytes. The delta covers `(prev, dot]` of its own
+//! actor, so a lost earlier delta shows as a gap in the context.
 //! Source: docs/design/data-model.md#binding.
-//! Invariants: whole writes, and `Replace` and `Delete` at the top level, cover the whole observed context, because a client may hold
-//! nothing but an encoded context. The exception is an observer that lacks a write (see `remove_all`). Every other
-//! operation covers only dots of its own actor, and declares in `gone` which dots are gone from its place. A bound
-//! delta is always merged, even if its dot is known already.
+//! Invariants: whole writes, and `Replace` and `Delete` at the top level, cover the whole observed
+//! context, because a client may hold nothing but an encoded context. The exception is an observer
+//! that lacks a write (see `remove_all`). Every other operation covers only dots of its own actor,
+//! and declares in `gone` which dots are gone from its place. A bound delta is always merged, even
+//! if its dot is known already.
 
 mod parts;
 
@@ -29,15 +30,17 @@ use crate::time::Hlc;
 /// The values that the minter chooses for one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mint {
-    /// The last of the operation's consecutive dots (`Operation::dots_count`), which were never used before.
+    /// The last of the operation's consecutive dots (`Operation::dots_count`), which were never
+    /// used before.
     pub dot: Dot,
-    /// Number of the actor's previous dot on this key: 0 if there is none, the number before the first new dot if
-    /// the actor has forgotten it.
+    /// Number of the actor's previous dot on this key: 0 if there is none, the number before the
+    /// first new dot if the actor has forgotten it.
     pub prev: u64,
     /// The date of the write: greater than every hlc that the minter has read.
     pub hlc: Hlc,
-    /// For a counter operation: the actor's running totals of this counter, including this operation. `None`: they
-    /// follow from the observed object, which must have all earlier additions of the actor.
+    /// For a counter operation: the actor's running totals of this counter, including this
+    /// operation. `None`: they follow from the observed object, which must have all earlier
+    /// additions of the actor.
     pub total: Option<Totals>,
 }
 
@@ -56,12 +59,14 @@ pub enum BindError {
     /// A total of a counter would exceed 64 bits.
     #[error("the counter's totals do not fit 64 bits")]
     Overflow,
-    /// A path of a patch leads into a JSON object that was written as one value. Its other members would be lost.
+    /// A path of a patch leads into a JSON object that was written as one value. Its other members
+    /// would be lost.
     #[error(
         "a field on the path holds an object as one value; replace or remove that field, or put the whole document"
     )]
     InsideValue,
-    /// The removals of a patch would be too large, because each of them names all writers of the key.
+    /// The removals of a patch would be too large, because each of them names all writers of the
+    /// key.
     #[error("the patch removes too many fields of a key with so many writers; split it")]
     TooManyRemovals,
     /// The patch is malformed.
@@ -80,8 +85,9 @@ pub fn bind(operation: &Operation, mint: &Mint, observed: &Object) -> Result<Obj
     bind_seen(operation, mint, observed, &observed.context)
 }
 
-/// Does the same for an author that has seen only `seen` of what is in `observed`. A counter cell has no dots, so it counts as seen whole
-/// if any write of its actor was seen; see `Object::resets_unseen`.
+/// Does the same for an author that has seen only `seen` of what is in `observed`. A counter cell
+/// has no dots, so it counts as seen whole if any write of its actor was seen; see
+/// `Object::resets_unseen`.
 ///
 /// # Errors
 /// See `BindError`.
@@ -94,8 +100,8 @@ pub fn bind_seen(
     Binding::new(*mint, &[], observed, seen).delta(operation, observed)
 }
 
-/// Does the same as `bind` for a minter that keeps its running totals itself. `totals` has the new ones for each of
-/// `Operation::additions`.
+/// Does the same as `bind` for a minter that keeps its running totals itself. `totals` has the new
+/// ones for each of `Operation::additions`.
 ///
 /// # Errors
 /// See `BindError`.
@@ -108,7 +114,8 @@ pub fn bind_with_totals(
     Binding::new(*mint, totals, observed, &observed.context).delta(operation, observed)
 }
 
-/// Does the same as `bind` for a `part` of an object. Only the `whole` can tell whether all values of a field have expired.
+/// Does the same as `bind` for a `part` of an object. Only the `whole` can tell whether all values
+/// of a field have expired.
 pub(super) fn bind_part(
     operation: &Operation,
     mint: Mint,
@@ -118,8 +125,8 @@ pub(super) fn bind_part(
     Binding::new(mint, &[], part, &part.context).delta(operation, whole)
 }
 
-/// Returns the running totals of `actor` on the counter at `path`, according to `observed`. A replica needs no
-/// other record of its own totals, because it applies its operations in order.
+/// Returns the running totals of `actor` on the counter at `path`, according to `observed`. A
+/// replica needs no other record of its own totals, because it applies its operations in order.
 #[must_use]
 pub fn own_total(observed: &Object, actor: Actor, path: &[String]) -> Totals {
     observed.body.at(path).map(|body| body.counter.cell(actor).totals()).unwrap_or_default()
@@ -205,8 +212,8 @@ impl<'a> Binding<'a> {
         let mint = self.mint;
         let date = if self.path.is_empty() { Hlc::default() } else { mint.hlc };
         match operation {
-            // A value from a wrong clock would win until its date is reached. So would those that it has replaced, at a
-            // replica that still has them.
+            // A value from a wrong clock would win until its date is reached. So would those that
+            // it has replaced, at a replica that still has them.
             Operation::Put { value }
                 if here
                     .register
@@ -217,7 +224,8 @@ impl<'a> Binding<'a> {
                 Ok(Body { register: self.write(value), ..Body::default() })
             }
             Operation::Put { value } => {
-                // A patch has one date, which can be too early for this field if another field has an implausible one.
+                // A patch has one date, which can be too early for this field if another field has
+                // an implausible one.
                 let loses = |(dot, entry): &(Dot, &Entry)| {
                     self.is_patch || (entry.hlc, *dot) < (mint.hlc, mint.dot)
                 };
@@ -280,7 +288,8 @@ impl<'a> Binding<'a> {
         }
     }
 
-    /// Adds an element, and replaces its earlier additions. In a field the first one stays, for the position in an array.
+    /// Adds an element, and replaces its earlier additions. In a field the first one stays, for the
+    /// position in an array.
     fn add_element(&mut self, element: &Element, date: Hlc, here: &Body) -> Body {
         if let Some(dots) = here.set.get(element) {
             let first = first_addition(
@@ -316,9 +325,10 @@ impl<'a> Binding<'a> {
         DotMap::one(self.mint.dot, Entry { hlc: self.mint.hlc, value: value.clone() })
     }
 
-    /// Removes everything that the observed context covers, and adds that context to the delta's. If the observer
-    /// has read a removal but not yet the write that it removed, that would claim to have seen both, and other
-    /// replicas would keep the removed entry. Then the delta only declares the content gone.
+    /// Removes everything that the observed context covers, and adds that context to the delta's.
+    /// If the observer has read a removal but not yet the write that it removed, that would claim
+    /// to have seen both, and other replicas would keep the removed entry. Then the delta only
+    /// declares the content gone.
     fn remove_all(&mut self) {
         if self.observed.gone.iter().all(|(_, gone)| self.seen.covers_all(gone)) {
             self.context.join(self.seen);
@@ -327,14 +337,15 @@ impl<'a> Binding<'a> {
         }
     }
 
-    /// Removes from this `part` of the current place everything that the observed context covers. That includes
-    /// older entries that the observer did not find, but another replica may still have.
+    /// Removes from this `part` of the current place everything that the observed context covers.
+    /// That includes older entries that the observer did not find, but another replica may still
+    /// have.
     fn remove(&mut self, part: Part) {
         self.replace(part, self.seen);
     }
 
-    /// Removes the live `dots` of this `part` of the place, except `kept`. If they are many, it names what was seen instead, or
-    /// leaves some to the next operation.
+    /// Removes the live `dots` of this `part` of the place, except `kept`. If they are many, it
+    /// names what was seen instead, or leaves some to the next operation.
     fn replace_all(&mut self, part: Part, dots: &DotSet, kept: Option<Dot>) {
         if kept.is_none() && dots.len() > NAMED_DOTS_MAX {
             self.remove(part);
@@ -490,7 +501,8 @@ mod tests {
         let first = bind(&add(1), &mint(A, 1, Totals::default()), &Object::default()).unwrap();
         let removal = Operation::SetRemove { element: Element::Int(1) };
         let removed = bind(&removal, &mint(A, 2, Totals::default()), &first).unwrap();
-        // This author has seen the removal, but not what it removed. Its own write must not hide the removal.
+        // This author has seen the removal, but not what it removed. Its own write must not hide
+        // the removal.
         let delete = bind(&Operation::Delete, &mint(B, 1, Totals::default()), &removed).unwrap();
         assert!(!delete.context().covers(Dot { actor: A, n: 2 }));
         assert!(delete.reach().covers(Dot { actor: A, n: 2 }));

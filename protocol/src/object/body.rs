@@ -1,9 +1,12 @@
-//! The body of an object: its live content, with one store for each data type. The fields of a map are bodies, too.
+//! The body of an object: its live content, with one store for each data type. The fields of a map
+//! are bodies, too.
 //!
-//! Shape: a type without content is an empty store, and is left out of the encoding. Several types have content at
-//! one place only after concurrent writes (a type conflict).
-//! A function that concerns all stores names each field, so it does not compile until it knows a new data type.
-//! Invariant: a store disappears with its last dot. A counter stays until its cells are purged (`gc`).
+//! Shape: a type without content is an empty store, and is left out of the encoding. Several types
+//! have content at one place only after concurrent writes (a type conflict).
+//! A function that concerns all stores names each field, so it does not compile until it knows a
+//! new data type.
+//! Invariant: a store disappears with its last dot. A counter stays until its cells are purged
+//! (`gc`).
 
 use crate::causality::{Context, Dot};
 use crate::id::Actor;
@@ -22,7 +25,8 @@ pub(crate) struct Body {
     pub(crate) register: DotMap<Entry>,
     pub(crate) flag: DotSet,
     pub(crate) set: Keyed<Element, DotSet>,
-    /// The removed elements of the arrays in `register`. They count as a part of the set, but not as content.
+    /// The removed elements of the arrays in `register`. They count as a part of the set, but not
+    /// as content.
     pub(crate) marks: Keyed<Element, DotSet>,
     pub(crate) counter: Counter,
     pub(crate) map: Keyed<String, Self>,
@@ -64,7 +68,8 @@ impl Body {
         self
     }
 
-    /// Subtracts the cells and fields of `floors` from `count`. Returns `None` as soon as they are more.
+    /// Subtracts the cells and fields of `floors` from `count`. Returns `None` as soon as they are
+    /// more.
     pub(crate) fn subtract_floors(&self, count: usize) -> Option<usize> {
         let left = count.checked_sub(self.counter.len())?;
         self.map
@@ -151,7 +156,8 @@ impl Body {
         self.map.holder(dot).map_or(self, |below| below.holder(dot))
     }
 
-    /// Returns whether `dot`, here or below, is a removal mark, an expiry mark or a value that has expired at `wall`.
+    /// Returns whether `dot`, here or below, is a removal mark, an expiry mark or a value that has
+    /// expired at `wall`.
     pub(crate) fn is_hidden(&self, dot: Dot, wall: WallTime) -> bool {
         let here = self.holder(dot);
         here.marks.contains(dot)
@@ -161,7 +167,8 @@ impl Body {
                 .is_some_and(|entry| entry.value.is_expired(wall) || entry.is_expiry_mark())
     }
 
-    /// Returns how many of the counter cells in the fields that are here are live after a merge of `delta`.
+    /// Returns how many of the counter cells in the fields that are here are live after a merge of
+    /// `delta`.
     pub(crate) fn live_cells_below_after(&self, delta: &Self) -> usize {
         delta.map.iter().fold(self.map.live_cells(), |count, (field, change)| {
             let Some(field) = self.map.get(field) else { return count };
@@ -361,5 +368,6 @@ impl DotStore for Body {
     }
 }
 
-/// Bytes of a set or a map without its entries: its lists, and the allocations that they begin with.
+/// Bytes of a set or a map without its entries: its lists, and the allocations that they begin
+/// with.
 pub(super) const KEYED_WEIGHT: usize = 216;

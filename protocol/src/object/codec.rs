@@ -1,8 +1,8 @@
 //! Canonical encoding of objects.
 //!
-//! Shape: a version byte, then MessagePack `[actors, context, floor, body, gone]`; the floor and `gone` only if there
-//! are any. A dot names its actor by the actor's index in the table `actors`. `docs/formats/object.md` describes
-//! every byte.
+//! Shape: a version byte, then MessagePack `[actors, context, floor, body, gone]`; the floor and
+//! `gone` only if there are any. A dot names its actor by the actor's index in the table `actors`.
+//! `docs/formats/object.md` describes every byte.
 //! Invariant: an object has exactly one encoding, and `decode` accepts no other:
 //! `decode(bytes)?.encode() == bytes`.
 
@@ -35,18 +35,19 @@ use crate::time::{Hlc, WallTime};
 
 /// Greatest depth of nested maps that can be encoded and decoded. `validate` allows far less.
 pub const DEPTH_MAX: usize = 16;
-/// Most weight of the fields and counter cells in a client's delta, in bytes. A write repeats the floors of all cells that
-/// it replaces, so this is twice the default limit of an object.
+/// Most weight of the fields and counter cells in a client's delta, in bytes. A write repeats the
+/// floors of all cells that it replaces, so this is twice the default limit of an object.
 const DELTA_WEIGHT_MAX: usize = 8 << 20;
 /// Most live dots in a client's delta. `authored_by` allows fewer, with a clearer error.
 const DELTA_DOTS_MAX: usize = 4 * PATCH_PARTS_MAX;
-/// Most places from which a client's delta says that something is gone. A part of a patch names one, or two if it
-/// writes an array or changes the type of its field. An offline write names one more.
+/// Most places from which a client's delta says that something is gone. A part of a patch names
+/// one, or two if it writes an array or changes the type of its field. An offline write names one
+/// more.
 const DELTA_PLACES_MAX: usize = 2 * PATCH_PARTS_MAX + 1;
 /// Most fields in the path of such a place. `validate` allows far fewer, with a clearer error.
 const DELTA_LEVELS_MAX: usize = 4 * DEPTH_MAX;
-/// Most actors and range bounds in the contexts of a client's delta. It is more than a delta needs that empties
-/// an object of the greatest size.
+/// Most actors and range bounds in the contexts of a client's delta. It is more than a delta needs
+/// that empties an object of the greatest size.
 const DELTA_BOUNDS_MAX: usize = 256 << 10;
 
 /// Bytes of an unused part of a buffer that are not worth a copy.
@@ -58,7 +59,8 @@ impl Object {
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.weight());
         self.encode_to(&mut out);
-        // Sets and maps weigh much more than their bytes. A buffer that is nearly full needs no copy.
+        // Sets and maps weigh much more than their bytes. A buffer that is nearly full needs no
+        // copy.
         if out.capacity() > 2 * out.len() + SPARE_BYTES_MAX {
             out.shrink_to_fit();
         }
@@ -103,7 +105,8 @@ impl Object {
         Self::read(Reader::new(input), Allowed::ALL)
     }
 
-    /// Reads an object from its canonical bytes. Its values are slices of `input` and keep that in memory.
+    /// Reads an object from its canonical bytes. Its values are slices of `input` and keep that in
+    /// memory.
     ///
     /// # Errors
     /// The input is not exactly one object in canonical form.
@@ -111,12 +114,12 @@ impl Object {
         Self::read(Reader::shared(input), Allowed::ALL)
     }
 
-    /// Reads a client's delta, as `decode_shared` does, but limits its number of parts. So no client can send
-    /// bytes that take long to read.
+    /// Reads a client's delta, as `decode_shared` does, but limits its number of parts. So no
+    /// client can send bytes that take long to read.
     ///
     /// # Errors
-    /// The input is not exactly one object in canonical form, has more cells than an object or more dots than a patch, or says of more
-    /// places than a patch can that something is gone there.
+    /// The input is not exactly one object in canonical form, has more cells than an object or more
+    /// dots than a patch, or says of more places than a patch can that something is gone there.
     pub fn decode_delta(input: &Bytes) -> Result<Self, DecodeError> {
         Self::read(
             Reader::shared(input),
@@ -138,8 +141,9 @@ impl Object {
         Self::read_head(&mut Reader::new(input)).map(|(_, context)| context)
     }
 
-    /// Returns the bytes of the actors, the ranges and the floor, if these are also the parts of the encoded context: if every actor
-    /// has dots there. `input` must be bytes that `decode` accepts.
+    /// Returns the bytes of the actors, the ranges and the floor, if these are also the parts of
+    /// the encoded context: if every actor has dots there. `input` must be bytes that `decode`
+    /// accepts.
     pub(crate) fn context_bytes_in(input: &[u8]) -> Result<Option<&[u8]>, DecodeError> {
         let mut reader = Reader::new(input);
         let _version = reader.byte()?;
@@ -157,7 +161,8 @@ impl Object {
         Ok(input.get(start..reader.at()))
     }
 
-    /// Reads everything before the body. Skips the checks that `decode` has made when the bytes were accepted.
+    /// Reads everything before the body. Skips the checks that `decode` has made when the bytes
+    /// were accepted.
     fn read_head(reader: &mut Reader<'_>) -> Result<(ActorTable, Context), DecodeError> {
         let version = reader.byte()?;
         let _parts = reader.array()?;
@@ -191,7 +196,8 @@ impl Object {
 
         check_distinct(live)?;
 
-        // Every actor of the table must be used by the context, by a counter, or by a dot below the floor.
+        // Every actor of the table must be used by the context, by a counter, or by a dot below the
+        // floor.
         let mut uncovered = actors.iter().filter(|actor| context.max(*actor) == 0).peekable();
         if uncovered.peek().is_some() {
             let mut used = Vec::new();
@@ -326,7 +332,8 @@ impl BodyReader<'_> {
         match self.reader.kind()? {
             Kind::Str => Ok(Element::Text(self.reader.str()?.to_owned())),
             Kind::Unsigned | Kind::Negative => Ok(Element::Int(self.reader.int()?)),
-            // A copy, like a text: merged objects share their elements, which must not keep the input in memory.
+            // A copy, like a text: merged objects share their elements, which must not keep the
+            // input in memory.
             Kind::Bin => Ok(Element::Bytes(Bytes::copy_from_slice(self.reader.bin_slice()?))),
             Kind::Array | Kind::Map | Kind::Nil | Kind::Other => {
                 Err(DecodeError::expected("a set element"))

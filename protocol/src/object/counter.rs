@@ -1,9 +1,9 @@
 //! A counter: one cell for each actor. Merging takes the greater value of every number in a cell.
 //!
-//! Shape: `p` and `n` are an actor's running totals of additions and subtractions. The floors `pr` and `nr` are the
-//! parts of these totals that resets have seen.
-//! The value is the sum of `(max(p, pr) - pr) - (max(n, nr) - nr)` over all cells. So a reset removes exactly the
-//! part that its client saw, and concurrent additions stay.
+//! Shape: `p` and `n` are an actor's running totals of additions and subtractions. The floors `pr`
+//! and `nr` are the parts of these totals that resets have seen.
+//! The value is the sum of `(max(p, pr) - pr) - (max(n, nr) - nr)` over all cells. So a reset
+//! removes exactly the part that its client saw, and concurrent additions stay.
 //! Source: docs/design/data-model.md#types.
 //! The cells of ended actors are summed; see `sum`.
 //! Invariant: no cell has only totals and floors of zero.
@@ -50,8 +50,8 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// Returns the highest known totals. A floor can be higher than the total, if the reset arrived before the
-    /// additions that it had seen.
+    /// Returns the highest known totals. A floor can be higher than the total, if the reset arrived
+    /// before the additions that it had seen.
     pub(crate) fn totals(&self) -> Totals {
         Totals { p: self.p.max(self.pr), n: self.n.max(self.nr) }
     }
@@ -176,7 +176,8 @@ impl Counter {
         held(self.cells.values().map(Cell::balance).sum())
     }
 
-    /// Returns the sum of the live cells that are not dated before `cutoff`; `None` if there is none.
+    /// Returns the sum of the live cells that are not dated before `cutoff`; `None` if there is
+    /// none.
     pub(crate) fn sum_since(&self, cutoff: WallTime) -> Option<i128> {
         let cells = self.cells.values().filter(|cell| cell.is_live() && cell.date.wall() >= cutoff);
         cells.map(Cell::balance).reduce(|sum, part| sum + part)
@@ -201,8 +202,8 @@ impl Counter {
         Self::from_cells(actors.map(|actor| (actor, self.cell(actor))))
     }
 
-    /// Returns the cell of `actor`, and the resets of all others. A live sum is left out: without its totals, it would
-    /// replace the cells of a replica that has not summed them yet.
+    /// Returns the cell of `actor`, and the resets of all others. A live sum is left out: without
+    /// its totals, it would replace the cells of a replica that has not summed them yet.
     pub(crate) fn retold(&self, actor: Actor) -> Self {
         let cells = self.iter().filter(|(by, cell)| by.summed_days().is_none() || !cell.is_live());
         Self::from_cells(cells.map(|(by, cell)| {

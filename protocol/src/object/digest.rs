@@ -1,9 +1,9 @@
 //! Digests: hashes of objects, which replicas compare instead of the objects.
 //!
-//! Shape: the first 128 bits of keyed blake3 over the object's place (every part with its length) and its
-//! canonical bytes.
-//! Invariant: replicas with equal objects have equal digests. A bucket of a Merkle tree adds its digests modulo
-//! 2^128.
+//! Shape: the first 128 bits of keyed blake3 over the object's place (every part with its length)
+//! and its canonical bytes.
+//! Invariant: replicas with equal objects have equal digests. A bucket of a Merkle tree adds its
+//! digests modulo 2^128.
 
 use std::fmt;
 
@@ -38,8 +38,8 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// The cluster's secret key for digests. Without it, a client cannot construct two objects with the same
-/// digest.
+/// The cluster's secret key for digests. Without it, a client cannot construct two objects with the
+/// same digest.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct DigestKey(pub [u8; 32]);

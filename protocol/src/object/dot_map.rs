@@ -1,17 +1,20 @@
 //! Values by dot, in order: the siblings of a register, or the dots of a flag or of a set element.
 //!
-//! Invariant: of two values under one dot the greater one stays, so that replicas agree. There are two only when a
-//! value was emptied (`expiry`), when two nodes bound one numbered write, or when a session reused the dot.
+//! Invariant: of two values under one dot the greater one stays, so that replicas agree. There are
+//! two only when a value was emptied (`expiry`), when two nodes bound one numbered write, or when a
+//! session reused the dot.
 
 use crate::causality::{Context, Dot};
 use crate::object::join::{DotStore, Join};
 use crate::sorted::SortedMap;
 use crate::time::Hlc;
 
-/// A set of dots with their dates. At the top level nothing is ordered by them, so there they are 0.
+/// A set of dots with their dates. At the top level nothing is ordered by them, so there they
+/// are 0.
 pub(crate) type DotSet = DotMap<Hlc>;
 
-/// A value that belongs to a dot. Values have an order only to decide between two values of a reused dot.
+/// A value that belongs to a dot. Values have an order only to decide between two values of a
+/// reused dot.
 pub(crate) trait Payload: Clone + Ord {
     /// Estimates the size in bytes, without the dot.
     fn weight(&self) -> usize;
@@ -76,8 +79,8 @@ impl<V: Payload> DotMap<V> {
         kept
     }
 
-    /// Returns the entries that a merge of `delta` can change, which removes `dots`, and one more: what is not empty
-    /// without them must not look so.
+    /// Returns the entries that a merge of `delta` can change, which removes `dots`, and one more:
+    /// what is not empty without them must not look so.
     pub(crate) fn touched(&self, delta: &Self, dots: &[Dot]) -> Self {
         let mut touched = Self::default();
         for dot in dots.iter().copied().chain(delta.dots()) {
@@ -112,8 +115,8 @@ impl<V: Payload> DotMap<V> {
         }
     }
 
-    /// Returns the entries that `old` lacks: those that `seen`, its context, does not cover, and greater values of
-    /// a reused dot.
+    /// Returns the entries that `old` lacks: those that `seen`, its context, does not cover, and
+    /// greater values of a reused dot.
     pub(crate) fn unseen_by(&self, old: &Self, seen: &Context) -> Self {
         self.filter(&|dot, value| old.get(dot).map_or(!seen.covers(dot), |known| known < value))
     }

@@ -1,8 +1,10 @@
-//! Edits: additions to the number in a map field, and additions and removals of the elements of its array.
+//! Edits: additions to the number in a map field, and additions and removals of the elements of its
+//! array.
 //!
-//! Shape: a field keeps written values in its register, and edits in its counter, its set and its removal `marks`. They merge
-//! separately, and a read applies all edits to each shown value that is a `base` for them. When the last shown value expires, so do
-//! the edits that are dated before that moment, the field's *cutoff*.
+//! Shape: a field keeps written values in its register, and edits in its counter, its set and its
+//! removal `marks`. They merge separately, and a read applies all edits to each shown value that is
+//! a `base` for them. When the last shown value expires, so do the edits that are dated before that
+//! moment, the field's *cutoff*.
 //! Source: docs/design/fields.md.
 //! Invariant: an edit never changes a stored value, so concurrent edits cannot undo each other.
 
@@ -19,14 +21,15 @@ use crate::object::{Conflict, Element, Object, Value};
 use crate::time::{Hlc, WallTime};
 
 impl Object {
-    /// Returns whether the field at `path` has edits, which apply to each number or array that does not replace them.
+    /// Returns whether the field at `path` has edits, which apply to each number or array that does
+    /// not replace them.
     #[must_use]
     pub fn has_edits(&self, path: &[String]) -> bool {
         self.body.at(path).is_some_and(|field| field.counter.is_live() || field.has_element_edits())
     }
 
-    /// Returns whether `delta` adds to a counter cell that has expired, without resetting it. The cell would get a new date, and
-    /// its earlier additions would count again.
+    /// Returns whether `delta` adds to a counter cell that has expired, without resetting it. The
+    /// cell would get a new date, and its earlier additions would count again.
     #[must_use]
     pub fn is_revived_by(&self, delta: &Self) -> bool {
         self.body.revived_by(&delta.body) != Body::default()
@@ -34,7 +37,8 @@ impl Object {
 }
 
 impl Body {
-    /// Returns the time before which the edits of this field have expired; 0 if no value or expiry mark ends them by `wall`.
+    /// Returns the time before which the edits of this field have expired; 0 if no value or expiry
+    /// mark ends them by `wall`.
     pub(super) fn cutoff(&self, conflict: Conflict, wall: WallTime) -> WallTime {
         let end = |(_, entry): (Dot, &Entry)| entry.value.expired_at(wall);
         if let Some(mark) = self.expiry_mark() {
@@ -59,7 +63,8 @@ impl Body {
         self.set.iter().filter(move |(_, dots)| is_live(dots)).map(|(element, _)| element)
     }
 
-    /// Returns the edits of this field that are dated before `cutoff`: the dots of elements and marks, and the floors of additions.
+    /// Returns the edits of this field that are dated before `cutoff`: the dots of elements and
+    /// marks, and the floors of additions.
     pub(super) fn edits_before(&self, cutoff: WallTime) -> (impl Iterator<Item = Dot>, Counter) {
         let entries = self.set.iter().chain(self.marks.iter()).flat_map(|(_, dots)| dots.iter());
         let dots = entries.filter(move |(_, date)| date.wall() < cutoff).map(|(dot, _)| dot);
@@ -71,8 +76,9 @@ impl Body {
         Some(i128::from(value.integer()?) + self.counter.sum_since(WallTime(0)).unwrap_or(0))
     }
 
-    /// Returns a written array with the edits of this field; `None` if it is not their base. A mark hides all written copies
-    /// of its element. Added elements that are missing follow, in the order of their first additions.
+    /// Returns a written array with the edits of this field; `None` if it is not their base. A mark
+    /// hides all written copies of its element. Added elements that are missing follow, in the
+    /// order of their first additions.
     pub(super) fn edited_array(&self, value: &Value) -> Option<Vec<Element>> {
         let mut elements = value.elements()?;
         elements.retain(|element| self.marks.get(element).is_none());
@@ -111,7 +117,8 @@ impl Body {
             .map_or_else(|| value.clone(), |json| Value { bytes: json.into(), ..value.clone() })
     }
 
-    /// Returns the floors that `delta` lacks for the expired cells that it adds to, in the fields below this place.
+    /// Returns the floors that `delta` lacks for the expired cells that it adds to, in the fields
+    /// below this place.
     pub(super) fn revived_by(&self, delta: &Self) -> Self {
         let map = delta.map.counting_parts(&|field, change| {
             let Some(here) = self.map.get(field) else { return Self::default() };

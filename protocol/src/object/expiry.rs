@@ -1,12 +1,13 @@
 //! Expiry: takes the bytes of register values that no reader can see any more.
 //!
-//! Shape: under `siblings` an expired value is removed like a deleted one. Under `lww` it must still hide older
-//! values that arrive late. So it is *emptied*: it keeps its dot and its hlc, and loses everything else.
-//! A value in a map field is emptied in every keyspace. It also keeps the time of its expiry, at which its `edits` end.
-//! Sweeps drop surplus removal `marks` in the same pass.
+//! Shape: under `siblings` an expired value is removed like a deleted one. Under `lww` it must
+//! still hide older values that arrive late. So it is *emptied*: it keeps its dot and its hlc, and
+//! loses everything else. A value in a map field is emptied in every keyspace. It also keeps the
+//! time of its expiry, at which its `edits` end. Sweeps drop surplus removal `marks` in the same
+//! pass.
 //! Source: docs/decisions/0044.
-//! Invariants: merging an object with its expired form gives the expired form. A reader whose time has reached the
-//! expiry sees no difference.
+//! Invariants: merging an object with its expired form gives the expired form. A reader whose time
+//! has reached the expiry sees no difference.
 
 use bytes::Bytes;
 
@@ -27,7 +28,8 @@ pub struct Expiring {
 }
 
 impl Value {
-    /// Returns the value without bytes. It has expired on every clock, also on one that is far behind.
+    /// Returns the value without bytes. It has expired on every clock, also on one that is far
+    /// behind.
     pub(crate) fn emptied() -> Self {
         let content_type = ContentType::new(EMPTIED).expect("the name has one byte");
         Self { content_type, bytes: Bytes::new(), expires_at: Some(WallTime(0)) }
@@ -50,15 +52,16 @@ impl Value {
         noted.or(self.expires_at.filter(|end| *end <= wall))
     }
 
-    /// Returns whether reads will hide this value, but `Object::expire` cannot take its bytes. Nodes refuse such values,
-    /// because no listing would show them.
+    /// Returns whether reads will hide this value, but `Object::expire` cannot take its bytes.
+    /// Nodes refuse such values, because no listing would show them.
     pub(crate) fn outlasts_its_expiry(&self) -> bool {
         self.expires_at.is_some() && self.content_type.name() >= EMPTIED && *self != Self::emptied()
     }
 }
 
 impl Object {
-    /// Returns the register value, expired or not, if the object has exactly one and no other content.
+    /// Returns the register value, expired or not, if the object has exactly one and no other
+    /// content.
     pub(crate) fn only_value(&self) -> Option<&Value> {
         let Body { register, flag, set, marks: _, counter, map } = &self.body;
         let mut values = register.iter().map(|(_, entry)| &entry.value);
@@ -66,7 +69,8 @@ impl Object {
         values.next().filter(|_| is_register && values.next().is_none())
     }
 
-    /// Returns the values and marks that `expire` can still take, nested ones too, in no particular order.
+    /// Returns the values and marks that `expire` can still take, nested ones too, in no particular
+    /// order.
     #[must_use]
     pub fn expiring(&self) -> Vec<Expiring> {
         let mut found = Vec::new();
@@ -145,16 +149,16 @@ fn expire(
     body.map.shrink(join, |field, join| expire(field, join, conflict, wall, true));
 }
 
-/// Returns when an entry loses its bytes; `None` if it has no expiry, or if a merge would prefer it to its emptied
-/// form. The latter is true of an entry that is emptied already.
+/// Returns when an entry loses its bytes; `None` if it has no expiry, or if a merge would prefer it
+/// to its emptied form. The latter is true of an entry that is emptied already.
 fn expiry(entry: &Entry) -> Option<WallTime> {
     entry.value.expires_at.filter(|_| entry.value.content_type.name() < EMPTIED)
 }
 
 /// Most emptied siblings in one field. More would come to count against the limit of siblings.
 const EMPTIED_SIBLINGS_MAX: usize = 64;
-/// The content type of an emptied value. Of two values under one dot a merge keeps the greater one, and this name
-/// sorts after all registered media types. So an emptied value wins.
+/// The content type of an emptied value. Of two values under one dot a merge keeps the greater one,
+/// and this name sorts after all registered media types. So an emptied value wins.
 const EMPTIED: &str = "~";
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Expiry marks: the lifetime of a field that has edits, but no written value.
 //!
-//! Shape: a patch with a lifetime has one more part before its additions to a field. That part writes an empty value with this
-//! expiry and the date 0 into the field's register. Writes, sweeps and tombstone GC treat it like any other value.
+//! Shape: a patch with a lifetime has one more part before its additions to a field. That part
+//! writes an empty value with this expiry and the date 0 into the field's register. Writes, sweeps
+//! and tombstone GC treat it like any other value.
 //! Source: docs/design/fields.md#expiry-marks.
 //! Invariant: no view shows a mark, and it has no effect beside a written value.
 
@@ -34,7 +35,8 @@ impl Operation {
         self.value().is_some() || self.patches_by_adding()
     }
 
-    /// Returns whether this is a patch that adds to a number or adds an element. With a lifetime, it must read its key first.
+    /// Returns whether this is a patch that adds to a number or adds an element. With a lifetime,
+    /// it must read its key first.
     #[must_use]
     pub fn patches_by_adding(&self) -> bool {
         matches!(self, Self::Patch(patch) if patch.parts.iter().any(|(_, part)| part.is_addition()))
@@ -52,7 +54,8 @@ impl Operation {
 }
 
 impl Object {
-    /// Returns whether `operation` gives a new lifetime to a field that has expired at `wall`, and so removes its edits.
+    /// Returns whether `operation` gives a new lifetime to a field that has expired at `wall`, and
+    /// so removes its edits.
     #[must_use]
     pub fn is_restarted_by(&self, operation: &Operation, wall: WallTime) -> bool {
         operation
@@ -95,7 +98,8 @@ impl Body {
         self.register.iter().max_by_key(|(_, entry)| entry.value.expired_at(WallTime(u64::MAX)))
     }
 
-    /// Returns the counter or the set of this field as a value, if an expiry mark will end it. Only a value can show an expiry.
+    /// Returns the counter or the set of this field as a value, if an expiry mark will end it. Only
+    /// a value can show an expiry.
     pub(super) fn as_expiring_value(
         &self,
         sum: Option<i64>,

@@ -1,4 +1,5 @@
-//! The content along the path of one field: what a view shows, for queries, and what is stored, for indexes.
+//! The content along the path of one field: what a view shows, for queries, and what is stored, for
+//! indexes.
 //!
 //! Invariant: other fields are not visited.
 
@@ -14,7 +15,8 @@ use crate::time::WallTime;
 /// One piece of content that can give terms to a field.
 #[derive(Clone, Copy)]
 pub(crate) enum FieldContent<'a> {
-    /// A register value at the field or above it. `rest` is the part of the path that lies within the value.
+    /// A register value at the field or above it. `rest` is the part of the path that lies within
+    /// the value.
     Value {
         value: &'a Value,
         rest: &'a [String],
@@ -64,8 +66,8 @@ impl Object {
         self.body.at(path).is_some_and(|field| field.counter.is_live())
     }
 
-    /// Calls `visit` with all that is stored at `path` and above it, whether a view would show it or not. Numbers include their
-    /// additions.
+    /// Calls `visit` with all that is stored at `path` and above it, whether a view would show it
+    /// or not. Numbers include their additions.
     pub(crate) fn each_content_at(&self, path: &[String], visit: &mut dyn FnMut(FieldContent<'_>)) {
         let mut body = &self.body;
         let mut rest = path;
@@ -99,7 +101,8 @@ impl Object {
     }
 }
 
-/// Returns the cutoffs with which a field can show its additions without a written number, at any time and in any keyspace.
+/// Returns the cutoffs with which a field can show its additions without a written number, at any
+/// time and in any keyspace.
 fn baseless_cutoffs(field: &Body) -> BTreeSet<WallTime> {
     let expiries = field.register.iter().filter_map(|(_, entry)| entry.value.expires_at);
     let mut cutoffs = BTreeSet::new();

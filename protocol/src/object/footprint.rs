@@ -1,10 +1,12 @@
-//! Footprints: the fields and set elements that an operation touches. A read before the operation needs only these.
+//! Footprints: the fields and set elements that an operation touches. A read before the operation
+//! needs only these.
 //!
-//! Shape: the *excerpt* of an object is its whole context, its marker, and its content in a footprint. A place on the way
-//! that has another type than expected stays whole, and so does an array with its edits.
+//! Shape: the *excerpt* of an object is its whole context, its marker, and its content in a
+//! footprint. A place on the way that has another type than expected stays whole, and so does an
+//! array with its edits.
 //! Source: docs/design/requests.md#partial-reads.
-//! Invariants: a new operation binds to the same delta on its excerpt as on the object. No excerpt is merged into a stored
-//! object, because its context would remove all that it leaves out.
+//! Invariants: a new operation binds to the same delta on its excerpt as on the object. No excerpt
+//! is merged into a stored object, because its context would remove all that it leaves out.
 
 use std::sync::Arc;
 
@@ -16,7 +18,8 @@ use crate::object::keyed::Keyed;
 use crate::object::{DEPTH_MAX, Element, MARKER_FIELD, Object, Operation, Path, TypeTag};
 use crate::sorted::SortedMap;
 
-/// The parts of an object that one operation touches, in the order of their paths. It takes at most 16 KiB.
+/// The parts of an object that one operation touches, in the order of their paths. It takes at most
+/// 16 KiB.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Footprint(Vec<TouchedPart>);
 
@@ -24,7 +27,8 @@ pub struct Footprint(Vec<TouchedPart>);
 type TouchedPart = (Path, Option<Element>);
 
 impl Footprint {
-    /// Returns the footprint of an operation; `None` if it touches the whole object, is invalid, or has very long names.
+    /// Returns the footprint of an operation; `None` if it touches the whole object, is invalid, or
+    /// has very long names.
     #[must_use]
     pub fn of(operation: &Operation) -> Option<Self> {
         let mut bytes_left = BYTES_MAX;
@@ -57,13 +61,15 @@ impl Footprint {
 }
 
 impl Object {
-    /// Returns the context, and the content in `footprint`. The work does not depend on the other content.
+    /// Returns the context, and the content in `footprint`. The work does not depend on the other
+    /// content.
     #[must_use]
     pub fn excerpt(&self, footprint: &Footprint) -> Self {
         Self::new(self.context.clone(), self.body.excerpt(&footprint.0, 0))
     }
 
-    /// Returns whether this excerpt has the same content as `other`, and has seen all that `other` has.
+    /// Returns whether this excerpt has the same content as `other`, and has seen all that `other`
+    /// has.
     #[must_use]
     pub fn subsumes(&self, other: &Self) -> bool {
         self.body == other.body && self.context.covers_all(&other.context)
@@ -112,7 +118,8 @@ impl Body {
     }
 }
 
-/// Most bytes of the names in a footprint. Flow control between nodes reserves as much for every read.
+/// Most bytes of the names in a footprint. Flow control between nodes reserves as much for every
+/// read.
 const BYTES_MAX: usize = 16 << 10;
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Tombstone garbage collection: drops what an object remembers of actors that have ended.
 //!
-//! Shape: `purge` raises the floor of the context, which replaces the entries of the ended actors, and sums their
-//! counter cells. The result is an ordinary state of the object. It claims to have all writes of these actors, so a
-//! merge with it removes those that it lacks.
+//! Shape: `purge` raises the floor of the context, which replaces the entries of the ended actors,
+//! and sums their counter cells. The result is an ordinary state of the object. It claims to have
+//! all writes of these actors, so a merge with it removes those that it lacks.
 //! Source: docs/design/tombstone-gc.md#floors.
-//! Invariants: a reader sees no difference. Only a replica that has all writes of the ended actors may purge them.
+//! Invariants: a reader sees no difference. Only a replica that has all writes of the ended actors
+//! may purge them.
 
 use std::borrow::Cow;
 
@@ -54,7 +55,8 @@ impl Object {
         self.gone.settle(&self.context);
     }
 
-    /// Returns what `purge` makes of this object's row. A key that only one actor has written stays as it is.
+    /// Returns what `purge` makes of this object's row. A key that only one actor has written stays
+    /// as it is.
     #[must_use]
     pub fn purged(mut self, horizon: Day) -> Purged {
         if let Some(end) = self.deleted_key_end() {
@@ -71,8 +73,9 @@ impl Object {
         }
     }
 
-    /// Returns a day before which `purged` leaves this object unchanged; `None` if it does so at every horizon, as for a
-    /// value that one actor has written. The day is exact for plain values and tombstones, and can be early for counters.
+    /// Returns a day before which `purged` leaves this object unchanged; `None` if it does so at
+    /// every horizon, as for a value that one actor has written. The day is exact for plain values
+    /// and tombstones, and can be early for counters.
     #[must_use]
     pub fn purge_day(&self) -> Option<Day> {
         if let Some(end) = self.deleted_key_end() {
@@ -119,7 +122,8 @@ impl Object {
             && self.clone().purged(horizon) == Purged::Gone
     }
 
-    /// Returns whether a replica that holds `other` lacks this object only because nothing is left of it at `horizon`.
+    /// Returns whether a replica that holds `other` lacks this object only because nothing is left
+    /// of it at `horizon`.
     #[must_use]
     pub fn is_purged_by(&self, other: &Self, keyspace: KeyspaceId, horizon: Day) -> bool {
         other.context.is_empty() && self.is_gone_at(keyspace, horizon)
@@ -136,8 +140,9 @@ impl Object {
             || self.context.actors().all(|actor| actor.has_ended_by(day))
     }
 
-    /// Returns the latest day for which this object claims to have all writes, by a floor or a sum. A merge with it can
-    /// drop content that it has never seen, but only of the actors that have ended by this day.
+    /// Returns the latest day for which this object claims to have all writes, by a floor or a sum.
+    /// A merge with it can drop content that it has never seen, but only of the actors that have
+    /// ended by this day.
     #[must_use]
     pub fn purged_through(&self) -> Day {
         let mut day =
@@ -148,8 +153,8 @@ impl Object {
         day
     }
 
-    /// Removes from a client's copy the content of ended actors that `current`, the response of a read quorum, does not
-    /// know. The replicas have purged its removal.
+    /// Removes from a client's copy the content of ended actors that `current`, the response of a
+    /// read quorum, does not know. The replicas have purged its removal.
     pub fn drop_purged(&mut self, current: &Self, horizon: Day) {
         if horizon.is_none() {
             return;
@@ -164,8 +169,8 @@ impl Object {
         self.merge_into(&Self::of_context(removed));
         if self.has_ended_cells(horizon) {
             self.change_counters(&current.body, &|counter, known| {
-                // The response may be from replicas that have not summed these cells yet. A late reset alone does not
-                // show that.
+                // The response may be from replicas that have not summed these cells yet. A late
+                // reset alone does not show that.
                 let parts = known.only(|_, cell| cell.is_live()).ended_by(horizon);
                 let is_later_sum =
                     |actor: Actor| actor.summed_days().is_some() && parts.overlap(actor);
@@ -176,8 +181,8 @@ impl Object {
         }
     }
 
-    /// Drops the counter cells that the floor of `other` has replaced. Returns `other` without the cells that this
-    /// object's floor has replaced.
+    /// Drops the counter cells that the floor of `other` has replaced. Returns `other` without the
+    /// cells that this object's floor has replaced.
     pub(super) fn drop_cells_below_floors<'a>(&mut self, other: &'a Self) -> Cow<'a, Self> {
         let mut theirs = Cow::Borrowed(other);
         let own_floor = self.context.floor();
@@ -195,8 +200,8 @@ impl Object {
         theirs
     }
 
-    /// Sums the resets of the actors below the floor of this delta. The floor alone would remove their cells, but a replica
-    /// could then not pass the resets on with its next one.
+    /// Sums the resets of the actors below the floor of this delta. The floor alone would remove
+    /// their cells, but a replica could then not pass the resets on with its next one.
     pub(super) fn sum_resets_below_floor(&mut self) {
         let floor = self.context.floor();
         if self.has_ended_cells(floor) {
@@ -212,8 +217,8 @@ impl Object {
         }
     }
 
-    /// Returns whether a merge of `delta` may keep cells, or their fields, that it seems to remove: the delta raises the floor,
-    /// or resets cells that this object lacks.
+    /// Returns whether a merge of `delta` may keep cells, or their fields, that it seems to remove:
+    /// the delta raises the floor, or resets cells that this object lacks.
     pub(super) fn is_reshaped_by(&self, delta: &Self) -> bool {
         resets_unknown_cell(&self.body, &delta.body)
             || delta.context.floor() > self.context.floor() && !delta.is_removal()
@@ -227,8 +232,8 @@ impl Object {
         has_sum
     }
 
-    /// Returns whether a merge keeps all sums as they are: their days are in order, and no other cell shares them. Otherwise
-    /// the result would depend on which delta reaches a replica first.
+    /// Returns whether a merge keeps all sums as they are: their days are in order, and no other
+    /// cell shares them. Otherwise the result would depend on which delta reaches a replica first.
     pub(super) fn has_regular_sums(&self) -> bool {
         let merged = |counter: &Counter, nothing: &Counter| nothing.merged_around_sums(counter);
         !self.has_sums() || with_counters(&self.body, &Body::default(), &merged) == self.body
@@ -242,7 +247,8 @@ impl Object {
         has_one
     }
 
-    /// Replaces each counter by the result of `change`, which also gets the counter at the same place of `other`.
+    /// Replaces each counter by the result of `change`, which also gets the counter at the same
+    /// place of `other`.
     pub(super) fn change_counters(&mut self, other: &Body, change: &CounterChange<'_>) {
         self.body = with_counters(&self.body, other, change);
         self.weight = self.body.weight();
@@ -280,9 +286,10 @@ fn resets_unknown_cell(current: &Body, delta: &Body) -> bool {
         })
 }
 
-/// Returns the cells of `counter` that still count beside `whole`. Each comes with the floor of its object. Cells below the
-/// floor of `whole` count only for their resets, and only if it has a sum to apply them to. A sum that is completely reset
-/// stays until a higher floor comes, because a replica that has missed the reset may still need its amount.
+/// Returns the cells of `counter` that still count beside `whole`. Each comes with the floor of its
+/// object. Cells below the floor of `whole` count only for their resets, and only if it has a sum
+/// to apply them to. A sum that is completely reset stays until a higher floor comes, because a
+/// replica that has missed the reset may still need its amount.
 fn above_floor(counter: &Counter, own_floor: Day, whole: &Counter, floor: Day) -> Counter {
     let sums = whole.sums();
     let is_needed = |actor: Actor, cell: &Cell| {
@@ -300,8 +307,8 @@ fn has_needless_cells(body: &Body) -> bool {
             || body.map.counting().any(has_needless_cells))
 }
 
-/// Returns the day from which an emptied value can hide nothing any more: every session that was granted before it has
-/// ended; in a field, before its expiry. `None` for other values.
+/// Returns the day from which an emptied value can hide nothing any more: every session that was
+/// granted before it has ended; in a field, before its expiry. `None` for other values.
 fn emptied_end(actor: Actor, entry: &Entry) -> Option<Day> {
     let hides_until = entry
         .value
@@ -326,7 +333,8 @@ fn swept_cutoff(field: &Body) -> Option<WallTime> {
     (dots.next().is_some() || !floors.is_empty()).then_some(cutoff)
 }
 
-/// Finds the edits below this place that have expired by `horizon`. Appends those of elements to `dots`, and returns the floors of the others.
+/// Finds the edits below this place that have expired by `horizon`. Appends those of elements to
+/// `dots`, and returns the floors of the others.
 fn expired_edits(body: &Body, horizon: Day, dots: &mut Vec<Dot>) -> Body {
     let mut all = Body::default();
     for (name, field) in body.map.iter() {
@@ -371,8 +379,8 @@ mod tests {
         }
     }
 
-    /// Returns a counter to which the actors that end on days 2 and 3 have added 5 each, as it is and when it has
-    /// purged them.
+    /// Returns a counter to which the actors that end on days 2 and 3 have added 5 each, as it is
+    /// and when it has purged them.
     fn counter() -> (Object, Object) {
         let total = Totals::default().plus(5);
         let add = |day| {

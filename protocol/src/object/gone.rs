@@ -1,11 +1,12 @@
 //! Removals of entries that the removing client has never seen.
 //!
-//! What: a removal names the entries that its author saw. A replica that missed a write may still hold an older entry,
-//! which that write had replaced. So a delta also says: of what stands *here*, all that its author's context covers is
-//! gone. It says nothing of other places and does not claim to have seen those events, as the object's own context
-//! would.
-//! Shape: spot -> context. What the object has seen itself is settled by its body, and left out here: at once if there
-//! is little, else now and then, and always in the encoding. So an object that lacks nothing has nothing here.
+//! What: a removal names the entries that its author saw. A replica that missed a write may still
+//! hold an older entry, which that write had replaced. So a delta also says: of what stands *here*,
+//! all that its author's context covers is gone. It says nothing of other places and does not claim
+//! to have seen those events, as the object's own context would.
+//! Shape: spot -> context. What the object has seen itself is settled by its body, and left out
+//! here: at once if there is little, else now and then, and always in the encoding. So an object
+//! that lacks nothing has nothing here.
 //! Invariants: no context is empty; no live dot is gone from its place.
 
 use crate::causality::{Context, Dot};
@@ -22,8 +23,8 @@ pub(crate) struct Spot {
     pub(crate) part: Part,
 }
 
-/// The part of the content that is gone. A place can also have content of other types, after concurrent writes,
-/// which a removal must leave alone.
+/// The part of the content that is gone. A place can also have content of other types, after
+/// concurrent writes, which a removal must leave alone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
     /// Everything at and below the path.
@@ -77,8 +78,9 @@ impl Gone {
         self.weight = self.weight + spot.weight(known) - before;
     }
 
-    /// Adds what is gone according to `other` and what of it is not in `seen`, the object's context after the merge. If
-    /// there is much of it, it is settled only now and then: a merge must not cost by what the object holds.
+    /// Adds what is gone according to `other` and what of it is not in `seen`, the object's context
+    /// after the merge. If there is much of it, it is settled only now and then: a merge must not
+    /// cost by what the object holds.
     pub(crate) fn merge(&mut self, other: &Self, seen: &Context) {
         for (spot, context) in other.iter() {
             let unseen = context.minus_within(seen, &mut { SPLITS_MAX });
@@ -105,8 +107,8 @@ impl Gone {
             || self.iter().all(|(_, context)| context.minus_within(seen, &mut splits_max).is_some())
     }
 
-    /// Settles the spots that grow by at most `splits_max` ranges. Drops the spots beyond `RANGES_MAX` or
-    /// `NAMES_BYTES_MAX`.
+    /// Settles the spots that grow by at most `splits_max` ranges. Drops the spots beyond
+    /// `RANGES_MAX` or `NAMES_BYTES_MAX`.
     fn settle_within(&mut self, seen: &Context, splits_max: usize) {
         self.has_unsplit = false;
         let mut capacity = Some(RANGES_MAX);
@@ -173,7 +175,8 @@ impl Gone {
         found
     }
 
-    /// Searches `body`, which is at the path of `spot`. All lookups use this one spot, so no path is copied.
+    /// Searches `body`, which is at the path of `spot`. All lookups use this one spot, so no path
+    /// is copied.
     fn collect(&self, body: &Body, spot: &mut Spot, found: &mut Vec<Dot>) {
         // The spots at and below a path follow each other, and `All` is the first of them.
         spot.part = Part::All;
@@ -225,8 +228,8 @@ impl Gone {
         self.weight
     }
 
-    /// Returns the weight with space for growth. When the object sees writes in the middle of a range, settling splits
-    /// that range at every spot.
+    /// Returns the weight with space for growth. When the object sees writes in the middle of a
+    /// range, settling splits that range at every spot.
     pub(crate) const fn reserved_weight(&self) -> usize {
         self.weight + SPLIT_WEIGHT * self.ranges_count
     }
@@ -273,20 +276,24 @@ impl Part {
 const NAME_WEIGHT: usize = 24;
 /// Bytes of a spot and a context without their content.
 const SPOT_WEIGHT: usize = 128;
-/// Bytes reserved for the pieces of one range: a third of what they take if their actor has 64 gaps.
+/// Bytes reserved for the pieces of one range: a third of what they take if their actor has 64
+/// gaps.
 const SPLIT_WEIGHT: usize = 512;
-/// Most ranges that a merge adds to one spot by settling it. Deltas that are joined without their row can have any
-/// number of gaps, and each gap would split the range of each spot.
+/// Most ranges that a merge adds to one spot by settling it. Deltas that are joined without their
+/// row can have any number of gaps, and each gap would split the range of each spot.
 const SPLITS_MAX: usize = 4;
-/// Most ranges of all spots together, once they are settled. Without this limit, the size of an object could be the product
-/// of its removals and its gaps. Source: docs/design/data-model.md#limits.
+/// Most ranges of all spots together, once they are settled. Without this limit, the size of an
+/// object could be the product of its removals and its gaps. Source:
+/// docs/design/data-model.md#limits.
 const RANGES_MAX: usize = 128 << 10;
-/// Most bytes of the paths and elements of all spots, once they are settled. The replica that validates a removal may
-/// have seen the write for which it waits here, so validation does not limit them.
+/// Most bytes of the paths and elements of all spots, once they are settled. The replica that
+/// validates a removal may have seen the write for which it waits here, so validation does not
+/// limit them.
 const NAMES_BYTES_MAX: usize = 8 << 20;
 /// Up to this weight, every merge settles all. Guess: it takes some 10 us.
 const LIGHT_WEIGHT_MAX: usize = 8 << 10;
-/// Above it, all is settled after one merge for each so many bytes. Guess: this adds less than a microsecond to each.
+/// Above it, all is settled after one merge for each so many bytes. Guess: this adds less than a
+/// microsecond to each.
 const WEIGHT_PER_MERGE: usize = 128;
 
 #[cfg(test)]

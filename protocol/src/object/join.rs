@@ -42,7 +42,8 @@ impl<'a> Join<'a> {
 
 /// The content of one type, stored by dot.
 ///
-/// `covered` has the dots that the merge removes from the receiving object. Some may be in other stores.
+/// `covered` has the dots that the merge removes from the receiving object. Some may be in other
+/// stores.
 pub(crate) trait DotStore: Default {
     /// Returns whether the store has no content. Then it is left out of the object.
     fn is_empty(&self) -> bool;
@@ -72,18 +73,20 @@ pub(crate) trait DotStore: Default {
     fn merge(&mut self, other: &Self, join: &mut Join<'_>, covered: &[Dot]);
     /// Estimates the size in bytes.
     fn weight(&self) -> usize;
-    /// Estimates the bytes that the store takes beside its weight when it is the content of a map's field.
+    /// Estimates the bytes that the store takes beside its weight when it is the content of a map's
+    /// field.
     fn nested_weight(&self) -> usize {
         0
     }
 
-    /// Visits all dots. A `for` loop would ask a chain of iterators for one at a time, which costs several times as much.
+    /// Visits all dots. A `for` loop would ask a chain of iterators for one at a time, which costs
+    /// several times as much.
     fn each_dot(&self, mut visit: impl FnMut(Dot)) {
         self.dots().fold((), |(), dot| visit(dot));
     }
 
-    /// Returns the live dots that `context` covers, each once. Costs by the smaller of the two, and by what it finds; by the
-    /// store if the context has a floor.
+    /// Returns the live dots that `context` covers, each once. Costs by the smaller of the two, and
+    /// by what it finds; by the store if the context has a floor.
     fn covered_by(&self, context: &Context) -> Vec<Dot> {
         let ranges_count = context.ranges_count();
         if !context.floor().is_none() || self.dots().take(ranges_count + 1).count() <= ranges_count

@@ -1,9 +1,10 @@
 //! Stores by key: the elements of a set with their dots, and the fields of a map with their bodies.
 //!
-//! Shape: a delta that removes names only dots; the index leads from them to the keys they live under, so a merge
-//! visits only what changes. Stores and index share the keys. Both are behind one pointer, because most places of an
-//! object have no set or no map.
-//! Invariants: the index leads every live dot to its key, and holds no other; no key has an empty store.
+//! Shape: a delta that removes names only dots; the index leads from them to the keys they live
+//! under, so a merge visits only what changes. Stores and index share the keys. Both are behind one
+//! pointer, because most places of an object have no set or no map.
+//! Invariants: the index leads every live dot to its key, and holds no other; no key has an empty
+//! store.
 
 use std::sync::Arc;
 
@@ -141,8 +142,9 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         Self::from_stores(parts.map(|(key, part)| (Arc::clone(key), part)).collect())
     }
 
-    /// Returns what `part` takes of the stores that a merge of `delta` can change, and of one more: what is not empty
-    /// without them must not look so. `part` gets each store with its change and its covered dots.
+    /// Returns what `part` takes of the stores that a merge of `delta` can change, and of one more:
+    /// what is not empty without them must not look so. `part` gets each store with its change and
+    /// its covered dots.
     pub(crate) fn touched(
         &self,
         delta: &Self,
@@ -168,7 +170,8 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         Self::from_stores(parts)
     }
 
-    /// Applies `change` to every store, then drops the empty ones. `change` may only remove, and no counter cells or marks.
+    /// Applies `change` to every store, then drops the empty ones. `change` may only remove, and no
+    /// counter cells or marks.
     pub(crate) fn shrink(
         &mut self,
         join: &mut Join<'_>,
@@ -228,7 +231,8 @@ impl<K, V> Default for Parts<K, V> {
     }
 }
 
-/// Leaves out the keys in the index. They follow from the stores, and each would be compared once for each of its dots.
+/// Leaves out the keys in the index. They follow from the stores, and each would be compared once
+/// for each of its dots.
 impl<K: PartialEq, V: PartialEq> PartialEq for Parts<K, V> {
     fn eq(&self, other: &Self) -> bool {
         let Self { stores, index, counting, live_cells, reset_cells: _, marks_count } = self;
@@ -355,8 +359,8 @@ impl<K: Key, V: DotStore> Parts<K, V> {
     }
 }
 
-/// The live dots that a merge removes, by the address of their key. A key can have a megabyte and many thousand dots,
-/// so it must not be compared for each of them.
+/// The live dots that a merge removes, by the address of their key. A key can have a megabyte and
+/// many thousand dots, so it must not be compared for each of them.
 struct CoveredDots(SortedMap<usize, Vec<Dot>>);
 
 impl CoveredDots {
@@ -386,7 +390,8 @@ impl CoveredDots {
     }
 }
 
-/// Bytes around the name of a map field: its header, its place among the stores, and the empty stores of its body.
+/// Bytes around the name of a map field: its header, its place among the stores, and the empty
+/// stores of its body.
 pub(super) const FIELD_WEIGHT: usize = 136;
 /// Bytes of a dot in the index, with the pointer to its key.
 const INDEX_WEIGHT: usize = 24;

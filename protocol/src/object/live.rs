@@ -1,5 +1,5 @@
-//! Lists the live content of an object piece by piece, with the write that each piece comes from. `shoal explain`
-//! shows this.
+//! Lists the live content of an object piece by piece, with the write that each piece comes from.
+//! `shoal explain` shows this.
 
 use crate::causality::Dot;
 use crate::id::Actor;

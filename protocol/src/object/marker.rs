@@ -1,9 +1,12 @@
-//! The marker: a reserved field that says that a document exists. Only a whole write sets it, and no view shows it.
+//! The marker: a reserved field that says that a document exists. Only a whole write sets it, and
+//! no view shows it.
 //!
-//! Shape: a register, so that it expires together with the values of its write. Under `delete_wins`, a map without a
-//! marker is a *fragment*, which reads hide. In every keyspace, a marker alone is the empty document.
+//! Shape: a register, so that it expires together with the values of its write. Under
+//! `delete_wins`, a map without a marker is a *fragment*, which reads hide. In every keyspace, a
+//! marker alone is the empty document.
 //! Source: docs/design/data-model.md#delete-wins.
-//! Invariant: merges do not know the marker. So a patch that overtakes the creation of its document is kept.
+//! Invariant: merges do not know the marker. So a patch that overtakes the creation of its document
+//! is kept.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +47,8 @@ impl Object {
     /// Checks that this object, the result of a read, can show the fields that `operation` changes.
     ///
     /// # Errors
-    /// `WrongType`: the key holds something other than a map. `NoDocument`: it is absent, under `delete_wins`.
+    /// `WrongType`: the key holds something other than a map. `NoDocument`: it is absent, under
+    /// `delete_wins`.
     pub fn check_target(
         &self,
         operation: &Operation,
@@ -86,8 +90,8 @@ impl Object {
         self.is_vacant() || self.is_fragment_in(keyspace)
     }
 
-    /// Returns the horizon from which the row of a fragment can be removed: the last day of all actors that it names.
-    /// `None` for other objects.
+    /// Returns the horizon from which the row of a fragment can be removed: the last day of all
+    /// actors that it names. `None` for other objects.
     #[must_use]
     pub fn fragment_end(&self, keyspace: KeyspaceId) -> Option<Day> {
         let reach = self.is_fragment_in(keyspace).then(|| self.reach())?;

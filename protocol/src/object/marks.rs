@@ -1,7 +1,9 @@
-//! Removal marks: the removal of an element in a map field hides that element in the arrays that are written there.
+//! Removal marks: the removal of an element in a map field hides that element in the arrays that
+//! are written there.
 //!
-//! Shape: every removal leaves a mark under its own dot, because a concurrent write may hold the element. A mark is *idle* while no
-//! written array does. Tombstone GC drops idle marks, and sweeps drop the oldest ones beyond `IDLE_BYTES_MAX`.
+//! Shape: every removal leaves a mark under its own dot, because a concurrent write may hold the
+//! element. A mark is *idle* while no written array does. Tombstone GC drops idle marks, and sweeps
+//! drop the oldest ones beyond `IDLE_BYTES_MAX`.
 //! Source: docs/design/fields.md#removal-marks.
 //! Invariants: marks are not content. Only a replica's whole row can tell that a mark is idle.
 
@@ -27,7 +29,8 @@ impl Object {
         self.body.marks_count() > 0
     }
 
-    /// Returns the weight of the elements that `delta` is the first to mark as removed, with their marks.
+    /// Returns the weight of the elements that `delta` is the first to mark as removed, with their
+    /// marks.
     #[must_use]
     pub fn weight_marked_by(&self, delta: &Self) -> usize {
         marked_weight(&self.body, &delta.body)
@@ -40,8 +43,8 @@ impl Object {
         found
     }
 
-    /// Returns the oldest idle marks beyond the limit. There are none while a removal waits for a missing write, which may
-    /// bring their array.
+    /// Returns the oldest idle marks beyond the limit. There are none while a removal waits for a
+    /// missing write, which may bring their array.
     pub(super) fn surplus_marks(&self) -> Vec<IdleMark> {
         if self.weight <= IDLE_BYTES_MAX || !self.gone.is_empty() {
             return Vec::new();
@@ -56,7 +59,8 @@ impl Object {
     }
 }
 
-/// Collects the idle marks at and below a field whose path has `path_bytes`. Each of them may be all that keeps that path.
+/// Collects the idle marks at and below a field whose path has `path_bytes`. Each of them may be
+/// all that keeps that path.
 fn collect_idle(body: &Body, path_bytes: usize, found: &mut Vec<IdleMark>) {
     if !body.marks.is_empty() {
         let written = written_elements(body);
@@ -103,7 +107,8 @@ fn written_elements(body: &Body) -> Vec<Element> {
     written
 }
 
-/// Most weight of the idle marks of one object, in bytes. Guess: the last 500 removals of short elements.
+/// Most weight of the idle marks of one object, in bytes. Guess: the last 500 removals of short
+/// elements.
 const IDLE_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a mark without its element: a dot with a date, and its entries in two indexes.
 const MARK_WEIGHT: usize = 72;

@@ -1,13 +1,16 @@
 //! The names of operations in the HTTP API, in the browser client and on the command line.
 //!
-//! Shape: one table with a row for each variant of `Operation`. HTTP and the browser client look a name up here, and
-//! match on its `OperationKind`. So a new operation does not compile until it has a row and both of them read it.
-//! Tests compare `openapi.json`, the JavaScript package and the commands with the table.
-//! Invariant: names never change. Programs use them, and so do tabs that run an older version of the package.
+//! Shape: one table with a row for each variant of `Operation`. HTTP and the browser client look a
+//! name up here, and match on its `OperationKind`. So a new operation does not compile until it has
+//! a row and both of them read it. Tests compare `openapi.json`, the JavaScript package and the
+//! commands with the table.
+//! Invariant: names never change. Programs use them, and so do tabs that run an older version of
+//! the package.
 
 use crate::object::Operation;
 
-/// Declares `OperationKind`. Each column becomes a function of its own, so that a browser loads only its own names.
+/// Declares `OperationKind`. Each column becomes a function of its own, so that a browser loads
+/// only its own names.
 macro_rules! operations {
     ($($kind:ident: $http:expr, $browser:expr, $command:expr;)+) => {
         /// An `Operation` without its arguments.
@@ -29,7 +32,8 @@ macro_rules! operations {
                 match self { $(Self::$kind => $http,)+ }
             }
 
-            /// Returns the name by which the JavaScript package requests this operation from its module.
+            /// Returns the name by which the JavaScript package requests this operation from its
+            /// module.
             #[must_use]
             pub const fn browser_name(self) -> Option<&'static str> {
                 match self { $(Self::$kind => $browser,)+ }
@@ -52,8 +56,8 @@ macro_rules! operations {
     };
 }
 
-// Neighbouring rows can share a name; the argument, the path or the keyspace then chooses between them. `MapUpdate`
-// has no name, because each interface gives a path of fields instead.
+// Neighbouring rows can share a name; the argument, the path or the keyspace then chooses between
+// them. `MapUpdate` has no name, because each interface gives a path of fields instead.
 operations! {
     //            HTTP                   browser            command line
     CounterAdd:   Some("counter_add"),   Some("add"),       Some("counter add");

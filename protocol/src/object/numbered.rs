@@ -1,15 +1,18 @@
-//! Numbered writes: a client that remembers only its session and a count of its writes to a key has each write
-//! counted once, although a node binds them.
+//! Numbered writes: a client that remembers only its session and a count of its writes to a key has
+//! each write counted once, although a node binds them.
 //!
-//! What: a session of the native client binds its operations itself (`bind`), for which it remembers its totals
-//! and its last dots. For a numbered write, the node reads both from the key, from a read quorum.
-//! Shape: write number `n` of a session gets the dot `n << 16 | fingerprint`, with a fingerprint of the
-//! operation. The session's latest dot at the key tells which number comes next. The write with that number is
-//! bound, an earlier number gets the delta of the latest write again (`retold`), and a later number is refused.
-//! A patch sets the top bit of its fingerprint, so the dots just below belong to the same number.
-//! Invariants: a client begins write `n + 1` only after a write quorum has acknowledged write `n`. So every
-//! node that reads a quorum binds `n + 1` to the same dot and the same totals. An object that has seen a dot of
-//! a session also has all totals of that session up to that dot, or its context has a gap before the dot.
+//! What: a session of the native client binds its operations itself (`bind`), for which it
+//! remembers its totals and its last dots. For a numbered write, the node reads both from the key,
+//! from a read quorum.
+//! Shape: write number `n` of a session gets the dot `n << 16 | fingerprint`, with a fingerprint of
+//! the operation. The session's latest dot at the key tells which number comes next. The write with
+//! that number is bound, an earlier number gets the delta of the latest write again (`retold`), and
+//! a later number is refused. A patch sets the top bit of its fingerprint, so the dots just below
+//! belong to the same number.
+//! Invariants: a client begins write `n + 1` only after a write quorum has acknowledged write `n`.
+//! So every node that reads a quorum binds `n + 1` to the same dot and the same totals. An object
+//! that has seen a dot of a session also has all totals of that session up to that dot, or its
+//! context has a gap before the dot.
 
 use crate::causality::{Context, Dot};
 use crate::codec;
@@ -38,8 +41,9 @@ impl Numbered<'_> {
     /// Returns the delta of this write. `found` is the object as a read quorum shows it.
     ///
     /// # Errors
-    /// The number is out of order or was used for another operation, `found` lacks earlier writes of the session, or
-    /// the operation is invalid or may reset additions that its client has not seen.
+    /// The number is out of order or was used for another operation, `found` lacks earlier writes
+    /// of the session, or the operation is invalid or may reset additions that its client has not
+    /// seen.
     pub fn bind(&self, found: &Object, wall: WallTime) -> Result<Object, RequestError> {
         let last = Dot { actor: self.session, n: found.context().max(self.session) };
         let mut all = Context::default();
@@ -74,8 +78,8 @@ impl Numbered<'_> {
         let mut delta =
             bind_seen(self.operation, &mint, found, self.seen.unwrap_or(found.context()))?;
         if !all.is_empty() {
-            // Each write is dated by another node. At a replica that has missed the removal of the session's earlier
-            // value, that value must not win by its date.
+            // Each write is dated by another node. At a replica that has missed the removal of the
+            // session's earlier value, that value must not win by its date.
             for path in self.put_paths() {
                 if found.body.at(&path).is_none_or(|here| here.register.is_empty()) {
                     delta.gone.add(&Spot { path, part: Part::Type(TypeTag::Register) }, &all);
@@ -106,8 +110,9 @@ impl Numbered<'_> {
         u64::from(self.number) <= found.context().max(self.session) >> FINGERPRINT_BITS
     }
 
-    /// Returns the delta of the session's write `last` again. `found` cannot tell which entries below its floor were
-    /// removed, so the operation removes them again, unless that would remove anything live.
+    /// Returns the delta of the session's write `last` again. `found` cannot tell which entries
+    /// below its floor were removed, so the operation removes them again, unless that would remove
+    /// anything live.
     fn retold(&self, found: &Object, last: Dot) -> Result<Object, RequestError> {
         let mut delta = found.retold(last);
         let floor = Context::of_floor(found.context().floor());
@@ -144,9 +149,9 @@ impl Numbered<'_> {
 }
 
 impl Object {
-    /// Returns the delta of `dot` again, the latest write of its actor: the content of that write that is still
-    /// live, all totals of the actor, and the removals. The delta covers no dots of other actors, because it
-    /// would then claim to have their counter totals, too.
+    /// Returns the delta of `dot` again, the latest write of its actor: the content of that write
+    /// that is still live, all totals of the actor, and the removals. The delta covers no dots of
+    /// other actors, because it would then claim to have their counter totals, too.
     fn retold(&self, dot: Dot) -> Self {
         let first =
             (dot.n >> FINGERPRINT_BITS << FINGERPRINT_BITS).max(dot.n.saturating_sub(DOTS_MAX - 1));

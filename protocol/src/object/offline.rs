@@ -1,9 +1,12 @@
-//! Offline writes: they keep the date at which they were made, and also replace older content that their device has not seen.
+//! Offline writes: they keep the date at which they were made, and also replace older content that
+//! their device has not seen.
 //!
-//! Shape: when the write is made, the device notes which fields it `changes`. At delivery it reads the key, and merges the removal
-//! of what is `overtaken` there into its delta. A removal is an object without a context and without content.
+//! Shape: when the write is made, the device notes which fields it `changes`. At delivery it reads
+//! the key, and merges the removal of what is `overtaken` there into its delta. A removal is an
+//! object without a context and without content.
 //! Source: docs/design/fields.md#offline-writes.
-//! Invariant: nothing is removed that is dated at or after the write, except a value with an implausible date.
+//! Invariant: nothing is removed that is dated at or after the write, except a value with an
+//! implausible date.
 
 use std::collections::BinaryHeap;
 
@@ -28,15 +31,17 @@ pub struct OfflineWrite<'a> {
     pub operation: &'a Operation,
     /// When it was made.
     pub date: Hlc,
-    /// The fields in which it replaces older content; see `Object::changes`. The empty path stands for all.
+    /// The fields in which it replaces older content; see `Object::changes`. The empty path stands
+    /// for all.
     pub changes: &'a [Path],
     /// The session that will bind it.
     pub session: Actor,
 }
 
 impl OfflineWrite<'_> {
-    /// Returns the removal of the older content that this write replaces in `found`. That is the result of a read at the time `wall`,
-    /// whose replicas may have summed the counter cells of the actors that ended by `horizon`.
+    /// Returns the removal of the older content that this write replaces in `found`. That is the
+    /// result of a read at the time `wall`, whose replicas may have summed the counter cells of the
+    /// actors that ended by `horizon`.
     ///
     /// # Errors
     /// The operation cannot be applied to the older content; see `BindError`.
@@ -48,7 +53,8 @@ impl OfflineWrite<'_> {
     ) -> Result<Object, BindError> {
         let changes: Vec<&[String]> = self.changes.iter().map(Vec::as_slice).collect();
         let body = older_part(&found.body, &changes, horizon, self.date, wall);
-        // A floor in the context would turn the resets into sums, which stand for newer additions, too.
+        // A floor in the context would turn the resets into sums, which stand for newer additions,
+        // too.
         let older = Object::new(runs(&body, &body.dots().collect(), &found.context), body);
 
         let prev = found.context.max(self.session);
@@ -67,8 +73,9 @@ impl OfflineWrite<'_> {
         Ok(removal)
     }
 
-    /// Adds to `gone` what `found` has lost already at the spots that this write clears, because another replica may still have it.
-    /// The dots of an actor end before its first one that is live there and not `removed`, so no range is split.
+    /// Adds to `gone` what `found` has lost already at the spots that this write clears, because
+    /// another replica may still have it. The dots of an actor end before its first one that is
+    /// live there and not `removed`, so no range is split.
     fn repeat_removals(
         &self,
         found: &Object,
@@ -110,7 +117,8 @@ impl OfflineWrite<'_> {
     }
 }
 
-/// Binds an offline write for a client without a session. The operation replaces nothing by itself, and `removal` says what it does.
+/// Binds an offline write for a client without a session. The operation replaces nothing by itself,
+/// and `removal` says what it does.
 ///
 /// # Errors
 /// See `BindError`.
@@ -131,8 +139,9 @@ pub fn bind_offline(
 }
 
 impl Object {
-    /// Returns the fields that `operation` changes for a device that shows this object at `wall`, under `lww`. A field is unchanged if
-    /// it shows the written value, or shows nothing and gets 0 or `[]`. An addition replaces nothing, so its field is not listed.
+    /// Returns the fields that `operation` changes for a device that shows this object at `wall`,
+    /// under `lww`. A field is unchanged if it shows the written value, or shows nothing and gets 0
+    /// or `[]`. An addition replaces nothing, so its field is not listed.
     #[must_use]
     pub fn changes(&self, operation: &Operation, wall: WallTime) -> Vec<Path> {
         let parts = operation.parts();
@@ -199,7 +208,8 @@ fn shows(field: &Body, value: &Value, wall: WallTime) -> bool {
         }
 }
 
-/// Collects the fields below `path` that show, and that a whole write with these `parts` leaves out or turns into objects.
+/// Collects the fields below `path` that show, and that a whole write with these `parts` leaves out
+/// or turns into objects.
 fn collect_dropped(
     body: &Body,
     parts: &[(Path, &Operation)],
@@ -257,7 +267,8 @@ fn older_part(body: &Body, paths: &[&[String]], horizon: Day, date: Hlc, wall: W
     }
 }
 
-/// Returns the `chosen` ones of the live dots of `body` in few ranges: with the dots between them that are `known` and not live.
+/// Returns the `chosen` ones of the live dots of `body` in few ranges: with the dots between them
+/// that are `known` and not live.
 fn runs(body: &Body, chosen: &Context, known: &Context) -> Context {
     let mut runs = Context::default();
     let mut last = None::<Dot>;

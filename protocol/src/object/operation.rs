@@ -1,5 +1,5 @@
-//! The operations on objects, for all types. A client without a session sends them in this form, and a replica
-//! binds them.
+//! The operations on objects, for all types. A client without a session sends them in this form,
+//! and a replica binds them.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +12,8 @@ pub type Path = Vec<String>;
 /// One operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    /// Register: write without having read the key. Replaces the observed values with a lower (hlc, dot). Used with
-    /// `lww`.
+    /// Register: write without having read the key. Replaces the observed values with a lower (hlc,
+    /// dot). Used with `lww`.
     Put {
         /// The new value.
         value: Value,
@@ -89,22 +89,23 @@ impl Operation {
             .collect()
     }
 
-    /// Returns whether the operation can reset counters. Any patch does if it changes the type of their field.
+    /// Returns whether the operation can reset counters. Any patch does if it changes the type of
+    /// their field.
     #[must_use]
     pub fn resets_counters(&self) -> bool {
         self.binds_counters() && self.counter_by().is_none()
     }
 
-    /// Returns the path of the counter that this operation adds to; `None` for every other operation. A session
-    /// keeps its running totals by key and this path.
+    /// Returns the path of the counter that this operation adds to; `None` for every other
+    /// operation. A session keeps its running totals by key and this path.
     #[must_use]
     pub fn counter_path(&self) -> Option<Path> {
         let (path, operation) = self.target();
         matches!(operation, Self::CounterAdd { .. }).then(|| path.into_iter().cloned().collect())
     }
 
-    /// Returns the total size of the values, elements and field names in the operation; for a patch, with the memory of
-    /// its lists.
+    /// Returns the total size of the values, elements and field names in the operation; for a
+    /// patch, with the memory of its lists.
     #[must_use]
     pub fn bytes_count(&self) -> usize {
         match self {
@@ -181,8 +182,9 @@ impl Operation {
         }
     }
 
-    /// Returns whether binding fixes counter totals or floors. A session may bind such an operation only when all
-    /// its earlier ones on the key have a verdict (docs/design/data-model.md#binding).
+    /// Returns whether binding fixes counter totals or floors. A session may bind such an operation
+    /// only when all its earlier ones on the key have a verdict
+    /// (docs/design/data-model.md#binding).
     #[must_use]
     pub fn binds_counters(&self) -> bool {
         let (path, operation) = self.target();
@@ -192,7 +194,8 @@ impl Operation {
             | Self::Delete
             | Self::MapRemove { .. }
             | Self::Patch(_) => true,
-            // Inside a map, a write resets a counter only if it finds one; see `Object::resets_more_than`.
+            // Inside a map, a write resets a counter only if it finds one; see
+            // `Object::resets_more_than`.
             Self::Replace { .. } => path.is_empty(),
             Self::Put { .. }
             | Self::AddSibling { .. }
@@ -205,7 +208,8 @@ impl Operation {
         }
     }
 
-    /// Returns the register value that the operation writes, also inside a map; of a patch, the first one.
+    /// Returns the register value that the operation writes, also inside a map; of a patch, the
+    /// first one.
     #[must_use]
     pub fn value(&self) -> Option<&Value> {
         let (_, target) = self.target();
@@ -225,8 +229,8 @@ impl Operation {
         patch.parts.iter().filter_map(|(_, part)| part.value()).collect()
     }
 
-    /// Sets the expiry of each written register value and of the additions of a patch, unless they have one. It must be set before
-    /// binding, which fixes it.
+    /// Sets the expiry of each written register value and of the additions of a patch, unless they
+    /// have one. It must be set before binding, which fixes it.
     pub fn expire_by_default(&mut self, expires_at: Option<WallTime>) {
         if let (Self::Patch(patch), Some(_)) = (&mut *self, expires_at) {
             patch.mark_additions(&|_| expires_at);
@@ -274,8 +278,8 @@ impl Operation {
         }
     }
 
-    /// Returns whether the operation writes a JSON number or array into a map field. It must read the key first,
-    /// because the edits that it has not seen apply to the new value.
+    /// Returns whether the operation writes a JSON number or array into a map field. It must read
+    /// the key first, because the edits that it has not seen apply to the new value.
     #[must_use]
     pub fn writes_base(&self) -> bool {
         self.parts().iter().any(|(path, part)| !path.is_empty() && part.puts_base())
@@ -310,7 +314,8 @@ impl Operation {
         }
     }
 
-    /// Returns whether the operation, without a context, removes all that a read would show of its places.
+    /// Returns whether the operation, without a context, removes all that a read would show of its
+    /// places.
     #[must_use]
     pub fn removes_seen(&self, conflict: Conflict) -> bool {
         if let Self::Patch(patch) = self {
@@ -320,20 +325,23 @@ impl Operation {
         }
     }
 
-    /// Returns whether the operation, or a part of it, only removes, and so does nothing unless the key's content is known.
+    /// Returns whether the operation, or a part of it, only removes, and so does nothing unless the
+    /// key's content is known.
     #[must_use]
     pub fn has_removal(&self) -> bool {
         let Self::Patch(patch) = self else { return !self.brings_content() };
         !patch.is_whole() && patch.parts().any(|(_, part)| !part.brings_content())
     }
 
-    /// Returns whether the key must be read before the operation is bound. Otherwise it needs a read only if a replica refuses it.
+    /// Returns whether the key must be read before the operation is bound. Otherwise it needs a
+    /// read only if a replica refuses it.
     #[must_use]
     pub fn needs_read(&self, conflict: Conflict) -> bool {
         self.removes_seen(conflict) || self.writes_base() || self.marked_fields().next().is_some()
     }
 
-    /// Returns whether the replica that binds the operation must know `found`, the result of its read.
+    /// Returns whether the replica that binds the operation must know `found`, the result of its
+    /// read.
     #[must_use]
     pub fn depends_on(&self, found: &Object, conflict: Conflict) -> bool {
         self.removes_seen(conflict)
@@ -344,7 +352,8 @@ impl Operation {
         matches!(self, Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } if value.resembled_type().is_some())
     }
 
-    /// Returns the places that the operation works on, each with an operation that has no path of its own.
+    /// Returns the places that the operation works on, each with an operation that has no path of
+    /// its own.
     pub(super) fn parts(&self) -> Vec<(Path, &Self)> {
         if let Self::Patch(patch) = self {
             return patch

@@ -1,10 +1,11 @@
 //! Patches: operations on several fields of a map, which become one delta.
 //!
-//! Shape: a list of *parts*, each a path and an operation without a path of its own. Each part has one dot. A *whole
-//! write* has one more part, which writes the marker (`marker`). Additions with a lifetime follow an `expiry_mark`.
+//! Shape: a list of *parts*, each a path and an operation without a path of its own. Each part has
+//! one dot. A *whole write* has one more part, which writes the marker (`marker`). Additions with a
+//! lifetime follow an `expiry_mark`.
 //! Source: docs/design/data-model.md#documents.
-//! Invariant: the parts are in the order of their paths, and no path lies inside another. A decoded patch can break
-//! this, so binding checks it again.
+//! Invariant: the parts are in the order of their paths, and no path lies inside another. A decoded
+//! patch can break this, so binding checks it again.
 
 use serde::{Deserialize, Serialize};
 
@@ -50,8 +51,8 @@ impl From<PatchError> for RequestError {
 }
 
 impl Patch {
-    /// Creates a patch from parts in any order. `Put` writes a field in every keyspace, and `Delete` removes it. Only
-    /// operations on a set can share a path, and they keep their order.
+    /// Creates a patch from parts in any order. `Put` writes a field in every keyspace, and
+    /// `Delete` removes it. Only operations on a set can share a path, and they keep their order.
     ///
     /// # Errors
     /// See `PatchError`.
@@ -66,8 +67,8 @@ impl Patch {
         if patch.is_whole() { Err(PatchError::InvalidPart) } else { patch.check().map(|()| patch) }
     }
 
-    /// Creates a whole write: it removes everything that its writer has seen of the key, and creates a document with
-    /// these parts.
+    /// Creates a whole write: it removes everything that its writer has seen of the key, and
+    /// creates a document with these parts.
     ///
     /// # Errors
     /// See `PatchError`.
@@ -77,7 +78,8 @@ impl Patch {
         Ok(patch)
     }
 
-    /// Creates a patch or a whole write from parts, each with the expiry that it has if it is an addition.
+    /// Creates a patch or a whole write from parts, each with the expiry that it has if it is an
+    /// addition.
     ///
     /// # Errors
     /// See `PatchError`.
@@ -98,7 +100,8 @@ impl Patch {
         self.insert((vec![MARKER_FIELD.into()], Operation::Put { value }));
     }
 
-    /// Sets the expiry of each written value and addition by its path, unless it has one. The marker counts as a value.
+    /// Sets the expiry of each written value and addition by its path, unless it has one. The
+    /// marker counts as a value.
     pub fn expire_by_default(&mut self, expiry_at: impl Fn(&[String]) -> Option<WallTime>) {
         for (path, part) in &mut self.parts {
             part.expire_values_by_default(expiry_at(path));
@@ -166,7 +169,8 @@ impl Patch {
             return Err(PatchError::InvalidPart);
         }
 
-        // The elements of one set keep their order, so they are sorted here to find one that comes twice.
+        // The elements of one set keep their order, so they are sorted here to find one that comes
+        // twice.
         let mut elements: Vec<&Element> = Vec::new();
         let is_apart = |a: &(Path, Operation), b: &(Path, Operation)| {
             if a.0 == b.0 {
@@ -198,8 +202,8 @@ impl Patch {
         }
     }
 
-    /// Inserts a part at its position, unless it repeats an operation on a set. Browsers would have to load far more code
-    /// for `sort`.
+    /// Inserts a part at its position, unless it repeats an operation on a set. Browsers would have
+    /// to load far more code for `sort`.
     fn insert(&mut self, part: (Path, Operation)) {
         let index = self.parts.partition_point(|known| {
             (&known.0, element(known).is_some()) <= (&part.0, element(&part).is_some())

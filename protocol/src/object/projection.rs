@@ -1,7 +1,7 @@
 //! Projection: the content of an object as a reader sees it.
 //!
-//! Invariant: expired values are hidden at once. Under `lww`, a winner that has expired still hides the values that
-//! it replaced. Equal objects give equal views at equal times.
+//! Invariant: expired values are hidden at once. Under `lww`, a winner that has expired still hides
+//! the values that it replaced. Equal objects give equal views at equal times.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,8 @@ pub enum Conflict {
     Siblings,
     /// The value with the greatest (hlc, dot) is shown.
     Lww,
-    /// Like `Lww`, but a map shows only after a whole write. So a patch cannot bring a deleted document back.
+    /// Like `Lww`, but a map shows only after a whole write. So a patch cannot bring a deleted
+    /// document back.
     DeleteWins,
 }
 
@@ -41,8 +42,9 @@ pub enum View {
     Absent,
     /// A register.
     Register {
-        /// The siblings in the order of their dots, without duplicates; exactly one under `lww`. In a map field they are
-        /// in the order of their dates, and a number or an array includes its edits.
+        /// The siblings in the order of their dots, without duplicates; exactly one under `lww`. In
+        /// a map field they are in the order of their dates, and a number or an array includes its
+        /// edits.
         values: Vec<Value>,
     },
     /// A flag that is on. A flag that is off is `Absent`.
@@ -51,11 +53,12 @@ pub enum View {
     Set(Vec<Element>),
     /// A counter, limited to the range of `i64`.
     Counter(i64),
-    /// A map: the live content of each field. A field has several views if concurrent writes used several types, and
-    /// the one that was written last comes last. Only a document at the top level can have no field.
+    /// A map: the live content of each field. A field has several views if concurrent writes used
+    /// several types, and the one that was written last comes last. Only a document at the top
+    /// level can have no field.
     Map(SortedMap<String, Vec<Self>>),
-    /// Several types are live after concurrent writes: one view for each, in the order of the types, or beside a map as in a field. Deleting all
-    /// but one resolves the conflict.
+    /// Several types are live after concurrent writes: one view for each, in the order of the
+    /// types, or beside a map as in a field. Deleting all but one resolves the conflict.
     Conflict(Vec<Self>),
 }
 
@@ -148,7 +151,8 @@ pub(super) fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallT
     views
 }
 
-/// Returns the dates of the latest writes that show in the register, the flag and the map at this place.
+/// Returns the dates of the latest writes that show in the register, the flag and the map at this
+/// place.
 fn last_writes(body: &Body, conflict: Conflict, wall: WallTime) -> [Hlc; 3] {
     [
         shown_entries(body, conflict, wall).map(|entry| entry.hlc).max(),

@@ -1,7 +1,7 @@
 //! Registers: each written value under its dot. Values that were written concurrently are siblings.
 //!
-//! `lww` does not change how registers are merged, only how they are read: the value with the greatest (hlc, dot)
-//! wins.
+//! `lww` does not change how registers are merged, only how they are read: the value with the
+//! greatest (hlc, dot) wins.
 
 use crate::causality::Dot;
 use crate::object::Object;
@@ -32,8 +32,9 @@ pub(crate) fn winner(register: &DotMap<Entry>) -> Option<(Dot, &Entry)> {
 }
 
 impl Object {
-    /// Returns the latest date of a value that would hide a value of `delta` under `lww`, although it may be older: its date is
-    /// implausible at `wall`, or the delta `must_win`. A repetition need not win, nor a write that a later one of its actor has overtaken.
+    /// Returns the latest date of a value that would hide a value of `delta` under `lww`, although
+    /// it may be older: its date is implausible at `wall`, or the delta `must_win`. A repetition
+    /// need not win, nor a write that a later one of its actor has overtaken.
     #[must_use]
     pub fn superseding(&self, delta: &Self, must_win: bool, wall: WallTime) -> Option<Hlc> {
         let mut removed = None;
@@ -56,7 +57,8 @@ impl Object {
     }
 }
 
-/// Calls `visit` with each register of `body` that `delta` writes to, and with the dot and the date of that write.
+/// Calls `visit` with each register of `body` that `delta` writes to, and with the dot and the date
+/// of that write.
 fn each_written_register(
     body: &Body,
     delta: &Body,

@@ -1,4 +1,5 @@
-//! The removed parts of an object: removal marks, the written elements that they hide, and reset counter cells.
+//! The removed parts of an object: removal marks, the written elements that they hide, and reset
+//! counter cells.
 //!
 //! Why: merges need these parts, but no read shows them, so quotas do not charge them.
 //! Source: docs/design/quotas.md#removed-parts. Units: bytes of the canonical encoding.
@@ -17,8 +18,8 @@ impl Object {
         self.has_marks() || self.body.reset_cells() > 0
     }
 
-    /// Returns how many of the object's `encoded_bytes` belong to removed parts, and to the fields that hold nothing else.
-    /// If there are any, it encodes the rest.
+    /// Returns how many of the object's `encoded_bytes` belong to removed parts, and to the fields
+    /// that hold nothing else. If there are any, it encodes the rest.
     #[must_use]
     pub fn removed_bytes(&self, encoded_bytes: usize) -> usize {
         if !self.has_removed_parts() {

@@ -1,7 +1,9 @@
-//! Resets of counters: what an operation resets, and whether it takes exactly the additions that its client has seen.
+//! Resets of counters: what an operation resets, and whether it takes exactly the additions that
+//! its client has seen.
 //!
-//! Shape: a cell has only its actor's totals, and a sum only those of many actors. A reset of a part of them is exact only if
-//! its client names the amount, and no other reset of a part can overlap with it.
+//! Shape: a cell has only its actor's totals, and a sum only those of many actors. A reset of a
+//! part of them is exact only if its client names the amount, and no other reset of a part can
+//! overlap with it.
 //! Source: docs/decisions/0058.
 
 use crate::causality::Context;
@@ -14,8 +16,8 @@ use crate::object::{Object, Operation, Path};
 use crate::time::Day;
 
 impl Object {
-    /// Returns whether `operation` resets more than `count_max` cells of counters and fields around them. The work
-    /// depends only on `count_max`.
+    /// Returns whether `operation` resets more than `count_max` cells of counters and fields around
+    /// them. The work depends only on `count_max`.
     #[must_use]
     pub fn resets_more_than(&self, operation: &Operation, count_max: usize) -> bool {
         self.reset_by(operation)
@@ -24,8 +26,9 @@ impl Object {
             .is_none()
     }
 
-    /// Returns whether `operation`, bound to this object, may reset additions that `seen` does not cover. That is so if an
-    /// actor of a live cell has written to the key both before and since, be it to another field, or was purged since.
+    /// Returns whether `operation`, bound to this object, may reset additions that `seen` does not
+    /// cover. That is so if an actor of a live cell has written to the key both before and since,
+    /// be it to another field, or was purged since.
     #[must_use]
     pub fn resets_unseen(&self, operation: &Operation, seen: &Context) -> bool {
         if !self.resets_more_than(operation, 0) {
@@ -48,7 +51,8 @@ impl Object {
         resets
     }
 
-    /// Does the same as `as_seen_by`, and also leaves out the cells of the actors that are new to `seen`.
+    /// Does the same as `as_seen_by`, and also leaves out the cells of the actors that are new to
+    /// `seen`.
     #[must_use]
     pub fn as_read_by(&self, seen: &Context) -> Self {
         let mut read = self.as_seen_by(seen);
@@ -79,7 +83,8 @@ impl Object {
         seen.max(actor) == 0 && self.context.max(actor) > 0 && !actor.has_ended_by(seen.floor())
     }
 
-    /// Returns whether `delta` is new, and resets a part of the cells that replicas sum at `horizon`.
+    /// Returns whether `delta` is new, and resets a part of the cells that replicas sum at
+    /// `horizon`.
     #[must_use]
     pub fn is_sum_split_by(&self, delta: &Self, horizon: Day) -> bool {
         splits_sum(&self.body, &delta.body, horizon)

@@ -1,9 +1,11 @@
 //! The trial of a restricted write: what its delta brings, and what it does to a copy of its key.
 //!
-//! Shape: *content* is checked in the delta, whether it would show or not, because a later removal can reveal it. *Removals* are
-//! checked by comparing the unlisted fields before and after the merge.
+//! Shape: *content* is checked in the delta, whether it would show or not, because a later removal
+//! can reveal it. *Removals* are checked by comparing the unlisted fields before and after the
+//! merge.
 //! Source: docs/design/login.md#restricted-writes.
-//! Invariant: the copy has all events of other actors that the delta names, so no replica loses more than the copy does.
+//! Invariant: the copy has all events of other actors that the delta names, so no replica loses
+//! more than the copy does.
 
 use std::collections::BTreeMap;
 
@@ -44,10 +46,12 @@ impl<'a> TrialWrite<'a> {
         }
     }
 
-    /// Returns what the copy knows of the delta's dots: their stored values, or their removal. `None` if all are new.
+    /// Returns what the copy knows of the delta's dots: their stored values, or their removal.
+    /// `None` if all are new.
     ///
-    /// Merge it into the delta before a replica gets that. The trial ignores what a removed dot carries, but a memtable joins
-    /// deltas without their row. There, such a value would win by its date, and the real one would be pruned.
+    /// Merge it into the delta before a replica gets that. The trial ignores what a removed dot
+    /// carries, but a memtable joins deltas without their row. There, such a value would win by its
+    /// date, and the real one would be pruned.
     #[must_use]
     pub fn correction(&self) -> Option<Object> {
         let stored = stored_values(&self.content, &self.before.body);
@@ -77,7 +81,8 @@ impl<'a> TrialWrite<'a> {
         }
     }
 
-    /// Checks that a create results in a visible document. Otherwise its fields would appear in the key's next document, whoever writes it.
+    /// Checks that a create results in a visible document. Otherwise its fields would appear in the
+    /// key's next document, whoever writes it.
     pub(crate) fn check_shown(&self) -> Result<(), WriteRefusal> {
         if self.is_absent(&self.after) && !self.is_repetition() {
             Err(WriteRefusal::NoCreation)
@@ -98,12 +103,14 @@ impl<'a> TrialWrite<'a> {
             check_equal(&both.map(|object| stored_unlisted(&object.body, fields, &[])))?;
         }
 
-        // Under `delete_wins`, all fields end with the marker. A concurrent write of the same session could remove a new one.
+        // Under `delete_wins`, all fields end with the marker. A concurrent write of the same
+        // session could remove a new one.
         let changes_marker = self.before.marker() != self.after.marker();
         shown[0].keys().next().filter(|_| changes_marker).map_or(Ok(()), |path| Err(changes(path)))
     }
 
-    /// Checks that each value has the expiry of its keyspace, or one that its document or its field has now.
+    /// Checks that each value has the expiry of its keyspace, or one that its document or its field
+    /// has now.
     pub(crate) fn check_expiries(&self) -> Result<(), WriteRefusal> {
         let conflict = self.spec.conflict();
         let date = self.ttl_start();
@@ -134,8 +141,9 @@ impl<'a> TrialWrite<'a> {
         Ok(())
     }
 
-    /// Returns the time from which the `ttl` must count. An offline write looks like a backdated one. So a new document or value
-    /// must have half of its lifetime left, or its author could let it expire at will, and create it again.
+    /// Returns the time from which the `ttl` must count. An offline write looks like a backdated
+    /// one. So a new document or value must have half of its lifetime left, or its author could let
+    /// it expire at will, and create it again.
     fn ttl_start(&self) -> WallTime {
         let date = self.content.hlc_max().wall().min(self.wall);
         let is_new =
@@ -256,7 +264,8 @@ fn edited_elements(field: &Body) -> Option<String> {
     field.has_element_edits().then(|| json::array(elements))
 }
 
-/// Returns the length of a field's content as JSON. `value_bytes` measures the values of the field itself.
+/// Returns the length of a field's content as JSON. `value_bytes` measures the values of the field
+/// itself.
 fn json_bytes(field: &Body, value_bytes: fn(&str) -> usize) -> usize {
     let Body { register, flag, set: _, marks: _, counter, map } = field;
     let values = register
@@ -296,7 +305,8 @@ fn stored_unlisted(body: &Body, fields: &FieldSet, path: &[String]) -> BTreeMap<
     found
 }
 
-/// Returns what a document shows outside of the listed fields, by path. Of several types it shows the last.
+/// Returns what a document shows outside of the listed fields, by path. Of several types it shows
+/// the last.
 fn shown_unlisted<'a>(
     view: &'a View,
     fields: &FieldSet,

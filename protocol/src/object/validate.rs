@@ -1,14 +1,15 @@
 //! Validation: checks a client's operation against the limits. Nothing else checks them.
 //!
-//! Shape: cheap checks on the delta come first. The merged state is computed only when an object is near a limit.
-//! Expired values do not count, neither as content of another type nor as siblings.
-//! Invariants: a limit refuses only an operation that brings more of what the limit counts. So an operation that is
-//! already applied is accepted again, unless it holds more than one write can bring. A removal adds to the context, so
-//! it has a reserve beyond the limits, which is bounded. Beyond that reserve, an operation cannot pay for new content
-//! by removing other content: several replicas could accept such swaps at once, each for the same removal, and the
-//! object would grow without end. A greater value under a known dot is new content, too, and the same holds for
-//! removals that wait for missing writes. `merge` never refuses: the two sides of a split network may exceed a limit
-//! together, and must still become equal.
+//! Shape: cheap checks on the delta come first. The merged state is computed only when an object is
+//! near a limit. Expired values do not count, neither as content of another type nor as siblings.
+//! Invariants: a limit refuses only an operation that brings more of what the limit counts. So an
+//! operation that is already applied is accepted again, unless it holds more than one write can
+//! bring. A removal adds to the context, so it has a reserve beyond the limits, which is bounded.
+//! Beyond that reserve, an operation cannot pay for new content by removing other content: several
+//! replicas could accept such swaps at once, each for the same removal, and the object would grow
+//! without end. A greater value under a known dot is new content, too, and the same holds for
+//! removals that wait for missing writes. `merge` never refuses: the two sides of a split network
+//! may exceed a limit together, and must still become equal.
 
 mod type_check;
 
@@ -37,11 +38,13 @@ pub struct Limits {
     pub siblings_max: usize,
     /// Levels of maps inside maps.
     pub map_depth_max: usize,
-    /// Weight of one object in bytes (`Object::weight`), without the removals that wait for missing writes.
+    /// Weight of one object in bytes (`Object::weight`), without the removals that wait for missing
+    /// writes.
     pub object_bytes_max: usize,
     /// Sessions in one object's context.
     pub session_actors_max: usize,
-    /// Sessions from which an object is *crowded*: further clients write without a session, if they can.
+    /// Sessions from which an object is *crowded*: further clients write without a session, if they
+    /// can.
     pub crowd_sessions_max: usize,
     /// Gaps of one actor in one object's context.
     pub gaps_max: usize,
@@ -63,8 +66,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns whether `object` is crowded, and `session` is not among those that have written to it. Source:
-    /// docs/design/data-model.md#crowded-keys.
+    /// Returns whether `object` is crowded, and `session` is not among those that have written to
+    /// it. Source: docs/design/data-model.md#crowded-keys.
     #[must_use]
     pub fn crowds_out(&self, object: &Object, session: Actor) -> bool {
         let context = &object.context;
@@ -75,8 +78,8 @@ impl Limits {
     }
 }
 
-/// Why an operation was not accepted. Nothing changed. An object over a limit can still be read, and accepts
-/// operations that make it smaller.
+/// Why an operation was not accepted. Nothing changed. An object over a limit can still be read,
+/// and accepts operations that make it smaller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ValidationError {
@@ -136,7 +139,8 @@ pub enum ValidationError {
         /// The limit.
         count_max: usize,
     },
-    /// Too many of the actor's earlier operations on the object are missing at this replica. Repeat those first.
+    /// Too many of the actor's earlier operations on the object are missing at this replica. Repeat
+    /// those first.
     #[error("{count} gaps in the operations of one actor; the limit is {count_max}")]
     TooManyGaps {
         /// Number of gaps after the operation.
@@ -152,7 +156,8 @@ pub enum ValidationError {
         /// The limit.
         bytes_max: usize,
     },
-    /// The object would keep too many removals of writes that this replica lacks. Repeat the operation after repair.
+    /// The object would keep too many removals of writes that this replica lacks. Repeat the
+    /// operation after repair.
     #[error("{bytes} bytes of removals wait for missing writes; the limit is {bytes_max}")]
     TooManyRemovals {
         /// Their weight after the operation.
@@ -175,8 +180,8 @@ pub fn validate(
     validate_concurrent(current, delta, limits, wall, false)
 }
 
-/// Does the same as `validate`. If the delta is a patch that `has_read` its key, the content that it leaves is concurrent with it. So its
-/// values are accepted beside other types.
+/// Does the same as `validate`. If the delta is a patch that `has_read` its key, the content that
+/// it leaves is concurrent with it. So its values are accepted beside other types.
 ///
 /// # Errors
 /// The first limit that it breaks.
@@ -220,8 +225,9 @@ pub fn validate_concurrent(
     validate_joined(current, delta, limits, adds)
 }
 
-/// Checks the gaps of the delta as it was sent. A delta can split dots that the object has seen, and a merge would not show that.
-/// But each replica has to read all its ranges, and the response to the write would seal them.
+/// Checks the gaps of the delta as it was sent. A delta can split dots that the object has seen,
+/// and a merge would not show that. But each replica has to read all its ranges, and the response
+/// to the write would seal them.
 fn validate_splits(
     current: &Object,
     delta: &Object,
@@ -237,7 +243,8 @@ fn validate_splits(
     if count > count_max { Err(ValidationError::TooManyGaps { count, count_max }) } else { Ok(()) }
 }
 
-/// Returns whether the delta reuses the dot of a live value, here or below, for a greater value. A merge keeps that one.
+/// Returns whether the delta reuses the dot of a live value, here or below, for a greater value. A
+/// merge keeps that one.
 fn replaces_value(current: &Body, delta: &Body) -> bool {
     delta
         .register
@@ -255,8 +262,8 @@ fn validate_joined(
     limits: &Limits,
     adds: bool,
 ) -> Result<(), ValidationError> {
-    // Finding the removed content can cost as much as the object holds. A delta that is refused can be sent again and
-    // again, so the other checks come first.
+    // Finding the removed content can cost as much as the object holds. A delta that is refused can
+    // be sent again and again, so the other checks come first.
     validate_history(current, delta, &current.history_with(delta), limits, true)?;
 
     let joined = current.outline_with(delta);
@@ -272,7 +279,8 @@ fn validate_joined(
     let bytes = joined.weight + CONTEXT_RANGE_WEIGHT * ranges_count;
     let grows = bytes > limit(limits.object_bytes_max, removes)
         && bytes > current.weight() - current.gone.weight();
-    // Reset cells stay until tombstone GC. A write without additions can use the reserve in their place.
+    // Reset cells stay until tombstone GC. A write without additions can use the reserve in their
+    // place.
     let fits_without_resets = || {
         let freed = (current.body.reset_cells() + current.body.live_cells()).saturating_sub(cells)
             * CELL_WEIGHT;
@@ -295,7 +303,8 @@ const fn limit(max: usize, removes: bool) -> usize {
     if removes { max.saturating_add(max.div_ceil(RESERVE_DIVISOR)) } else { max }
 }
 
-/// Checks the context and the waiting removals of `joined`, which has those parts of the merge that `delta` changes.
+/// Checks the context and the waiting removals of `joined`, which has those parts of the merge that
+/// `delta` changes.
 fn validate_history(
     current: &Object,
     delta: &Object,
@@ -349,7 +358,8 @@ fn validate_history(
     Ok(())
 }
 
-/// Returns whether the delta has a range of the actor's dots that touches no known dot at either end.
+/// Returns whether the delta has a range of the actor's dots that touches no known dot at either
+/// end.
 fn opens_gap(known: &Context, delta: &Object, actor: Actor) -> bool {
     let is_known = |n: u64| n == 0 || known.covers(Dot { actor, n });
     let own = delta.context.of_actors(std::iter::once(actor));
@@ -357,7 +367,8 @@ fn opens_gap(known: &Context, delta: &Object, actor: Actor) -> bool {
         .any(|(_, lo, hi)| ![lo, lo + 1, hi, hi.saturating_add(1)].into_iter().any(is_known))
 }
 
-/// Checks the bytes of a path that the object does not have yet. A longer path that is stored stays usable.
+/// Checks the bytes of a path that the object does not have yet. A longer path that is stored stays
+/// usable.
 fn validate_path(bytes: usize) -> Result<(), ValidationError> {
     if bytes > PATH_BYTES_MAX {
         Err(ValidationError::PathTooLong { bytes, bytes_max: PATH_BYTES_MAX })
@@ -378,7 +389,8 @@ struct Validation<'a> {
 }
 
 impl<'a> Validation<'a> {
-    /// Checks the places of the removals. Another replica may have to keep one that this object need not keep.
+    /// Checks the places of the removals. Another replica may have to keep one that this object
+    /// need not keep.
     fn gone(&self, current: &Body) -> Result<(), ValidationError> {
         let bytes = self.delta.gone.iter().map(|(spot, _)| spot.names_bytes()).sum();
         let bytes_max = self.limits.value_bytes_max.saturating_add(PATH_WEIGHT_MAX);
@@ -461,8 +473,9 @@ impl<'a> Validation<'a> {
         }
     }
 
-    /// Returns the contexts whose dots the delta removes from all content of this type at this place. (One operation cannot
-    /// add content to a place and remove only a part of another type there.)
+    /// Returns the contexts whose dots the delta removes from all content of this type at this
+    /// place. (One operation cannot add content to a place and remove only a part of another type
+    /// there.)
     fn removed(&self, tag: TypeTag, path: &[&String]) -> Vec<&Context> {
         let mut removed = self.delta.gone.at(path, tag);
         removed.push(&self.delta.context);
@@ -494,8 +507,8 @@ impl<'a> Validation<'a> {
         }
     }
 
-    /// Checks the number of siblings that are shown, and also that of all siblings: a write looks at the expired ones,
-    /// too.
+    /// Checks the number of siblings that are shown, and also that of all siblings: a write looks
+    /// at the expired ones, too.
     fn siblings(
         &self,
         current: &Body,
@@ -526,13 +539,14 @@ impl<'a> Validation<'a> {
     }
 }
 
-/// Returns up to which dot of the same actor all are `removed`, beginning with `dot`; `None` if `dot` is not.
+/// Returns up to which dot of the same actor all are `removed`, beginning with `dot`; `None` if
+/// `dot` is not.
 fn end_of_removed(removed: &[&Context], dot: Dot) -> Option<u64> {
     removed.iter().filter_map(|context| context.end_of_range(dot)).max()
 }
 
-/// Returns the live dots of `store` that are not removed. `end` says up to which dot of the same actor all are removed;
-/// these are passed over in one step.
+/// Returns the live dots of `store` that are not removed. `end` says up to which dot of the same
+/// actor all are removed; these are passed over in one step.
 fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Iterator<Item = Dot> {
     let mut last = None;
     std::iter::from_fn(move || {
@@ -550,7 +564,8 @@ fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Itera
     })
 }
 
-/// Most bytes of the field names in one path. A merge compares the names once for each dot that it removes below them.
+/// Most bytes of the field names in one path. A merge compares the names once for each dot that it
+/// removes below them.
 pub(crate) const PATH_BYTES_MAX: usize = 4 << 10;
 /// More than the weight of the maps around a value.
 const PATH_WEIGHT_MAX: usize = 64 << 10;
@@ -558,14 +573,15 @@ const PATH_WEIGHT_MAX: usize = 64 << 10;
 const RESERVE_DIVISOR: usize = 4;
 /// What is gone may weigh this part of an object's limit. The removal of the largest element fits.
 const GONE_DIVISOR: usize = 2;
-/// An object can have this many times the gaps of one actor. Beyond that, each session can have one.
+/// An object can have this many times the gaps of one actor. Beyond that, each session can have
+/// one.
 const OBJECT_GAPS_FACTOR: usize = 32;
 /// Gaps of one session in an object that has too many of them.
 pub(crate) const CROWDED_GAPS_MAX: usize = 1;
 /// A delta may have this many more gaps than its object, even if the limit of gaps is low.
 const CLOSED_GAPS_MIN: usize = 4_096;
-/// Up to this many times the limit of siblings, a write may replace some of them. Beyond that, it must replace nearly
-/// all. Guess: more than the sides of a split network accept together.
+/// Up to this many times the limit of siblings, a write may replace some of them. Beyond that, it
+/// must replace nearly all. Guess: more than the sides of a split network accept together.
 const SIBLINGS_EXCHANGE_FACTOR: usize = 4;
 /// A register can have this many times as many siblings if most of them have expired.
 const EXPIRED_FACTOR: usize = 16;
@@ -801,8 +817,8 @@ mod tests {
         assert_eq!(check(&full, &Operation::SetClear), Ok(()));
     }
 
-    /// Lets three replicas validate a delta each at the same time, again and again. Returns the object once all are
-    /// refused.
+    /// Lets three replicas validate a delta each at the same time, again and again. Returns the
+    /// object once all are refused.
     fn grow_concurrently(
         mut object: Object,
         limits: &Limits,
@@ -941,7 +957,8 @@ mod tests {
             removal
         };
 
-        // Each delta brings the write for which the oldest removal waits, and a new removal that waits.
+        // Each delta brings the write for which the oldest removal waits, and a new removal that
+        // waits.
         let grown = grow_concurrently(removal(1), &limits, |object, n| {
             let oldest = object.gone.iter().next().unwrap().1.max(actor);
             let mut delta = merge(&removal(oldest), &removal(n - 1));

@@ -67,13 +67,15 @@ impl Value {
         Self { content_type: ContentType::Json, bytes: bytes.into(), expires_at: None }
     }
 
-    /// Returns how deep the lists and objects of a JSON value are nested, if that is deeper than `JSON_DEPTH_MAX`.
+    /// Returns how deep the lists and objects of a JSON value are nested, if that is deeper than
+    /// `JSON_DEPTH_MAX`.
     #[must_use]
     pub fn excess_depth(&self) -> Option<usize> {
         // Each level takes one byte to open and one to close, so smaller values cannot be too deep.
         let may_be_deep =
             self.content_type == ContentType::Json && self.bytes.len() > 2 * JSON_DEPTH_MAX;
-        // Counting brackets is far cheaper than following them. Sums of one byte compile to vector instructions.
+        // Counting brackets is far cheaper than following them. Sums of one byte compile to vector
+        // instructions.
         let opened = |chunk: &[u8]| {
             chunk
                 .iter()
@@ -94,7 +96,8 @@ impl Value {
     }
 }
 
-/// Returns the deepest nesting of lists and objects in a JSON text. Brackets inside strings do not count.
+/// Returns the deepest nesting of lists and objects in a JSON text. Brackets inside strings do not
+/// count.
 fn json_depth(text: &[u8]) -> usize {
     let mut depth = 0_usize;
     let mut deepest = 0;
@@ -180,8 +183,8 @@ impl fmt::Display for ContentType {
     }
 }
 
-/// The name of a media type without a variant of its own. Only `ContentType::new` creates it, after checking its
-/// length.
+/// The name of a media type without a variant of its own. Only `ContentType::new` creates it, after
+/// checking its length.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MediaType(String);
 
@@ -197,8 +200,8 @@ pub enum ValueError {
     },
 }
 
-/// Deepest nesting of lists and objects in a JSON value. Many parsers fail on deeper texts, and one such value
-/// would make a page with the values of other clients unreadable, too.
+/// Deepest nesting of lists and objects in a JSON value. Many parsers fail on deeper texts, and one
+/// such value would make a page with the values of other clients unreadable, too.
 pub const JSON_DEPTH_MAX: usize = 128;
 
 /// Longest content type in bytes. RFC 6838 has this limit for each half of a media type.

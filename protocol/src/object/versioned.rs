@@ -1,11 +1,13 @@
 //! The state of a key in a consistent keyspace, as an ordinary object.
 //!
-//! Shape: the state of ballot b has two register values, both of one fixed actor: the client's value under dot 2b - 1, and the
-//! `Ledger` under dot 2b. The ledger has always expired, so no view shows it. The context covers all dots up to 2b, and of a
-//! second actor those up to the promised epoch. So a merge keeps the state of the greater ballot and the greater promise, and
-//! storage, repair and transfers treat these rows like all others.
+//! Shape: the state of ballot b has two register values, both of one fixed actor: the client's
+//! value under dot 2b - 1, and the `Ledger` under dot 2b. The ledger has always expired, so no view
+//! shows it. The context covers all dots up to 2b, and of a second actor those up to the promised
+//! epoch. So a merge keeps the state of the greater ballot and the greater promise, and storage,
+//! repair and transfers treat these rows like all others.
 //! Source: docs/design/conditional-writes.md#rows.
-//! Invariant: the two actors never end, so tombstone GC never changes such a row. It only removes a whole one (`purge`).
+//! Invariant: the two actors never end, so tombstone GC never changes such a row. It only removes a
+//! whole one (`purge`).
 
 mod purge;
 
@@ -43,7 +45,8 @@ pub struct Versioned {
 /// What a key remembers beside its value. It stays when the value is deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
-    /// The version of the latest write. It must stay the first field, because `has_same_write` reads no further.
+    /// The version of the latest write. It must stay the first field, because `has_same_write`
+    /// reads no further.
     pub version: Version,
     /// The lease under which the value was written.
     pub lease: Option<LeaseTerms>,
@@ -53,7 +56,8 @@ pub struct Ledger {
     pub stored_results: Vec<StoredResult>,
     /// The greatest stamp of all stored results that were dropped.
     pub dropped: Stamp,
-    /// From when a proposer deletes the value. The stored `Value` has no expiry, so no replica or reader acts by its own clock.
+    /// From when a proposer deletes the value. The stored `Value` has no expiry, so no replica or
+    /// reader acts by its own clock.
     #[serde(default)]
     pub expires_at: Option<WallTime>,
     /// The prepared action of a transaction.
@@ -67,7 +71,8 @@ pub struct Ledger {
     pub records_dropped: Stamp,
 }
 
-/// A lease on a key. No time is stored: each proposer measures for itself how long it has known a version.
+/// A lease on a key. No time is stored: each proposer measures for itself how long it has known a
+/// version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTerms {
     /// The version with which the lease began.
@@ -88,7 +93,8 @@ pub struct StoredResult {
 }
 
 impl Versioned {
-    /// Returns the state in an object of a consistent keyspace; `None` if its ledger cannot be read.
+    /// Returns the state in an object of a consistent keyspace; `None` if its ledger cannot be
+    /// read.
     #[must_use]
     pub fn of(object: &Object) -> Option<Self> {
         let ballot = Standing::of(object.context()).accepted;
@@ -117,7 +123,8 @@ impl Versioned {
         self.value = value;
     }
 
-    /// Returns the value with its expiry. The value counts until a proposer has deleted it, also after that time.
+    /// Returns the value with its expiry. The value counts until a proposer has deleted it, also
+    /// after that time.
     #[must_use]
     pub fn expiring_value(&self) -> Option<Value> {
         self.value.clone().map(|value| Value { expires_at: self.ledger.expires_at, ..value })
@@ -140,8 +147,8 @@ impl Versioned {
         })
     }
 
-    /// Returns why the key fails `condition` or `filter`, the `where` of a query as JSON; `None` if it meets both. A filter needs
-    /// a value in JSON, and an invalid filter matches nothing.
+    /// Returns why the key fails `condition` or `filter`, the `where` of a query as JSON; `None` if
+    /// it meets both. A filter needs a value in JSON, and an invalid filter matches nothing.
     #[must_use]
     pub fn unmet_check(&self, condition: Condition, filter: Option<&str>) -> Option<Unmet> {
         let Some(value) = &self.value else {
@@ -233,7 +240,8 @@ impl Epoch {
 }
 
 impl Object {
-    /// Returns the same as `view`, but the value of a consistent key has the expiry from its ledger.
+    /// Returns the same as `view`, but the value of a consistent key has the expiry from its
+    /// ledger.
     #[must_use]
     pub fn client_view(&self, conflict: Conflict, wall: WallTime) -> View {
         let value = Versioned::of(self).and_then(|state| state.expiring_value());
@@ -258,7 +266,8 @@ impl Object {
         self.body.register.len() == 1 && self.body.register.iter().all(|(dot, _)| is_ledger(dot))
     }
 
-    /// Returns whether this row of a consistent key was made only by promises, refused writes, intents or records.
+    /// Returns whether this row of a consistent key was made only by promises, refused writes,
+    /// intents or records.
     #[must_use]
     pub fn is_unwritten(&self) -> bool {
         Standing::of(self.context()).promised > Epoch(0)

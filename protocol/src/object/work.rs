@@ -1,6 +1,7 @@
 //! Tests that a small delta costs the same in small and in large objects of every kind.
 //!
-//! Shape: the work is the number of entries of sorted maps that are looked at or copied (`sorted::steps`).
+//! Shape: the work is the number of entries of sorted maps that are looked at or copied
+//! (`sorted::steps`).
 
 use crate::causality::{Context, Dot};
 use crate::id::Actor;
@@ -35,7 +36,8 @@ fn deep() -> Path {
     (0..8).map(|at| format!("d{at}")).collect()
 }
 
-/// What each of the many writes to an object does: one kind of object for each place and type of content.
+/// What each of the many writes to an object does: one kind of object for each place and type of
+/// content.
 fn contents(n: u64) -> Vec<(&'static str, Operation)> {
     let element = || Operation::SetAdd { element: Element::Int(n as i64) };
     let field = format!("f{n}");
@@ -54,7 +56,8 @@ fn contents(n: u64) -> Vec<(&'static str, Operation)> {
     ]
 }
 
-/// Returns an object with `size` writes of the client, and one of another session in the field "other".
+/// Returns an object with `size` writes of the client, and one of another session in the field
+/// "other".
 fn object(kind: usize, size: u64) -> Object {
     let mut object = Object::default();
     for n in 1..=size {
@@ -91,8 +94,8 @@ fn places(operation: &Operation) -> [Operation; 3] {
     [operation.clone(), in_field("f1", operation.clone()), within(&deep(), operation.clone())]
 }
 
-/// Returns the client's next deltas after `size` others: every operation with a small and with a large context, and for
-/// each place and type one that declares all content of the client gone.
+/// Returns the client's next deltas after `size` others: every operation with a small and with a
+/// large context, and for each place and type one that declares all content of the client gone.
 fn deltas(size: u64) -> Vec<(String, Object)> {
     let mut all = Context::default();
     all.insert_range(CLIENT, 0, size);
@@ -115,7 +118,8 @@ fn deltas(size: u64) -> Vec<(String, Object)> {
     deltas
 }
 
-/// Returns the steps of taking `delta` as a replica does, and how many pieces of content it removes.
+/// Returns the steps of taking `delta` as a replica does, and how many pieces of content it
+/// removes.
 fn work(object: &Object, delta: &Object, object_bytes_max: usize) -> (u64, u64) {
     let mut copy = object.clone();
     let limits = Limits { object_bytes_max, ..Limits::default() };
@@ -232,8 +236,8 @@ fn content_that_is_not_shown_costs_little_when_a_write_of_another_type_comes() {
 
 #[test]
 fn a_merge_does_not_cost_by_what_the_object_declares_gone() {
-    // This object has the removals of a set's elements, but not the elements: so does a memtable, or a replica that was
-    // away.
+    // This object has the removals of a set's elements, but not the elements: so does a memtable,
+    // or a replica that was away.
     let object = |size: u64| {
         let mut object = Object::default();
         let seen = Object::of_context(
@@ -248,7 +252,8 @@ fn a_merge_does_not_cost_by_what_the_object_declares_gone() {
 
     let work = |size: u64| {
         let mut object = object(size);
-        // The write of another session that the removals have seen arrives late, and is removed at once.
+        // The write of another session that the removals have seen arrives late, and is removed at
+        // once.
         let late = bind(
             &Operation::SetAdd { element: Element::Int(1) },
             &mint(OTHER, 1),

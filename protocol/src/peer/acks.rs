@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::id::{Actor, Lsn, NodeId, RefillCount};
 use crate::layout::StoreMark;
 
-/// An acknowledgement. It says which store has the data, and which other holders of the partition have new
-/// stores.
+/// An acknowledgement. It says which store has the data, and which other holders of the partition
+/// have new stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
     /// Store of the responding replica that has the data.
@@ -15,8 +15,8 @@ pub struct Applied {
     pub cell: u8,
     /// Position in the store's change feed: the delta is there at this lsn or later.
     pub lsn: Lsn,
-    /// The newest store generation that this replica knows of each other holder of the partition, at the time of the
-    /// response. A missing holder still has its first store.
+    /// The newest store generation that this replica knows of each other holder of the partition,
+    /// at the time of the response. A missing holder still has its first store.
     pub known: Vec<(NodeId, StoreGeneration)>,
 }
 
@@ -31,16 +31,16 @@ pub struct RelayedAck {
     pub applied: Applied,
 }
 
-/// The store with which a node holds a partition, and how often that store had to be refilled. The greater of two
-/// store generations of a node is the later one. Data that was acknowledged under an earlier one may be gone
-/// (docs/design/data-model.md#actors).
+/// The store with which a node holds a partition, and how often that store had to be refilled. The
+/// greater of two store generations of a node is the later one. Data that was acknowledged under an
+/// earlier one may be gone (docs/design/data-model.md#actors).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StoreGeneration {
-    /// Number of stores that the node announced after the one in its first layout, as the cluster metadata counts
-    /// them.
+    /// Number of stores that the node announced after the one in its first layout, as the cluster
+    /// metadata counts them.
     pub generation: u64,
-    /// The store's incarnation. It orders two stores that were announced independently, as in the cluster
-    /// metadata.
+    /// The store's incarnation. It orders two stores that were announced independently, as in the
+    /// cluster metadata.
     pub incarnation: Actor,
     /// How often the store lost all or a part of the partition, or gave it up, and got it back.
     pub refill: RefillCount,

@@ -7,8 +7,8 @@ use crate::error::{RequestError, Resource};
 /// Why a replica refused a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// The replica knows a layout that the sender does not. The sender should exchange cluster metadata and try
-    /// again.
+    /// The replica knows a layout that the sender does not. The sender should exchange cluster
+    /// metadata and try again.
     #[error("the sender's view is outdated")]
     UnknownView,
     /// No layout known to this node makes it a holder of the partition.
@@ -20,7 +20,8 @@ pub enum Refusal {
     /// The request failed a check. The client gets the same error.
     #[error("{0}")]
     Request(RequestError),
-    /// The replica lacks events that the delta's counters are based on. Another replica may have them.
+    /// The replica lacks events that the delta's counters are based on. Another replica may have
+    /// them.
     #[error("the replica lacks writes that the operation is based on")]
     Behind,
     /// The replica's storage has failed.

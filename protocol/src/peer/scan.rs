@@ -79,7 +79,8 @@ pub struct PeerScan {
     pub after: Option<(Bytes, Bytes)>,
     /// Descending order.
     pub reverse: bool,
-    /// List only the keys, also those of damaged rows. Each object is then empty, or one byte if its row is damaged.
+    /// List only the keys, also those of damaged rows. Each object is then empty, or one byte if
+    /// its row is damaged.
     pub keys_only: bool,
     /// Most rows, including vacant ones.
     pub rows_max: u32,

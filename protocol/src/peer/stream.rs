@@ -1,13 +1,14 @@
 //! The streams of a link between two nodes, and which message takes which.
 //!
 //! Source: docs/design/wire.md#streams.
-//! Invariant: messages that depend on their order take the same stream: a poll of a watch and its cancellation, the requests
-//! of an anti-entropy exchange, and `Validated` and `Applied`.
+//! Invariant: messages that depend on their order take the same stream: a poll of a watch and its
+//! cancellation, the requests of an anti-entropy exchange, and `Validated` and `Applied`.
 
 use super::{PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
 use crate::watch::{WatchRequest, WatchResponse};
 
-/// One of the streams in each direction of a link. A message never waits for those of another stream.
+/// One of the streams in each direction of a link. A message never waits for those of another
+/// stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LinkStream {
     /// Small messages, and the cluster metadata.
@@ -21,7 +22,8 @@ pub enum LinkStream {
 impl LinkStream {
     /// The number of streams.
     pub const COUNT: u32 = 3;
-    /// Most bytes of data in a short message. Guess: a few packets, and more than most objects have.
+    /// Most bytes of data in a short message. Guess: a few packets, and more than most objects
+    /// have.
     pub const SHORT_BYTES_MAX: usize = 4 << 10;
 
     const fn of_size(bytes: usize) -> Self {

@@ -1,8 +1,11 @@
-//! What a replica sends in place of its rows: a digest of each row, or of each range of rows with the matches in it.
+//! What a replica sends in place of its rows: a digest of each row, or of each range of rows with
+//! the matches in it.
 //!
-//! Shape: about one key in 64 ends a range, by its hash. So replicas that differ in a row agree on the ranges around it.
+//! Shape: about one key in 64 ends a range, by its hash. So replicas that differ in a row agree on
+//! the ranges around it.
 //! Source: docs/design/queries.md#digests-of-ranges.
-//! Invariant: the digest of a range covers both of its bounds, and every row between them, also a deleted one.
+//! Invariant: the digest of a range covers both of its bounds, and every row between them, also a
+//! deleted one.
 
 use std::mem::take;
 
@@ -28,7 +31,8 @@ pub struct Summarize {
     pub conflict: Conflict,
     /// See `KeyspaceKind::has_votes`.
     pub has_votes: bool,
-    /// The sender's time. It decides what has expired, so that a replica with a fast clock hides nothing.
+    /// The sender's time. It decides what has expired, so that a replica with a fast clock hides
+    /// nothing.
     pub wall: WallTime,
 }
 
@@ -66,7 +70,8 @@ pub struct RangeSummary {
     pub last: Option<(Bytes, Bytes)>,
     /// Equal for equal bounds and rows.
     pub digest: Digest,
-    /// All rows, each run with the collection and key of its last one; `None` unless matches were requested.
+    /// All rows, each run with the collection and key of its last one; `None` unless matches were
+    /// requested.
     pub runs: Option<Vec<(Bytes, Bytes, RowRun)>>,
 }
 
@@ -131,7 +136,8 @@ pub enum Mismatch {
 type NamedRow = (Bytes, Bytes, Bytes);
 
 impl PeerScan {
-    /// Returns the response for a page of rows, and adds the work of its query to `weight`, in bytes.
+    /// Returns the response for a page of rows, and adds the work of its query to `weight`, in
+    /// bytes.
     #[must_use]
     pub fn response(
         &self,
@@ -207,8 +213,8 @@ impl RowFilter<'_> {
         Ok(found)
     }
 
-    /// Does the same for a row of a consistent keyspace; `None` if its proposer must decide. The result counts only if a
-    /// majority has these bytes.
+    /// Does the same for a row of a consistent keyspace; `None` if its proposer must decide. The
+    /// result counts only if a majority has these bytes.
     #[must_use]
     pub fn check_vote(
         self,
@@ -362,7 +368,8 @@ impl RowsPage<'_> {
         }
     }
 
-    /// Returns whether a read of a consistent key can show another state, although a majority has this one.
+    /// Returns whether a read of a consistent key can show another state, although a majority has
+    /// this one.
     fn needs_proposer(&self, object: &Bytes) -> bool {
         self.summarize.has_votes && voted_state(object, self.summarize.wall).is_none()
     }
@@ -411,7 +418,8 @@ fn bytes_of(row: &NamedRow) -> usize {
     collection.len() + key.len() + object.len()
 }
 
-/// Returns whether a row ends a range, by a multiplicative hash. Chosen names can only make ranges longer or shorter.
+/// Returns whether a row ends a range, by a multiplicative hash. Chosen names can only make ranges
+/// longer or shorter.
 fn is_boundary(collection: &[u8], key: &[u8]) -> bool {
     let mix = |hash: u64, byte: &u8| {
         (hash.rotate_left(26) ^ u64::from(*byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -419,9 +427,11 @@ fn is_boundary(collection: &[u8], key: &[u8]) -> bool {
     collection.iter().chain(key).fold(0, mix) < u64::MAX / RANGE_ROWS_COUNT
 }
 
-/// Rows in an average range. Guess: its digest costs little beside them, and so does sending them when one differs.
+/// Rows in an average range. Guess: its digest costs little beside them, and so does sending them
+/// when one differs.
 const RANGE_ROWS_COUNT: u64 = 64;
-/// Runs of a response without matches. By them the coordinator sees when to ask for more, and where a page can end.
+/// Runs of a response without matches. By them the coordinator sees when to ask for more, and where
+/// a page can end.
 const RUNS_COUNT_MIN: usize = 4;
 /// Work of a query after which a response ends, so that other clients get the event loop.
 const WEIGHT_MAX: usize = 4 << 20;

@@ -1,6 +1,8 @@
-//! Explains what a caller may do at an address, for `shoal policy check` and `POST /v1/policy/check`.
+//! Explains what a caller may do at an address, for `shoal policy check` and
+//! `POST /v1/policy/check`.
 //!
-//! Shape: `AccessCheck::group` names the one row that the verdicts need. The caller reads it, and passes it to `verdicts`.
+//! Shape: `AccessCheck::group` names the one row that the verdicts need. The caller reads it, and
+//! passes it to `verdicts`.
 //! Invariant: a verdict comes from `Grant::allows`, which also decides requests.
 
 use serde::Serialize;
@@ -34,7 +36,8 @@ pub struct ExplainedVerdict {
 }
 
 impl AccessCheck {
-    /// Creates the check of `path`, which is the percent-encoded rest of an address after its keyspace.
+    /// Creates the check of `path`, which is the percent-encoded rest of an address after its
+    /// keyspace.
     ///
     /// # Errors
     /// `bad_request`: the path has more parts than the keyspace's layout.
@@ -66,7 +69,8 @@ impl AccessCheck {
         })
     }
 
-    /// Returns the verdicts on read, create, write and delete. `row` is that of `group`, if it exists.
+    /// Returns the verdicts on read, create, write and delete. `row` is that of `group`, if it
+    /// exists.
     #[must_use]
     pub fn verdicts(&self, row: Option<&Group>) -> [ExplainedVerdict; 4] {
         RIGHTS.map(|(name, right)| {

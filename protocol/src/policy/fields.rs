@@ -143,7 +143,8 @@ impl FieldRule {
         }
     }
 
-    /// Returns whether a compact text is valid JSON with the type and the bounds of this field, or `null`.
+    /// Returns whether a compact text is valid JSON with the type and the bounds of this field, or
+    /// `null`.
     pub(crate) fn admits(&self, text: &str) -> bool {
         let has_items = |items: FieldType| {
             let mut all_fit = true;
@@ -227,7 +228,8 @@ pub(crate) fn check_compact(text: &str) -> Result<(), WriteRefusal> {
     }
 }
 
-/// Returns what a JSON value counts against `max_bytes`: the text that is stored, without the quotes of a string.
+/// Returns what a JSON value counts against `max_bytes`: the text that is stored, without the
+/// quotes of a string.
 pub(crate) fn measure(text: &str) -> usize {
     let string = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     if text == "null" { 0 } else { string.unwrap_or(text).len() }

@@ -1,4 +1,5 @@
-//! The settings of a policy, as an operator writes them in TOML (docs/guides/login.md#the-policy-file).
+//! The settings of a policy, as an operator writes them in TOML
+//! (docs/guides/login.md#the-policy-file).
 //!
 //! An unknown setting is an error, because a misspelled `require` would admit everybody.
 
@@ -25,8 +26,8 @@ pub struct PolicyFile {
     /// For each kind of group and each of its roles, the grants and the names of included roles.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub group: BTreeMap<String, BTreeMap<String, Vec<String>>>,
-    /// Up to 64 field sets for `fields=NAME`. Each has up to 256 paths, with a type or a table of `type`, `items`, `max_bytes`,
-    /// `min` and `max`.
+    /// Up to 64 field sets for `fields=NAME`. Each has up to 256 paths, with a type or a table of
+    /// `type`, `items`, `max_bytes`, `min` and `max`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
 }

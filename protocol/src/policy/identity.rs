@@ -1,6 +1,7 @@
 //! The ids of users and groups, and the user that the claims of a verified token describe.
 //!
-//! Source: docs/design/login.md#names. Invariant: an id has exactly one text, so it names exactly one collection.
+//! Source: docs/design/login.md#names. Invariant: an id has exactly one text, so it names exactly
+//! one collection.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -67,7 +68,8 @@ macro_rules! hex_id {
 }
 
 hex_id! {
-    /// A hash of a provider's URL and a token's `sub`. Its text has 32 hexadecimal digits in lower case.
+    /// A hash of a provider's URL and a token's `sub`. Its text has 32 hexadecimal digits in lower
+    /// case.
     UserId
 }
 hex_id! {
@@ -76,7 +78,8 @@ hex_id! {
 }
 
 impl UserId {
-    /// Returns the id of a provider's subject. Names of collections contain it, so the function can never change.
+    /// Returns the id of a provider's subject. Names of collections contain it, so the function can
+    /// never change.
     #[must_use]
     pub fn of(issuer_url: &str, subject: &str) -> Self {
         let length = (issuer_url.len() as u64).to_be_bytes();
@@ -89,7 +92,8 @@ impl UserId {
 }
 
 impl Policy {
-    /// Returns the id of the user whose tokens come from the issuer with this name, and have this `sub`.
+    /// Returns the id of the user whose tokens come from the issuer with this name, and have this
+    /// `sub`.
     ///
     /// # Errors
     /// The reason for which there can be no such user.
@@ -105,7 +109,8 @@ impl Policy {
         Ok(UserId::of(issuer.former_url.as_ref().unwrap_or(&issuer.url), subject))
     }
 
-    /// Describes a user without the user's token, to explain rights. The notes say what only the token could show.
+    /// Describes a user without the user's token, to explain rights. The notes say what only the
+    /// token could show.
     #[must_use]
     pub fn presume(&self, id: UserId, profile: &Profile) -> (CallerInfo, Vec<String>) {
         // The id tells the issuer even if that was renamed since the login.
@@ -147,7 +152,8 @@ impl Policy {
         (CallerInfo { user: Some(user), grants: grants.into_iter().collect() }, notes)
     }
 
-    /// Returns the user of a verified token with the grants that need no group, or the reason for refusing the token.
+    /// Returns the user of a verified token with the grants that need no group, or the reason for
+    /// refusing the token.
     pub(crate) fn identify(
         &self,
         name: &str,
@@ -204,8 +210,9 @@ impl Policy {
     }
 }
 
-/// Returns the elements of a claim that is a list, or else its one value. Dots lead into nested objects, unless a claim has
-/// the whole name. An e-mail address that is not verified counts as missing, because users choose it freely.
+/// Returns the elements of a claim that is a list, or else its one value. Dots lead into nested
+/// objects, unless a claim has the whole name. An e-mail address that is not verified counts as
+/// missing, because users choose it freely.
 fn values<'a>(claims: &'a Claims, name: &str) -> &'a [Json] {
     // Some providers write the boolean as a text.
     if name == "email"

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{User, UserId};
 use crate::object::Value;
 
-/// What a user's token said at a recent login. All but `user` is `None` for a user that no node has seen.
+/// What a user's token said at a recent login. All but `user` is `None` for a user that no node has
+/// seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Profile {
     /// The text of the user's id.
@@ -47,7 +48,8 @@ impl Profile {
         Value::json(serde_json::to_vec(self).expect("texts can be written as JSON"))
     }
 
-    /// Returns whether a text in lower case is the id, or a part of the name, the address or the subject in any case.
+    /// Returns whether a text in lower case is the id, or a part of the name, the address or the
+    /// subject in any case.
     #[must_use]
     pub fn matches(&self, text: &str) -> bool {
         let mut fields = [&self.name, &self.email, &self.subject].into_iter().flatten();

@@ -1,8 +1,10 @@
 //! Grants with placeholders, such as `write:app/project:{group}:comments keys={user}:`.
 //!
-//! Shape: the collection is a list of segments, divided by `:`. A placeholder is a whole segment, and never the first.
+//! Shape: the collection is a list of segments, divided by `:`. A placeholder is a whole segment,
+//! and never the first.
 //! Source: docs/design/login.md#names.
-//! Invariant: the value of a placeholder contains neither `:` nor `/`, and is never parsed as a part of a grant.
+//! Invariant: the value of a placeholder contains neither `:` nor `/`, and is never parsed as a
+//! part of a grant.
 
 use bytes::Bytes;
 
@@ -169,7 +171,8 @@ impl Template {
         literals.chain([group.to_string()]).collect::<Vec<_>>().join(":")
     }
 
-    /// Returns the kind and the id of the group in which this template allows a user's action. It allocates nothing.
+    /// Returns the kind and the id of the group in which this template allows a user's action. It
+    /// allocates nothing.
     pub(crate) fn group_allowing(
         &self,
         action: Action<'_>,
@@ -205,7 +208,8 @@ impl Template {
         found.filter(|_| if is_exact { rest.is_empty() } else { is_within(b"", rest) })
     }
 
-    /// Returns whether the template writes a collection of a group. It writes none below, where no admin would look.
+    /// Returns whether the template writes a collection of a group. It writes none below, where no
+    /// admin would look.
     fn is_exact(&self) -> bool {
         self.right.is_writing()
             && self.segments.iter().any(|one| matches!(one, TemplateSegment::Group { .. }))
@@ -215,7 +219,8 @@ impl Template {
         self.right.limited_by(self.fields.is_some()).includes(right)
     }
 
-    /// Returns whether this template allows a user all that `limited` does, without its `create` or its `fields=`.
+    /// Returns whether this template allows a user all that `limited` does, without its `create` or
+    /// its `fields=`.
     pub(super) fn voids_limit_of(&self, limited: &Self) -> bool {
         let is_wider = self.right.includes(limited.right)
             && (self.fields.is_none() || self.fields == limited.fields);
@@ -246,7 +251,8 @@ impl Template {
         self.gives(Right::Delete) && self.keys.is_none() && self.reads_all_of(other)
     }
 
-    /// Returns whether this template seems to limit users to their own keys, but reads the collections that `other` keeps apart.
+    /// Returns whether this template seems to limit users to their own keys, but reads the
+    /// collections that `other` keeps apart.
     pub(super) fn exposes(&self, other: &Self) -> bool {
         let mut below = other.segments.iter().skip(self.segments.len());
         self.keys.is_some()
@@ -254,7 +260,8 @@ impl Template {
             && below.any(|one| !matches!(one, TemplateSegment::Literal(_)))
     }
 
-    /// Returns whether some collection fits both templates, while one of its segments has two meanings.
+    /// Returns whether some collection fits both templates, while one of its segments has two
+    /// meanings.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
         // All that is below the id of a group belongs to it, whatever follows.
         let mut is_ambiguous = false;
@@ -278,7 +285,8 @@ impl Template {
         let can_forge = match &self.keys {
             None => is_wider,
             Some((mine, _)) => {
-                // A longer text before the id matters only if it can pass for the beginning of an id.
+                // A longer text before the id matters only if it can pass for the beginning of an
+                // id.
                 let is_confusable = |long: &str, short: &str| {
                     let rest = long.strip_prefix(short).unwrap_or_default();
                     !rest.is_empty() && rest.bytes().take(32).all(|byte| byte.is_ascii_hexdigit())
@@ -363,7 +371,8 @@ fn strip_user(text: &[u8], user: Option<UserId>) -> Option<&[u8]> {
     split_id(text).filter(|(id, _)| Some(UserId(*id)) == user).map(|(_, rest)| rest)
 }
 
-/// Writes each byte outside of `A-Za-z0-9_-` as `~XX`. Percent-encoding would not do, because addresses decode it.
+/// Writes each byte outside of `A-Za-z0-9_-` as `~XX`. Percent-encoding would not do, because
+/// addresses decode it.
 fn escape(value: &str) -> String {
     let mut text = String::new();
     for byte in value.bytes() {

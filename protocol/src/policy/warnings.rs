@@ -6,8 +6,8 @@ use super::template::{PolicySection, Template};
 use super::{ADMIN_ROLE, Policy};
 
 impl Policy {
-    /// Returns a warning for each grant that opens private data, has a limit without effect, or writes what the admin of a group
-    /// cannot erase.
+    /// Returns a warning for each grant that opens private data, has a limit without effect, or
+    /// writes what the admin of a group cannot erase.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut all = Vec::new();

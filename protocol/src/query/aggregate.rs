@@ -1,7 +1,8 @@
 //! Aggregates: `sum`, `min` and `max` of a field, over the rows that match.
 //!
-//! Shape: each row has `Subtotals`, which merge into those of a range, a page and the whole result. They are computed from
-//! the document as a read shows it, so a field with siblings counts once. Source: docs/reference/rules/queries.md#aggregates.
+//! Shape: each row has `Subtotals`, which merge into those of a range, a page and the whole result.
+//! They are computed from the document as a read shows it, so a field with siblings counts once.
+//! Source: docs/reference/rules/queries.md#aggregates.
 //! Invariant: sums are exact, so their value does not depend on how rows are divided into pages.
 
 use std::fmt;
@@ -47,7 +48,8 @@ enum Total {
 }
 
 impl Query {
-    /// Returns the aggregates of one encoded object, for a reader at the time `wall`. Conditions are not checked.
+    /// Returns the aggregates of one encoded object, for a reader at the time `wall`. Conditions
+    /// are not checked.
     #[must_use]
     pub fn totals(&self, object: &Bytes, conflict: Conflict, wall: WallTime) -> Subtotals {
         if self.aggregates.is_empty() {
@@ -92,10 +94,12 @@ impl Subtotals {
         }
     }
 
-    /// Returns the value of each aggregate as JSON, as in `Page::aggregates`. A sum has no exponent.
+    /// Returns the value of each aggregate as JSON, as in `Page::aggregates`. A sum has no
+    /// exponent.
     ///
     /// # Errors
-    /// `Limit`: `sum_digits` beyond `SUM_DIGITS_MAX`, or `min_max_bytes` for a term beyond `OPERAND_BYTES_MAX`.
+    /// `Limit`: `sum_digits` beyond `SUM_DIGITS_MAX`, or `min_max_bytes` for a term beyond
+    /// `OPERAND_BYTES_MAX`.
     pub fn into_json(mut self, aggregates: &[Aggregate]) -> Result<Vec<String>, RequestError> {
         self.fill(aggregates);
         let json = |(total, aggregate): (Total, &Aggregate)| match total {
@@ -183,5 +187,6 @@ impl fmt::Display for AggregateFunction {
 
 /// Most aggregates of a query. Each is a pass through every matching row.
 pub const AGGREGATES_MAX: usize = 8;
-/// Most digits of a sum, and of each number in it, on either side of the decimal point. Every double fits.
+/// Most digits of a sum, and of each number in it, on either side of the decimal point. Every
+/// double fits.
 pub const SUM_DIGITS_MAX: usize = 400;

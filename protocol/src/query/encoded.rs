@@ -11,8 +11,9 @@ use crate::object::{Conflict, Skim};
 use crate::time::WallTime;
 
 impl Query {
-    /// Returns the `position` of an encoded object; `None` also if it cannot be read. Adds the work to `weight`, in
-    /// bytes: those that were decoded, and those of the object for each of `passes_count`.
+    /// Returns the `position` of an encoded object; `None` also if it cannot be read. Adds the work
+    /// to `weight`, in bytes: those that were decoded, and those of the object for each of
+    /// `passes_count`.
     #[must_use]
     pub fn position_in(
         &self,
@@ -28,7 +29,8 @@ impl Query {
         if skim.is_absent() { None } else { self.locate(TermSource::Shown(&skim.into_view())) }
     }
 
-    /// Returns an encoded object as a read shows it. Fields that neither `select` nor an aggregate names can be missing.
+    /// Returns an encoded object as a read shows it. Fields that neither `select` nor an aggregate
+    /// names can be missing.
     pub(super) fn shown_json(
         &self,
         object: &Bytes,

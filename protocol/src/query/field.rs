@@ -1,8 +1,10 @@
 //! Finds the terms of a field, in an object or in a JSON text.
 //!
-//! Shape: a path leads through maps, and on into each JSON value on its way. There an array stands for each of its
-//! elements, unless it lies directly in another array. Of two members with one name the last counts, as in browsers.
-//! Invariant: the number of passes through a JSON value does not depend on the path. No tree is built.
+//! Shape: a path leads through maps, and on into each JSON value on its way. There an array stands
+//! for each of its elements, unless it lies directly in another array. Of two members with one name
+//! the last counts, as in browsers.
+//! Invariant: the number of passes through a JSON value does not depend on the path. No tree is
+//! built.
 
 use std::fmt;
 
@@ -18,15 +20,16 @@ use crate::object::{ContentType, Element, FieldContent, Object, View};
 /// The terms under which an index lists a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexTerms {
-    /// Up to `INDEX_TERMS_MAX` keys, ascending and distinct. `TermKey::SUMMED` precedes those of a field with additions.
+    /// Up to `INDEX_TERMS_MAX` keys, ascending and distinct. `TermKey::SUMMED` precedes those of a
+    /// field with additions.
     Terms(Vec<TermKey>),
     /// The field has too many terms. Every query must read the row.
     Wild,
 }
 
 impl IndexTerms {
-    /// Returns the terms of a field of an object or delta. They include values that have expired, have lost or are
-    /// hidden, so they depend on neither the clock nor the keyspace.
+    /// Returns the terms of a field of an object or delta. They include values that have expired,
+    /// have lost or are hidden, so they depend on neither the clock nor the keyspace.
     #[must_use]
     pub fn of(object: &Object, path: &FieldPath) -> Self {
         let mut keys = Vec::new();
@@ -51,7 +54,8 @@ impl IndexTerms {
         if is_wild { Self::Wild } else { Self::Terms(keys) }
     }
 
-    /// Does the same for the fields of an index. With several, each combination of their terms gives one key: theirs in a row.
+    /// Does the same for the fields of an index. With several, each combination of their terms
+    /// gives one key: theirs in a row.
     #[must_use]
     pub fn of_fields(object: &Object, paths: &[FieldPath]) -> Self {
         if let [path] = paths {
@@ -147,7 +151,8 @@ fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> 
     !found.is_empty()
 }
 
-/// Returns the values at a path; `None` if the text is invalid, or a number on the way is beyond the range of doubles.
+/// Returns the values at a path; `None` if the text is invalid, or a number on the way is beyond
+/// the range of doubles.
 fn values_at<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
     let mut reader = serde_json::Deserializer::from_str(json);
     let mut found = Vec::new();
@@ -156,7 +161,8 @@ fn values_at<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
     Some(found)
 }
 
-/// Searches a copy in which each number is a 0 and spaces, and returns the values at the same offsets in `json`.
+/// Searches a copy in which each number is a 0 and spaces, and returns the values at the same
+/// offsets in `json`.
 fn values_past_huge_numbers<'a>(json: &'a str, path: &[String]) -> Option<Vec<&'a str>> {
     serde_json::from_str::<IgnoredAny>(json).ok()?;
     let mut copy = String::new();

@@ -1,7 +1,8 @@
 //! The JSON form of a query.
 //!
 //! Shape: `{"where": {"done": false, "due": {"ge": 1, "lt": 20}}, "order": "due", "limit": 20}`.
-//! Invariants: unknown members are refused. Each error names its member, and says what to write instead.
+//! Invariants: unknown members are refused. Each error names its member, and says what to write
+//! instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +34,8 @@ pub struct QueryForm {
 }
 
 impl QueryForm {
-    /// Reads a JSON object of up to `QUERY_BYTES_MAX` bytes. A member that is `null` counts as missing.
+    /// Reads a JSON object of up to `QUERY_BYTES_MAX` bytes. A member that is `null` counts as
+    /// missing.
     ///
     /// # Errors
     /// The text is not a query, or the query exceeds a limit.
@@ -143,7 +145,8 @@ impl Query {
 }
 
 impl Aggregate {
-    /// Returns aggregates with their JSON values as further members of an object: `,"sum":{"price":1.5}`.
+    /// Returns aggregates with their JSON values as further members of an object:
+    /// `,"sum":{"price":1.5}`.
     #[must_use]
     pub fn members_json(values: &[(Self, String)]) -> String {
         let member = |function: AggregateFunction| {
@@ -160,7 +163,8 @@ impl Aggregate {
     }
 }
 
-/// Returns whether a member of `where` lists branches. No condition is an array, so a field can be named `or`, too.
+/// Returns whether a member of `where` lists branches. No condition is an array, so a field can be
+/// named `or`, too.
 fn is_or(field: &str, json: &str) -> bool {
     field == "or" && json.starts_with('[')
 }

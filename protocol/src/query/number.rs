@@ -1,7 +1,8 @@
 //! Numbers as exact decimals, in bytes that sort like their values.
 //!
-//! Shape: 0.DIGITS × 10^e is two bytes of `BIAS + e`, the digits in ASCII without zeros at either end, and a zero byte.
-//! A negative number has all these bits inverted. Source: docs/decisions/0094-queries-are-exact.md.
+//! Shape: 0.DIGITS × 10^e is two bytes of `BIAS + e`, the digits in ASCII without zeros at either
+//! end, and a zero byte. A negative number has all these bits inverted. Source:
+//! docs/decisions/0094-queries-are-exact.md.
 //! Invariant: equal values have equal bytes.
 
 use std::fmt;
@@ -142,7 +143,8 @@ const HEAD_BYTES: usize = 2;
 /// The first byte of 0. Those of negative numbers are less.
 const ZERO: u8 = 0x80;
 const BIAS: i64 = 0xc000;
-/// The exponent at which magnitudes saturate, in either direction. It is beyond that of IEEE 754's decimal128.
+/// The exponent at which magnitudes saturate, in either direction. It is beyond that of IEEE 754's
+/// decimal128.
 const EXPONENT_MAX: i64 = 10_000;
 /// Most digits of an integer that is written without an exponent: those of 64 bits.
 const PLAIN_DIGITS_MAX: usize = 20;

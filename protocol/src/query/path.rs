@@ -1,6 +1,7 @@
 //! The path of a field, as queries and indexes name it.
 //!
-//! Shape: fields with dots between them, as in `customer.city`. A backslash escapes a dot, a comma or a backslash.
+//! Shape: fields with dots between them, as in `customer.city`. A backslash escapes a dot, a comma
+//! or a backslash.
 //! Invariant: a path has one text only.
 
 use std::fmt;
@@ -10,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::QueryError;
 
-/// The names that lead through maps and JSON objects to a field: 1 to 16, with a text of up to 256 bytes.
+/// The names that lead through maps and JSON objects to a field: 1 to 16, with a text of up to 256
+/// bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct FieldPath(Vec<String>);
@@ -19,7 +21,8 @@ impl FieldPath {
     /// Reads the text of a path.
     ///
     /// # Errors
-    /// A field is empty, an escape is unknown, a comma has none, or the path is too long. The error's place is the text.
+    /// A field is empty, an escape is unknown, a comma has none, or the path is too long. The
+    /// error's place is the text.
     pub fn parse(text: &str) -> Result<Self, QueryError> {
         let bad = |reason: &str| Err(QueryError::new(text, reason));
         if text.len() > FIELD_PATH_BYTES_MAX {

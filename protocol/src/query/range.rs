@@ -1,7 +1,7 @@
 //! The parts of an index that a query must read.
 //!
-//! Invariant: the ranges of a path hold the key of each term that meets its comparisons. They hold other terms only
-//! where long terms share a key.
+//! Invariant: the ranges of a path hold the key of each term that meets its comparisons. They hold
+//! other terms only where long terms share a key.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::term::{NULL, TEXT, open_text_key};
 use super::{FieldPath, Query, Term, TermKey, Test};
 
-/// A range of the keys of terms. A key with further bytes behind it lies in the same ranges as the key alone.
+/// A range of the keys of terms. A key with further bytes behind it lies in the same ranges as the
+/// key alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TermRange {
     /// The lower bound, inclusive.
@@ -58,8 +59,8 @@ impl TermRange {
 }
 
 impl Query {
-    /// Returns the ranges in which the matching terms of a field lie: up to `CHOICES_MAX`, ascending and disjoint.
-    /// Comparisons that contradict each other leave none.
+    /// Returns the ranges in which the matching terms of a field lie: up to `CHOICES_MAX`,
+    /// ascending and disjoint. Comparisons that contradict each other leave none.
     #[must_use]
     pub fn ranges(&self, path: &FieldPath) -> Vec<TermRange> {
         let mut range = TermRange::ALL;

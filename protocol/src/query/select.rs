@@ -1,6 +1,7 @@
 //! Projection: the part of a document that `select` names.
 //!
-//! Shape: as in MongoDB, objects and arrays on the way to a field stay, and an array keeps only its objects.
+//! Shape: as in MongoDB, objects and arrays on the way to a field stay, and an array keeps only its
+//! objects.
 //! Source: docs/reference/rules/queries.md#selecting-fields.
 //! Invariant: a selected value has the text that a read shows.
 
@@ -14,14 +15,15 @@ use crate::object::Conflict;
 use crate::time::WallTime;
 
 impl Query {
-    /// Returns the selected fields of an encoded object as JSON, for a reader at the time `wall`; `None` if the object
-    /// is absent or invalid. Conditions are not checked.
+    /// Returns the selected fields of an encoded object as JSON, for a reader at the time `wall`;
+    /// `None` if the object is absent or invalid. Conditions are not checked.
     #[must_use]
     pub fn project(&self, object: &Bytes, conflict: Conflict, wall: WallTime) -> Option<String> {
         self.shown_json(object, conflict, wall).map(|json| self.project_json(&json))
     }
 
-    /// Does the same for the JSON of a document, without white space around it. A scalar gives `{}`.
+    /// Does the same for the JSON of a document, without white space around it. A scalar gives
+    /// `{}`.
     #[must_use]
     pub fn project_json(&self, json: &str) -> String {
         let paths: Vec<&[String]> = self.select.iter().map(FieldPath::fields).collect();
@@ -47,7 +49,8 @@ fn project_object(json: &str, paths: &[&[String]]) -> Option<String> {
     if !json.starts_with('{') {
         return None;
     }
-    // A name with a lone surrogate cannot be read. Its replacement has the same length, so the offsets stay.
+    // A name with a lone surrogate cannot be read. Its replacement has the same length, so the
+    // offsets stay.
     let formed = json::well_formed(json);
     let mut members = BTreeMap::new();
     for (name, value) in json::members(&formed, usize::MAX).ok()? {

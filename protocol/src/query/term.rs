@@ -1,9 +1,10 @@
 //! Terms: the values that conditions compare, and their bytes in indexes and cursors.
 //!
-//! Shape of a key: a tag, then nothing for null, one byte for a boolean, the bytes of a `Number`, and for a text its
-//! bytes, each plus one, and a zero. UTF-8 has no byte 255, so nothing needs an escape.
-//! Invariants: keys sort like their terms, except that terms with the same first 1,024 bytes have the same key. No key
-//! is the beginning of another one.
+//! Shape of a key: a tag, then nothing for null, one byte for a boolean, the bytes of a `Number`,
+//! and for a text its bytes, each plus one, and a zero. UTF-8 has no byte 255, so nothing needs an
+//! escape.
+//! Invariants: keys sort like their terms, except that terms with the same first 1,024 bytes have
+//! the same key. No key is the beginning of another one.
 
 use std::fmt;
 
@@ -26,13 +27,15 @@ pub enum Term {
     Text(String),
 }
 
-/// The bytes by which a term sorts: at most `TERM_KEY_BYTES_MAX`. Other bytes can follow them without a separator.
+/// The bytes by which a term sorts: at most `TERM_KEY_BYTES_MAX`. Other bytes can follow them
+/// without a separator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TermKey(pub Bytes);
 
 impl Term {
-    /// Reads a JSON text; `None` if it is an array, an object or invalid. A lone surrogate becomes U+FFFD.
+    /// Reads a JSON text; `None` if it is an array, an object or invalid. A lone surrogate becomes
+    /// U+FFFD.
     #[must_use]
     pub fn from_json(json: &str) -> Option<Self> {
         Self::from_valid_json(
@@ -101,10 +104,12 @@ impl TermKey {
     pub const NONE: Self = Self(Bytes::new());
     /// The index entry of a wild row. It sorts before all terms.
     pub const WILD: Self = Self(Bytes::from_static(&[WILD]));
-    /// A further index entry of a row whose field has additions. It sorts between `WILD` and the terms.
+    /// A further index entry of a row whose field has additions. It sorts between `WILD` and the
+    /// terms.
     pub const SUMMED: Self = Self(Bytes::from_static(&[WILD, 1]));
 
-    /// Splits bytes into the key with which they begin, which may be `WILD`, and the rest; `None` if there is no key.
+    /// Splits bytes into the key with which they begin, which may be `WILD`, and the rest; `None`
+    /// if there is no key.
     #[must_use]
     pub fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         bytes.split_at_checked(match *bytes.first()? {

@@ -1,4 +1,5 @@
-//! What transactions leave in the `Ledger` of a key: an intent in each of their keys, and a record in their anchor.
+//! What transactions leave in the `Ledger` of a key: an intent in each of their keys, and a record
+//! in their anchor.
 //!
 //! Source: docs/design/transactions.md#state.
 //! Invariant: clients see neither.
@@ -50,10 +51,12 @@ pub struct PendingWrite {
 #[serde(transparent)]
 pub struct AttemptId(pub u64);
 
-/// How long a coordinator asks others to leave its attempt alone. Each counts from the moment at which it has found the attempt.
+/// How long a coordinator asks others to leave its attempt alone. Each counts from the moment at
+/// which it has found the attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptTimeouts {
-    /// For blocked requests, if it is above `intent_patience`. It grows with each abort, so that a slow transaction gets through.
+    /// For blocked requests, if it is above `intent_patience`. It grows with each abort, so that a
+    /// slow transaction gets through.
     pub blocking_ms: u64,
     /// For recovery: the time until the coordinator's deadline.
     pub recovery_ms: u64,
@@ -116,7 +119,8 @@ pub struct PreparedKey {
 }
 
 impl RecordState {
-    /// Returns whether the record is pending or committed. Such a record is neither dropped nor purged.
+    /// Returns whether the record is pending or committed. Such a record is neither dropped nor
+    /// purged.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         matches!(self, Self::Pending { .. } | Self::Committed { .. })

@@ -1,6 +1,7 @@
 //! The steps of two-phase commit. Each is one operation on the Paxos register of one key.
 //!
-//! Shape: a step travels as `Change::Step`, in a `ConditionalWrite` with the idempotency key of its transaction.
+//! Shape: a step travels as `Change::Step`, in a `ConditionalWrite` with the idempotency key of its
+//! transaction.
 //! Source: docs/design/transactions.md#steps.
 //! Invariant: every step may be repeated or arrive late, so none leaves a stored result.
 
@@ -17,11 +18,13 @@ use crate::address::Place;
 use crate::conditional::{Stamp, Unmet, Version};
 use crate::distance::Distance;
 
-/// A step. All but `Prepare` and `Resolve` go to the anchor, ignore its intent, and have the result `Record`.
+/// A step. All but `Prepare` and `Resolve` go to the anchor, ignore its intent, and have the result
+/// `Record`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransactionStep {
     /// Make the record pending with a new attempt, if it is absent or pending with `overdue`.
-    /// Errors: `IdempotencyKeyRefused` if it may have been dropped, `IdempotencyKeyReused`, `Overloaded`.
+    /// Errors: `IdempotencyKeyRefused` if it may have been dropped, `IdempotencyKeyReused`,
+    /// `Overloaded`.
     Begin {
         /// See `Transaction::digest`.
         digest: u32,
@@ -32,7 +35,8 @@ pub enum TransactionStep {
         /// When others may abort the new attempt.
         timeouts: AttemptTimeouts,
     },
-    /// Store an intent, unless the key has one of this attempt. Result: `Prepared`, `Unmet` or `Blocked`.
+    /// Store an intent, unless the key has one of this attempt. Result: `Prepared`, `Unmet` or
+    /// `Blocked`.
     Prepare {
         /// The key that keeps the record.
         anchor: Place,
@@ -45,7 +49,8 @@ pub enum TransactionStep {
         /// The action's fencing token.
         fence: Option<Version>,
     },
-    /// Commit the record, if it is pending with this attempt. The transaction takes effect at this moment.
+    /// Commit the record, if it is pending with this attempt. The transaction takes effect at this
+    /// moment.
     Commit {
         /// The attempt.
         attempt: AttemptId,
@@ -68,7 +73,8 @@ pub enum TransactionStep {
         /// Whether to apply its write.
         commits: bool,
     },
-    /// Make the record finished, if it is committed with this attempt. Every `Resolve` must have been acknowledged.
+    /// Make the record finished, if it is committed with this attempt. Every `Resolve` must have
+    /// been acknowledged.
     Finish(AttemptId),
     /// Change nothing. The proposer treats this step as a read.
     ReadRecord,
@@ -135,15 +141,15 @@ impl StepResult {
     }
 }
 
-/// Returns how long a pending attempt is left alone, if the farthest replica has this distance. `Prepare` and `Commit` take
-/// up to three round trips each.
+/// Returns how long a pending attempt is left alone, if the farthest replica has this distance.
+/// `Prepare` and `Commit` take up to three round trips each.
 #[must_use]
 pub fn intent_patience(farthest: Distance) -> Duration {
     Duration::from_secs(1) + 6 * farthest.round_trip()
 }
 
-/// Returns how long a blocked write waits at its proposer before the intent is settled. Guess: most transactions end by then. It
-/// must stay well below `proposer_patience`.
+/// Returns how long a blocked write waits at its proposer before the intent is settled. Guess: most
+/// transactions end by then. It must stay well below `proposer_patience`.
 #[must_use]
 pub fn intent_wait(farthest: Distance) -> Duration {
     Duration::from_millis(20) + farthest.round_trip()

@@ -1,5 +1,5 @@
-//! Sets and counters give the same results as `Orswot` and `PNCounter` of the `crdts` crate. Its maps are not
-//! compared, because their replicas do not always become equal
+//! Sets and counters give the same results as `Orswot` and `PNCounter` of the `crdts` crate. Its
+//! maps are not compared, because their replicas do not always become equal
 //! (docs/design/data-model.md#why-no-library-for-the-object).
 
 use std::collections::BTreeSet;

@@ -1,7 +1,8 @@
 //! Documents show what the model in `shoal_testkit::fields` says.
 //!
-//! Shape: objects and model run side by side on three replicas. A history is a list of random numbers, each of which
-//! decides one step. A failure shows the shortest list that was found, as a log.
+//! Shape: objects and model run side by side on three replicas. A history is a list of random
+//! numbers, each of which decides one step. A failure shows the shortest list that was found, as a
+//! log.
 //! Source: docs/design/fields.md.
 
 mod cluster;
@@ -137,7 +138,8 @@ fn play(cluster: &mut Cluster, steps: &[u64]) -> Result<(), TestCaseError> {
             0..34 => cluster.write(at, dice)?,
             34..50 => device.write(cluster, dice.request(), dice.lifetime_ms()),
             50..62 => {
-                // The model would reset a total that has expired only in the copy. A device does not know that of a store.
+                // The model would reset a total that has expired only in the copy. A device does
+                // not know that of a store.
                 let is_crowded =
                     dice.below(3) == 0 && (device.copy.is_none() || !dice.has_lifetimes);
                 device.reconnect(cluster, at, is_crowded)?;

@@ -14,8 +14,8 @@ use shoal_testkit::tier;
 /// One step of a history.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// The minter applies `operation`. It first skips `skip` numbers, as if it had written to other keys. If
-    /// `forgot`, it no longer knows its last dot on this key.
+    /// The minter applies `operation`. It first skips `skip` numbers, as if it had written to other
+    /// keys. If `forgot`, it no longer knows its last dot on this key.
     Do { minter: usize, operation: Operation, skip: u64, forgot: bool },
     /// `to` merges the whole state of `from`.
     Learn { from: usize, to: usize },
@@ -41,7 +41,8 @@ pub(crate) struct Made {
 pub(crate) const MINTERS: [Actor; 3] =
     [Actor::session(20_000, 1), Actor::session(20_000, 2), Actor::incarnation(3)];
 
-/// Returns the configuration of all laws: the same cases in every run, unless the environment asks for others.
+/// Returns the configuration of all laws: the same cases in every run, unless the environment asks
+/// for others.
 pub(crate) fn config() -> ProptestConfig {
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     let rng_seed = match config.rng_seed {

@@ -1,5 +1,5 @@
-//! Merge is commutative, associative and idempotent, and the functions that use it (pruning, deltas, validation)
-//! keep replicas equal, too.
+//! Merge is commutative, associative and idempotent, and the functions that use it (pruning,
+//! deltas, validation) keep replicas equal, too.
 
 use proptest::prelude::*;
 use shoal_protocol::causality::Dot;

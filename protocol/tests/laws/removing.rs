@@ -1,5 +1,5 @@
-//! A removal removes everything that its client has seen from every replica, even from one that has missed other
-//! writes.
+//! A removal removes everything that its client has seen from every replica, even from one that has
+//! missed other writes.
 
 use proptest::prelude::*;
 use shoal_protocol::object::{Content, Live, Object, Operation, Writer, merge};

@@ -102,7 +102,8 @@ fn value() -> impl Strategy<Value = Value> {
     )
 }
 
-/// Returns objects that are mostly documents, with names on both sides of the marker and of the queried fields.
+/// Returns objects that are mostly documents, with names on both sides of the marker and of the
+/// queried fields.
 fn object() -> impl Strategy<Value = Object> {
     let change = prop_oneof![
         6 => value().prop_map(|value| Operation::Put { value }),

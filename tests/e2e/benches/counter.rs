@@ -2,8 +2,8 @@
 //!
 //!     cargo bench -p shoal-e2e --bench counter
 //!
-//! Shape: three nodes run on threads of their own in this process. Each task begins its next addition after the
-//! response to its last.
+//! Shape: three nodes run on threads of their own in this process. Each task begins its next
+//! addition after the response to its last.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "this code measures time")]
 
 use std::time::{Duration, Instant};

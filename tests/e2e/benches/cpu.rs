@@ -1,4 +1,5 @@
-//! The CPU time of requests, relative to an echo. It fails if they exceed tests/cpu.txt by more than 30 %.
+//! The CPU time of requests, relative to an echo. It fails if they exceed tests/cpu.txt by more
+//! than 30 %.
 //!
 //! That table is for the dev profile and an idle machine: `scripts/test cpu`.
 #![allow(clippy::disallowed_methods, reason = "this benchmark writes a file")]
@@ -17,8 +18,8 @@ fn figures(table: &str) -> Vec<(&str, Vec<f64>)> {
     .collect()
 }
 
-/// CPU time depends on the machine, but so does that of an echo over plain QUIC, which is measured for
-/// comparison. Both include the clients.
+/// CPU time depends on the machine, but so does that of an echo over plain QUIC, which is measured
+/// for comparison. Both include the clients.
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cpu.txt");

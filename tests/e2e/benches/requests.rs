@@ -1,9 +1,10 @@
-//! Puts and gets beside the limits of this machine: an echo over bare QUIC, and the group commit of one write-ahead
-//! log.
+//! Puts and gets beside the limits of this machine: an echo over bare QUIC, and the group commit of
+//! one write-ahead log.
 //!
 //!     cargo bench -p shoal-e2e --bench requests
 //!
-//! Rounds in which each is measured once; ratios are formed inside a round, all results are medians over rounds.
+//! Rounds in which each is measured once; ratios are formed inside a round, all results are medians
+//! over rounds.
 
 use shoal_e2e::requests::{Outcome, Requests, Spent, Workload, median};
 

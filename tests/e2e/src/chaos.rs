@@ -1,13 +1,14 @@
-//! The chaos test: real nodes in their own processes and real faults. The check uses only the responses that clients
-//! got.
+//! The chaos test: real nodes in their own processes and real faults. The check uses only the
+//! responses that clients got.
 //!
-//! Shape: `servers` are the nodes and the network between them. `workers` write and read all the time.
-//! `callers` write conditionally and take locks. The clients of `bank` make transactions.
-//! `shoal::chaos` draws the faults, as for `shoal dev`. `history` checks the responses. After each round all nodes
-//! must have recovered. At the end each node must be able to read everything.
-//! Invariants: the test needs no privileges. It waits for conditions, never for a time. If a condition never holds,
-//! the test runner ends the test and prints the last state. A seed gives the same faults and the same random
-//! choices. But processes run at their own pace, so no two histories are equal.
+//! Shape: `servers` are the nodes and the network between them. `workers` write and read all the
+//! time. `callers` write conditionally and take locks. The clients of `bank` make transactions.
+//! `shoal::chaos` draws the faults, as for `shoal dev`. `history` checks the responses. After each
+//! round all nodes must have recovered. At the end each node must be able to read everything.
+//! Invariants: the test needs no privileges. It waits for conditions, never for a time. If a
+//! condition never holds, the test runner ends the test and prints the last state. A seed gives the
+//! same faults and the same random choices. But processes run at their own pace, so no two
+//! histories are equal.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -51,7 +52,8 @@ pub struct Report {
 /// Number of rounds in which each kind of fault happens once.
 pub const ROUNDS_LEAST: usize = Fault::ALL.len();
 
-/// Starts a cluster, runs this number of rounds with faults, and checks the responses of all clients.
+/// Starts a cluster, runs this number of rounds with faults, and checks the responses of all
+/// clients.
 pub async fn play(seed: u64, rounds: usize) -> Report {
     let servers = Servers::start(NODES_COUNT, &beside("shoal")).await;
     let (interval, calls_per_round) =
@@ -75,8 +77,8 @@ pub async fn play(seed: u64, rounds: usize) -> Report {
     .await
 }
 
-/// Starts a cluster with another version of the program, upgrades it to the version of this build, goes back, and
-/// upgrades it again, one node after the other. Checks the responses of all clients.
+/// Starts a cluster with another version of the program, upgrades it to the version of this build,
+/// goes back, and upgrades it again, one node after the other. Checks the responses of all clients.
 pub async fn upgrade(seed: u64, from: &Path) -> Report {
     let own = beside("shoal");
     let servers = Servers::start(UPGRADED_NODES_COUNT, from).await;
@@ -206,9 +208,11 @@ const UPGRADED_NODES_COUNT: usize = 3;
 const WORKERS_COUNT: usize = 6;
 /// Number of clients that write conditionally.
 const CALLERS_COUNT: usize = 4;
-/// Operations of the workers between two transactions of such a client in a short test. Transactions are costly.
+/// Operations of the workers between two transactions of such a client in a short test.
+/// Transactions are costly.
 const BANK_INTERVAL: u64 = 50;
-/// A test of more than `ROUNDS_LEAST` rounds waits for this many successful calls of the bank per round, on average.
+/// A test of more than `ROUNDS_LEAST` rounds waits for this many successful calls of the bank per
+/// round, on average.
 const BANK_CALLS_PER_ROUND: usize = 70;
 const OPERATIONS_BETWEEN_LOOKS: u64 = 10;
 const OPERATIONS_WITHOUT_A_NODE: u64 = 100;

@@ -1,9 +1,9 @@
-//! The costs of requests to real nodes, compared with the limits of the machine: an echo over plain QUIC, and
-//! a write-ahead log that is synced.
+//! The costs of requests to real nodes, compared with the limits of the machine: an echo over plain
+//! QUIC, and a write-ahead log that is synced.
 //!
-//! Shape: everything runs in this process: three nodes (N = 3, R = W = 2, with TLS and disk), the echo
-//! server, and the clients with a fixed number of concurrent requests. The systems are measured alternately, so
-//! that a slow moment of the machine affects all of them.
+//! Shape: everything runs in this process: three nodes (N = 3, R = W = 2, with TLS and disk), the
+//! echo server, and the clients with a fixed number of concurrent requests. The systems are
+//! measured alternately, so that a slow moment of the machine affects all of them.
 //! Units: CPU time is that of the whole process, including clients and kernel.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "this code measures time")]
 
@@ -36,8 +36,8 @@ pub enum Workload {
     Get,
     /// The same number of bytes, returned by a plain QUIC server.
     Echo,
-    /// The same number of bytes, appended to the WAL of one process and synced together; this is the limit of
-    /// group commit.
+    /// The same number of bytes, appended to the WAL of one process and synced together; this is
+    /// the limit of group commit.
     Sync,
 }
 

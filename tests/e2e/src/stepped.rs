@@ -1,6 +1,8 @@
-//! Runs a command in steps, so that a test can act in the middle of its work at any speed of the processes.
+//! Runs a command in steps, so that a test can act in the middle of its work at any speed of the
+//! processes.
 //!
-//! Shape: the command reaches its node through a UDP relay, which forwards packets only while the test calls it.
+//! Shape: the command reaches its node through a UDP relay, which forwards packets only while the
+//! test calls it.
 //! Invariant: a command that needs more bytes than were forwarded cannot have finished.
 #![allow(clippy::disallowed_types, reason = "the relay is a real socket")]
 

@@ -70,7 +70,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     frames.iter().map(|(kind, body)| written(*kind, RequestId(1), body)[4..].to_vec()).collect()
 }
 
-/// Returns the bodies of one kind in the recorded session, which every later version must still read.
+/// Returns the bodies of one kind in the recorded session, which every later version must still
+/// read.
 pub(crate) fn recorded(kind: FrameKind) -> impl Iterator<Item = Vec<u8>> {
     include_str!("../../wire/0.3.0.txt").lines().filter_map(move |line| {
         let (_, hex) =

@@ -51,7 +51,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     plain.chain(encoded).map(|(letter, file)| [vec![letter], file].concat()).collect()
 }
 
-/// Options, each with a file for them. Add new ones at the end, because the corpus names them by their position.
+/// Options, each with a file for them. Add new ones at the end, because the corpus names them by
+/// their position.
 const EXAMPLES: &[(&str, &str)] = &[
     ("--key id", "id,zip,say,n,ok\r\n7,01067,\"é,\n\"\"b\"\"\",1.50,true\r\n"),
     ("--key 1 --key 2 --format tsv --no-header --escape backslash", "a:b\tc\\td\t\\N\n"),

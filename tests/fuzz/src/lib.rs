@@ -1,8 +1,10 @@
 //! Fuzz targets for the code that reads untrusted bytes (tests/fuzz/README.md).
 //!
-//! Shape: a target is a module. Its `check` takes any bytes, panics if they break a property, and returns whether a
-//! decoder has accepted them. Its `seeds` makes valid inputs, from which the fuzzer starts.
-//! An input can have several *parts*. A separator divides them, because most mutations would break a length.
+//! Shape: a target is a module. Its `check` takes any bytes, panics if they break a property, and
+//! returns whether a decoder has accepted them. Its `seeds` makes valid inputs, from which the
+//! fuzzer starts.
+//! An input can have several *parts*. A separator divides them, because most mutations would break
+//! a length.
 #![allow(clippy::disallowed_methods, reason = "a corpus consists of files")]
 
 pub mod contexts;

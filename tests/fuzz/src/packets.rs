@@ -1,7 +1,8 @@
 //! The server's inspection of decrypted QUIC packets, and the datagrams of gossip.
 //!
-//! Input: `q` or `g`, and packets. A QUIC packet begins with the first byte of its header and its number (8 bytes).
-//! A datagram begins with its sender and the time until the next one (1 byte each).
+//! Input: `q` or `g`, and packets. A QUIC packet begins with the first byte of its header and its
+//! number (8 bytes). A datagram begins with its sender and the time until the next one (1 byte
+//! each).
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -100,7 +101,8 @@ fn gossip(datagrams: &[&[u8]]) -> bool {
     receiver.dropped().malformed + receiver.dropped().foreign_version == 0
 }
 
-/// Corrects the digest of a description that ends the datagram, so that it is parsed (docs/formats/gossip.md).
+/// Corrects the digest of a description that ends the datagram, so that it is parsed
+/// (docs/formats/gossip.md).
 fn with_digest(datagram: &[u8]) -> Bytes {
     let mut bytes = datagram.to_vec();
     let follows_length =

@@ -1,7 +1,7 @@
 //! Access tokens, and the key sets of login providers.
 //!
-//! Input: a token as it is; or a header, claims and a key set. The target signs the header and the claims with the key of
-//! a backend, which the key set can name, too.
+//! Input: a token as it is; or a header, claims and a key set. The target signs the header and the
+//! claims with the key of a backend, which the key set can name, too.
 
 use std::sync::{Arc, LazyLock};
 

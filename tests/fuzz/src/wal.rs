@@ -1,7 +1,8 @@
 //! The write-ahead log: replaying any files, and appending to them.
 //!
-//! Input: blocks, of which `SEGMENT_BLOCKS` make a file. A block comes without its checksum and its trailing zeros. The
-//! target adds both (docs/formats/wal.md), so that the fuzzer reaches the fields behind the checksum.
+//! Input: blocks, of which `SEGMENT_BLOCKS` make a file. A block comes without its checksum and its
+//! trailing zeros. The target adds both (docs/formats/wal.md), so that the fuzzer reaches the
+//! fields behind the checksum.
 
 mod disk;
 
@@ -36,8 +37,9 @@ pub fn check(input: &[u8]) -> bool {
     let mut found = Vec::new();
     inspect(&disk, STORE_ID, FLUSHED, &mut |record| found.push(record))
         .expect("the WAL was readable before");
-    // Nothing holds for the old records, because a forged header can claim that they are in the rows.
-    // Forged records can follow the new one, because the fuzzer knows the next epoch, which a node keeps secret.
+    // Nothing holds for the old records, because a forged header can claim that they are in the
+    // rows. Forged records can follow the new one, because the fuzzer knows the next epoch, which a
+    // node keeps secret.
     assert!(found.contains(&appended[0]), "a restart loses the new record");
     !records.is_empty()
 }

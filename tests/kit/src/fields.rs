@@ -1,8 +1,9 @@
 //! The specification of documents, as an executable model on causal histories.
 //!
-//! Shape: a [`History`] is a set of events, and which of them were replaced. It stands for a replica, a read or a delta.
-//! [`Writer::bind`] turns a [`Request`] into a delta, [`History::merge`] is the union, and [`History::read`] replays
-//! the edits on the written values. There are no dots, contexts or running totals.
+//! Shape: a [`History`] is a set of events, and which of them were replaced. It stands for a
+//! replica, a read or a delta. [`Writer::bind`] turns a [`Request`] into a delta,
+//! [`History::merge`] is the union, and [`History::read`] replays the edits on the written values.
+//! There are no dots, contexts or running totals.
 //! Units: dates and expiries are on one scale, which the caller chooses.
 //! Source: docs/design/fields.md#rules.
 //! Invariant: the model shares no code with what it judges.
@@ -70,7 +71,8 @@ impl History {
         self.live().last().map_or(0, |event| event.id.date)
     }
 
-    /// Drops the values that lose to a later one, as a replica may (docs/decisions/0001-lww-prune.md).
+    /// Drops the values that lose to a later one, as a replica may
+    /// (docs/decisions/0001-lww-prune.md).
     pub fn prune(&mut self) {
         let loses = |event: &&Event| {
             event.value().is_some() && !self.field(&event.path).values.contains(event)
@@ -84,8 +86,8 @@ impl History {
         self.ended.extend(actors);
     }
 
-    /// Drops what had expired at `time`, as tombstone GC does, and makes one sum of the additions of these `ended` actors.
-    /// All actors from before `time` must have ended.
+    /// Drops what had expired at `time`, as tombstone GC does, and makes one sum of the additions
+    /// of these `ended` actors. All actors from before `time` must have ended.
     pub fn purge(&mut self, ended: impl IntoIterator<Item = u64>, time: u64) {
         let ended = Vec::from_iter(ended);
         self.ended.extend(&ended);
@@ -148,7 +150,8 @@ struct Field<'a> {
 }
 
 impl Field<'_> {
-    /// Returns when the last shown value expired, or without values the last expiry mark, if it has (rule 5).
+    /// Returns when the last shown value expired, or without values the last expiry mark, if it has
+    /// (rule 5).
     fn cutoff(&self, now: u64) -> Option<u64> {
         let marks =
             self.events.iter().filter(|event| event.is_expiry_mark() && self.values.is_empty());
@@ -160,7 +163,8 @@ impl Field<'_> {
             .filter(|end| *end <= now)
     }
 
-    /// Checks that `event` is older than an offline write, for which all ended actors have one total (rule 3).
+    /// Checks that `event` is older than an offline write, for which all ended actors have one
+    /// total (rule 3).
     fn is_older(&self, event: &Event, date: u64) -> bool {
         self.is_before(event, date, |actor| {
             Some(actor).filter(|actor| !self.history.ended.contains(actor))
@@ -172,7 +176,8 @@ impl Field<'_> {
         self.cutoff(now).is_some_and(|cutoff| self.is_before(edit, cutoff, total))
     }
 
-    /// Checks that `event` is dated before `date`. The additions of one `total` are so only together.
+    /// Checks that `event` is dated before `date`. The additions of one `total` are so only
+    /// together.
     fn is_before<T: Eq>(&self, event: &Event, date: u64, total: impl Fn(u64) -> T) -> bool {
         let holds_back = |other: &&Event| {
             other.id.date >= date

@@ -1,4 +1,5 @@
-//! What the tests of all crates share. This crate has no dependencies, so that any crate can use it.
+//! What the tests of all crates share. This crate has no dependencies, so that any crate can use
+//! it.
 
 pub mod fields;
 pub mod ports;

@@ -1,12 +1,13 @@
 //! Free ports for tests that start real nodes.
 //!
-//! Shape: a reservation is a socket on another port. Unlike a lock file, it works between users and leaves nothing
-//! behind.
+//! Shape: a reservation is a socket on another port. Unlike a lock file, it works between users and
+//! leaves nothing behind.
 #![allow(clippy::disallowed_types, reason = "ports are reserved with real sockets")]
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
-/// Three consecutive ports, and the one below them for the development login. No other test on this machine gets them until this value is dropped.
+/// Three consecutive ports, and the one below them for the development login. No other test on this
+/// machine gets them until this value is dropped.
 #[derive(Debug)]
 pub struct Ports {
     /// The first port.

@@ -1,15 +1,17 @@
 //! Test tiers: how many seeds, crash images and property cases a test runs.
 //!
-//! Shape: the environment variable `TEST_TIER` is unset (the sample of plain `cargo test`), `landing` or `release`.
-//! Invariant: a test that does more in a higher tier prints `left out until TIER: TEST: WHAT`. `scripts/test` reads
-//! these lines, and runs only those tests again.
+//! Shape: the environment variable `TEST_TIER` is unset (the sample of plain `cargo test`),
+//! `landing` or `release`.
+//! Invariant: a test that does more in a higher tier prints `left out until TIER: TEST: WHAT`.
+//! `scripts/test` reads these lines, and runs only those tests again.
 //! Source: docs/decisions/0054-tests-run-in-tiers.md.
 
 use std::fmt::Display;
 use std::io::Write;
 use std::ops::Range;
 
-/// Returns the current tier's number of `what`, given those of the sample, the landing tier and the release tier.
+/// Returns the current tier's number of `what`, given those of the sample, the landing tier and the
+/// release tier.
 ///
 /// # Panics
 /// Panics if a tier would run nothing, or less than the tier below it.
@@ -26,8 +28,8 @@ pub fn seeds(counts: [u64; 3]) -> Range<u64> {
     0..count("seeds", counts)
 }
 
-/// Returns evenly spaced `cases`: about `sample_count` in the sample, three times as many in the landing tier, and all
-/// in the release tier.
+/// Returns evenly spaced `cases`: about `sample_count` in the sample, three times as many in the
+/// landing tier, and all in the release tier.
 pub fn sample<T>(what: &str, sample_count: usize, cases: impl IntoIterator<Item = T>) -> Vec<T> {
     let cases = Vec::from_iter(cases);
     let all = cases.len();
@@ -37,7 +39,8 @@ pub fn sample<T>(what: &str, sample_count: usize, cases: impl IntoIterator<Item 
     cases.into_iter().step_by(steps[current()]).collect()
 }
 
-/// Checks that a test's cases have covered enough events. Only the release tier has enough cases for that.
+/// Checks that a test's cases have covered enough events. Only the release tier has enough cases
+/// for that.
 pub fn coverage(check: impl FnOnce()) {
     if current() == RELEASE { check() } else { report(RELEASE, "the coverage check") }
 }
@@ -63,7 +66,8 @@ fn current() -> usize {
 fn report(tier: usize, what: impl Display) {
     let thread = std::thread::current();
     let test = thread.name().expect("the test harness names each thread after its test");
-    // The harness would swallow the output of `eprintln!`. A single write keeps the line in one piece.
+    // The harness would swallow the output of `eprintln!`. A single write keeps the line in one
+    // piece.
     let line = format!("left out until {}: {test}: {what}\n", NAMES[tier]);
     std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
 }

@@ -1,7 +1,10 @@
-//! Checks that a history of `chaos --history FILE` is strictly serializable, and that falsified copies of it are not.
+//! Checks that a history of `chaos --history FILE` is strictly serializable, and that falsified
+//! copies of it are not.
 //!
-//! Shape: standard input is a JSON list of calls. The last one is a snapshot that began after all others had ended.
-//! Source: strict serializability is linearizability of all keys as one object (Herlihy and Wing 1990).
+//! Shape: standard input is a JSON list of calls. The last one is a snapshot that began after all
+//! others had ended.
+//! Source: strict serializability is linearizability of all keys as one object (Herlihy and Wing
+//! 1990).
 //! Invariant: no code of Shoal takes part.
 
 use std::process::ExitCode;

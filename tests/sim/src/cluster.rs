@@ -1,11 +1,14 @@
-//! The simulated world: the real node, engine, session and retry code, in virtual time, from a seed.
+//! The simulated world: the real node, engine, session and retry code, in virtual time, from a
+//! seed.
 //!
-//! What: `run(seed, options)` plays one history. Machines start and form a cluster, and keyspaces are created. Then
-//! clients work while the *nemesis* causes faults in links, disks, clocks and machines. At the end all faults stop,
-//! operations with unknown outcomes are repeated, and every key is read once from all replicas. The checkers
-//! compare the result with the responses that clients got.
-//! Shape: `world` has the nodes with their machines, disks and network. `client`, `workload` and `history` are the
-//! clients and their knowledge. `browsers` runs the browser client. `faults` causes faults. `ending` and `oracle` check the result.
+//! What: `run(seed, options)` plays one history. Machines start and form a cluster, and keyspaces
+//! are created. Then clients work while the *nemesis* causes faults in links, disks, clocks and
+//! machines. At the end all faults stop, operations with unknown outcomes are repeated, and every
+//! key is read once from all replicas. The checkers compare the result with the responses that
+//! clients got.
+//! Shape: `world` has the nodes with their machines, disks and network. `client`, `workload` and
+//! `history` are the clients and their knowledge. `browsers` runs the browser client. `faults`
+//! causes faults. `ending` and `oracle` check the result.
 //! Invariants: one seeded generator, no clock, no thread; one seed gives one trace.
 //! Source: docs/design/README.md#failures.
 
@@ -82,9 +85,11 @@ pub struct Options {
     pub consistent: bool,
     /// Whether to play a history of documents and queries, which has the faults of `mix`, too.
     pub documents: bool,
-    /// Whether the nodes are in several regions. Their faults replace those of `mix`, and the seed chooses the clients.
+    /// Whether the nodes are in several regions. Their faults replace those of `mix`, and the seed
+    /// chooses the clients.
     pub regions: bool,
-    /// Whether to play a history of transactions. The seed chooses among `mix`, `regions` and `days`, unless one is set.
+    /// Whether to play a history of transactions. The seed chooses among `mix`, `regions` and
+    /// `days`, unless one is set.
     pub transactions: bool,
     /// A story to play instead of the random events.
     pub story: Option<&'static Story>,
@@ -264,7 +269,8 @@ impl Sim {
         self.end();
     }
 
-    /// Lets clients work and the administrator interfere, until all operations have ended or `WORK_MAX` has passed.
+    /// Lets clients work and the administrator interfere, until all operations have ended or
+    /// `WORK_MAX` has passed.
     fn work(&mut self) {
         let until = self.world.now + WORK_MAX;
         let mut plays = self.world.dice.index(3);

@@ -1,8 +1,9 @@
 //! Histories that last for weeks, to test tombstone GC. A *ledger* says what each read must show.
 //!
-//! Shape: `Users` write items and remove them, also by copies that are days old. They repeat old writes, and send some
-//! only after days. They work on a `Cluster`: the `model` of three replicas, which is fast, or the real nodes of
-//! `sim::days`. The ledger knows items only, and no contexts, because replicas purge those.
+//! Shape: `Users` write items and remove them, also by copies that are days old. They repeat old
+//! writes, and send some only after days. They work on a `Cluster`: the `model` of three replicas,
+//! which is fast, or the real nodes of `sim::days`. The ledger knows items only, and no contexts,
+//! because replicas purge those.
 //! Source: docs/design/tombstone-gc.md#how-it-is-tested. Invariant: one seed gives one history.
 
 mod ledger;
@@ -53,7 +54,8 @@ pub(crate) trait Cluster {
 pub(crate) enum Outcome {
     /// Every later read must show the write.
     Acked,
-    /// Fallbacks have stood in, or fewer acks were asked for than the keyspace has. Reads must show the write only at the end.
+    /// Fallbacks have stood in, or fewer acks were asked for than the keyspace has. Reads must show
+    /// the write only at the end.
     Weak,
     /// The session has ended.
     Expired,

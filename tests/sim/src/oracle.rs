@@ -1,13 +1,14 @@
-//! Tests merge and binding with random histories of one key. A simple model, the *ledger*, says what each read
-//! must show.
+//! Tests merge and binding with random histories of one key. A simple model, the *ledger*, says
+//! what each read must show.
 //!
-//! A history has replicas that crash, lose rows and refuse operations, sessions that send their operations
-//! again to any replica, and a network that loses, repeats and reorders messages. Objects, deltas and limits
-//! are those of `shoal_protocol::object`. Each state is kept together with its `History`, the set of bindings
-//! that were merged into it. From this set alone, without contexts, the ledger computes what a reader must see.
-//! Every state of a replica or a session is compared with that.
-//! Shape: one seed gives one history. A `Mutant` breaks one rule of docs/design/data-model.md#binding on
-//! purpose, and the comparison must find it.
+//! A history has replicas that crash, lose rows and refuse operations, sessions that send their
+//! operations again to any replica, and a network that loses, repeats and reorders messages.
+//! Objects, deltas and limits are those of `shoal_protocol::object`. Each state is kept together
+//! with its `History`, the set of bindings that were merged into it. From this set alone, without
+//! contexts, the ledger computes what a reader must see. Every state of a replica or a session is
+//! compared with that.
+//! Shape: one seed gives one history. A `Mutant` breaks one rule of
+//! docs/design/data-model.md#binding on purpose, and the comparison must find it.
 
 mod dice;
 mod ledger;
@@ -30,13 +31,15 @@ pub enum Mutant {
     OldIncarnationAfterLostRow,
     /// A session binds a counter's total while the outcome of an earlier addition is unknown.
     EagerTotal,
-    /// A replica sends a delta that it minted before the delta is synced, and keeps its actor after a crash.
+    /// A replica sends a delta that it minted before the delta is synced, and keeps its actor after
+    /// a crash.
     EarlyDelta,
     /// A replica refuses to merge a delta that exceeds a limit.
     LimitInMerge,
     /// A removal from a set or map adds the whole observed context to its delta.
     WholeContextRemove,
-    /// A removal from a set or map removes only live content, not the earlier events that its actor has seen.
+    /// A removal from a set or map removes only live content, not the earlier events that its actor
+    /// has seen.
     ShownRemove,
 }
 
@@ -56,7 +59,8 @@ pub enum Fault {
     Read,
     /// Replicas differ after they have exchanged everything.
     Diverged,
-    /// Merging the same deltas in another order gives another object, or decoding the object's bytes does.
+    /// Merging the same deltas in another order gives another object, or decoding the object's
+    /// bytes does.
     NotCanonical,
     /// An acknowledged operation is neither in the final state nor replaced.
     AckedLost,
@@ -64,7 +68,8 @@ pub enum Fault {
     ReplacedIsBack,
     /// An operation that was reported refused has an effect.
     RefusedCounted,
-    /// With right clocks, an `lww` value that was acknowledged before another acknowledged one began still wins.
+    /// With right clocks, an `lww` value that was acknowledged before another acknowledged one
+    /// began still wins.
     StaleWinner,
     /// Two operations have the same dot.
     DotReused,

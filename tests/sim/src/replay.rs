@@ -1,9 +1,11 @@
-//! Replays histories of one key, written as JSON, on three replicas that use the objects of `shoal_protocol`.
+//! Replays histories of one key, written as JSON, on three replicas that use the objects of
+//! `shoal_protocol`.
 //!
-//! The input is a file of cases (format: `tests/cases/README.md`). The result is a JSON document with every
-//! read, and with the state of each replica after all of them have exchanged their objects. As between real
-//! nodes, contexts and objects are passed on in their encoded form. A map field that holds several types at
-//! once is shown as `{type: value}`. The format does not define this case.
+//! The input is a file of cases (format: `tests/cases/README.md`). The result is a JSON document
+//! with every read, and with the state of each replica after all of them have exchanged their
+//! objects. As between real nodes, contexts and objects are passed on in their encoded form. A map
+//! field that holds several types at once is shown as `{type: value}`. The format does not define
+//! this case.
 
 mod case;
 mod replicas;

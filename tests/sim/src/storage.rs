@@ -134,7 +134,8 @@ impl Rig {
                 Visible::Ready(mut visible) => return Some(visible.object().clone()),
                 Visible::Damaged | Visible::Failed => return None,
                 Visible::Loading => {
-                    // A refusal lasts only until its range was checked, so look at once, as the replica does.
+                    // A refusal lasts only until its range was checked, so look at once, as the
+                    // replica does.
                     self.step();
                     let is_refused =
                         matches!(self.store.visible(key, &mut self.out), Visible::Damaged);
@@ -233,7 +234,8 @@ pub struct History {
     persist_ids: BTreeMap<PersistId, u64>,
     previous: BTreeMap<RowKey, u64>,
     session_dot: u64,
-    /// The first invariant that the store has broken. `check` reports it, because it knows the seed and the fault.
+    /// The first invariant that the store has broken. `check` reports it, because it knows the seed
+    /// and the fault.
     violation: Option<Violation>,
 }
 
@@ -383,7 +385,8 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
         "{what}: blob {blob}"
     );
 
-    // The store must continue to work: flush everything, so that the WAL is empty, and find it all again.
+    // The store must continue to work: flush everything, so that the WAL is empty, and find it all
+    // again.
     rig.store.flush(&mut rig.out);
     rig.settle();
     assert!(!rig.has_failed(), "{what}");
@@ -408,8 +411,8 @@ pub fn verify(image: &SimDisk, what: &str) {
     );
 }
 
-/// Checks that the visible objects are the result of some prefix of the applied deltas that includes all
-/// synced ones. Returns the length of the prefix.
+/// Checks that the visible objects are the result of some prefix of the applied deltas that
+/// includes all synced ones. Returns the length of the prefix.
 fn check_objects(rig: &mut Rig, history: &History, what: &str) -> usize {
     let found: BTreeMap<RowKey, Object> = (0..KEYS_COUNT)
         .map(key)

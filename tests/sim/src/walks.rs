@@ -1,7 +1,8 @@
-//! Anti-entropy alone: a few replicas with real stores, repair modules and servers, but without gossip, layouts or clients.
+//! Anti-entropy alone: a few replicas with real stores, repair modules and servers, but without
+//! gossip, layouts or clients.
 //!
-//! Shape: messages and the work of the disks happen in random order. Time passes only when nothing else is left to do. So a
-//! test can act between any two steps of a walk, and count every byte.
+//! Shape: messages and the work of the disks happen in random order. Time passes only when nothing
+//! else is left to do. So a test can act between any two steps of a walk, and count every byte.
 
 pub mod history;
 mod side;
@@ -161,7 +162,8 @@ impl Replicas {
         self.sides[0].now + time
     }
 
-    /// Delivers one message, lets one disk work, or lets time pass. Returns false if nothing is due before `until`.
+    /// Delivers one message, lets one disk work, or lets time pass. Returns false if nothing is due
+    /// before `until`.
     pub fn step(&mut self, until: Instant) -> bool {
         self.collect();
         let busy: Vec<usize> =

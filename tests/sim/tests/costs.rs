@@ -1,6 +1,7 @@
 //! The costs of operations are recorded and must not grow unnoticed.
 //!
-//! To change them on purpose, run this test with `ACCEPT_COSTS=1` and commit the table with the change.
+//! To change them on purpose, run this test with `ACCEPT_COSTS=1` and commit the table with the
+//! change.
 //! Invariant: this program has one test, because it counts the allocations of the whole process.
 #![allow(clippy::disallowed_methods, reason = "this test writes a file")]
 

@@ -1,8 +1,9 @@
 //! Bindings: each `let` names one value.
 //!
 //! Why: in `let (a, b) = (x, y);` the reader must pair names and values by counting.
-//! A `let` may still take apart a value that exists, choose several values by one `if` or `match`, or test several
-//! with `else`. What it may not do is build a tuple or an array only to take it apart.
+//! A `let` may still take apart a value that exists, choose several values by one `if` or `match`,
+//! or test several with `else`. What it may not do is build a tuple or an array only to take it
+//! apart.
 
 use super::code::Token;
 use super::{File, Finding};
@@ -30,7 +31,8 @@ fn binds_several_values(tokens: &[Token<'_>]) -> bool {
     matches!((pattern, value), ("(", ["(", ";"]) | ("[", ["[", ";"] | ["[", ".", "map", "(", ";"]))
 }
 
-/// Returns the tokens up to the end of the statement. A pair of brackets with all its content counts as the first bracket.
+/// Returns the tokens up to the end of the statement. A pair of brackets with all its content
+/// counts as the first bracket.
 fn top_level<'a>(tokens: &[Token<'a>]) -> Vec<&'a str> {
     let mut parts = Vec::new();
     let mut depth = 0_usize;

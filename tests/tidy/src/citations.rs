@@ -1,9 +1,9 @@
 //! Citations: all files, sections and tests that comments and pages refer to must exist.
 //!
 //! Shape: in Markdown, a citation is a link. In all other files it is a path from the root, such as
-//! `docs/design/layouts.md#placement`; in Rust only comments are searched. A decision can be cited by its
-//! number alone, as in `docs/decisions/0016`. The pages in docs/design also name the tests of their rules.
-//! Source for the names of sections: the anchors that GitHub makes from headings.
+//! `docs/design/layouts.md#placement`; in Rust only comments are searched. A decision can be cited
+//! by its number alone, as in `docs/decisions/0016`. The pages in docs/design also name the tests
+//! of their rules. Source for the names of sections: the anchors that GitHub makes from headings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -150,8 +150,8 @@ fn from_root(from: &str, target: &str) -> String {
     parts.join("/")
 }
 
-/// Smallest number of words in the name of a test. Functions and settings, which pages mention too, have
-/// shorter names.
+/// Smallest number of words in the name of a test. Functions and settings, which pages mention too,
+/// have shorter names.
 const TEST_UNDERSCORES_MIN: usize = 3;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Splits Rust code into tokens (words and punctuation), comments, and literals.
 //!
-//! Shape: `proc_macro2` reads the code, and its trees become flat lists. That is enough to find a path
-//! (`crate::ring::Ring`), a definition or a macro call. Comments are the text between two tokens.
+//! Shape: `proc_macro2` reads the code, and its trees become flat lists. That is enough to find a
+//! path (`crate::ring::Ring`), a definition or a macro call. Comments are the text between two
+//! tokens.
 //! Invariant: a token's text is a slice of the file, and its line is the line in the file.
 
 use proc_macro2::{Span, TokenStream, TokenTree};
@@ -80,7 +81,8 @@ fn flatten(stream: TokenStream, text: &str, spans: &mut Vec<(Span, bool)>) {
     }
 }
 
-/// Returns the line of the `#[cfg(test)]` before the unit tests in this file; `usize::MAX` if there are none.
+/// Returns the line of the `#[cfg(test)]` before the unit tests in this file; `usize::MAX` if there
+/// are none.
 pub(super) fn tests_line(text: &str) -> usize {
     let mut lines = text.lines().zip(text.lines().skip(1));
     let before = lines.position(|(this, next)| {
@@ -89,8 +91,8 @@ pub(super) fn tests_line(text: &str) -> usize {
     before.map_or(usize::MAX, |index| index + 1)
 }
 
-/// Returns the first names after `tokens[at]`: the name itself, or every name at the top level of a `{...}`
-/// group.
+/// Returns the first names after `tokens[at]`: the name itself, or every name at the top level of a
+/// `{...}` group.
 pub(super) fn names_at<'a>(tokens: &'a [Token<'a>], at: usize) -> Vec<Token<'a>> {
     match tokens.get(at) {
         Some(first) if first.text != "{" => vec![*first],

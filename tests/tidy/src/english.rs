@@ -1,7 +1,7 @@
 //! English: comments and messages name their subject, and do not use a pronoun in its place.
 //!
-//! Units: words of a file's comments, without code in backticks. A few vague words are allowed in comments, but
-//! none in messages (strings with a space, outside tests).
+//! Units: words of a file's comments, without code in backticks. A few vague words are allowed in
+//! comments, but none in messages (strings with a space, outside tests).
 
 use super::{File, Finding};
 

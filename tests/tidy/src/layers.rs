@@ -6,7 +6,8 @@
 use super::code::{Token, names_at};
 use super::{File, Finding};
 
-/// Source folders, each with its layers from the lowest one up. Modules of one layer do not import each other.
+/// Source folders, each with its layers from the lowest one up. Modules of one layer do not import
+/// each other.
 const LAYERS: &[(&str, &[&str])] = &[
     (
         "node/core/src/",
@@ -80,8 +81,8 @@ pub(super) fn imports_point_downward(file: &File<'_>) -> Vec<Finding> {
         .collect()
 }
 
-/// Returns the first names of all paths that start at the crate's root. These begin with `crate::`, or with
-/// enough `super::` to leave `depth` modules (one more in unit tests).
+/// Returns the first names of all paths that start at the crate's root. These begin with `crate::`,
+/// or with enough `super::` to leave `depth` modules (one more in unit tests).
 fn names_from_root<'a>(file: &'a File<'a>, depth: usize) -> Vec<Token<'a>> {
     let text = |at: usize| file.tokens.get(at).map_or("", |token| token.text);
     let mut names = Vec::new();

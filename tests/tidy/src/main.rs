@@ -1,9 +1,11 @@
 //! The rules of this repository that the compiler does not check.
 //!
-//! Run `cargo run -p shoal-tidy` in the root. This crate uses no other crate of Shoal, so it builds in seconds.
-//! Shape: a rule is a function that gets one file, or all of them, and returns findings. Its unit tests give it files
-//! that break it. Most rules read tokens without comments and literals (`code`), so they ignore words in sentences.
-//! Exceptions to a rule are in a table beside it, each with its reason.
+//! Run `cargo run -p shoal-tidy` in the root. This crate uses no other crate of Shoal, so it builds
+//! in seconds.
+//! Shape: a rule is a function that gets one file, or all of them, and returns findings. Its unit
+//! tests give it files that break it. Most rules read tokens without comments and literals
+//! (`code`), so they ignore words in sentences. Exceptions to a rule are in a table beside it, each
+//! with its reason.
 
 mod bindings;
 mod citations;

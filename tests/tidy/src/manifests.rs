@@ -46,7 +46,8 @@ pub(super) fn cores_have_no_io(path: &str, text: &str) -> Vec<Finding> {
     text.lines().enumerate().filter(|(_, line)| does_io(line)).map(|(at, _)| finding(at)).collect()
 }
 
-/// Finds the crates that the root manifest lists neither as members nor as excluded. No test would build them.
+/// Finds the crates that the root manifest lists neither as members nor as excluded. No test would
+/// build them.
 pub(super) fn unlisted<'a>(root: &str, paths: impl Iterator<Item = &'a str>) -> Vec<Finding> {
     let listed = [list(root, "members = ["), list(root, "exclude = [")].concat();
     let is_unlisted = |path: &&str| {
@@ -60,7 +61,8 @@ pub(super) fn unlisted<'a>(root: &str, paths: impl Iterator<Item = &'a str>) -> 
     paths.filter(is_unlisted).map(finding).collect()
 }
 
-/// Finds the test programs that `cargo test` would miss: their crate is no default member, and the suite does not list them.
+/// Finds the test programs that `cargo test` would miss: their crate is no default member, and the
+/// suite does not list them.
 pub(super) fn untested(root: &str, files: &[File<'_>]) -> Vec<Finding> {
     let suite = files.iter().find(|file| file.path == SUITE).map_or("", |file| file.text);
     let defaults = list(root, "default-members = [");

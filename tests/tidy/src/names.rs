@@ -1,4 +1,5 @@
-//! Names: types and functions use the words of the glossary, and files are named after their content.
+//! Names: types and functions use the words of the glossary, and files are named after their
+//! content.
 //!
 //! Source: docs/reference/glossary.md. A word is a part of an identifier (`leader_id`, `LeaderId`);
 //! comments may say "leaderless".
@@ -91,8 +92,8 @@ pub(super) fn types_and_getters_are_plain(file: &File<'_>) -> Vec<Finding> {
     found
 }
 
-/// Returns whether the definition with its keyword at token `at` is `pub`. Only words and `(...)` can stand
-/// between the two.
+/// Returns whether the definition with its keyword at token `at` is `pub`. Only words and `(...)`
+/// can stand between the two.
 fn is_public(file: &File<'_>, at: usize) -> bool {
     let before = file.tokens[..at]
         .iter()
@@ -101,7 +102,8 @@ fn is_public(file: &File<'_>, at: usize) -> bool {
     before.take(8).any(|token| token.text == "pub")
 }
 
-/// Splits an identifier into lower-case words: `LeaderId`, `leader_id` and `LEADER_ID` give `leader`, `id`.
+/// Splits an identifier into lower-case words: `LeaderId`, `leader_id` and `LEADER_ID` give
+/// `leader`, `id`.
 fn words(identifier: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut after_lower = false;

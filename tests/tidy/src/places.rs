@@ -1,7 +1,7 @@
 //! Places: code that is allowed in some files only.
 //!
-//! Clippy (clippy.toml) bans single functions and types. These rules ban whole modules and macros, which clippy
-//! cannot do. Source: ARCHITECTURE.md#the-two-ideas.
+//! Clippy (clippy.toml) bans single functions and types. These rules ban whole modules and macros,
+//! which clippy cannot do. Source: ARCHITECTURE.md#the-two-ideas.
 
 use super::code::{Token, names_at};
 use super::{File, Finding};
@@ -80,8 +80,8 @@ pub(super) fn selects_in_one_place(file: &File<'_>) -> Vec<Finding> {
     selects.map(|pair| file.finding(pair[0].line, rule)).collect()
 }
 
-/// Finds code that creates files which other users can read. With the usual umask, new files are readable for
-/// everyone.
+/// Finds code that creates files which other users can read. With the usual umask, new files are
+/// readable for everyone.
 pub(super) fn makes_files_in_one_place(file: &File<'_>) -> Vec<Finding> {
     let is_program =
         file.path.starts_with("node/src/") || file.path.starts_with("node/server/src/");

@@ -3,7 +3,8 @@
 use std::process::Command;
 use std::{fs, io};
 
-/// Returns each file below the current directory that git does not ignore, as its path and its text.
+/// Returns each file below the current directory that git does not ignore, as its path and its
+/// text.
 pub(super) fn files() -> io::Result<Vec<(String, String)>> {
     let listed = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])

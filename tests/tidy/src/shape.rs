@@ -1,8 +1,11 @@
-//! The shape of a file: it begins with a header that explains it, and is short enough to be understood at once.
+//! The shape of a file: it begins with a header that explains it, and is short enough to be
+//! understood at once.
 //!
-//! Units: lines of code before the unit tests. Blank lines and comments are free, so that paragraphs cost nothing.
-//! Source: in small systems that are easy to read, the median file has 130 to 220 lines. The limit is far above
-//! that, so that it catches only a file with several topics, and never rewards compressed code.
+//! Units: lines of code before the unit tests. Blank lines and comments are free, so that
+//! paragraphs cost nothing.
+//! Source: in small systems that are easy to read, the median file has 130 to 220 lines. The limit
+//! is far above that, so that it catches only a file with several topics, and never rewards
+//! compressed code.
 
 use super::{File, Finding};
 

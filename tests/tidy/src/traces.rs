@@ -1,7 +1,7 @@
 //! Traces: paths and addresses that only work on the machine of the author.
 //!
-//! Examples are absolute paths below a home directory, and addresses of package mirrors. All files are checked,
-//! except that lock files may name registries.
+//! Examples are absolute paths below a home directory, and addresses of package mirrors. All files
+//! are checked, except that lock files may name registries.
 
 use super::Finding;
 

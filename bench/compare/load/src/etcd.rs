@@ -1,9 +1,10 @@
-//! A client for the three calls of etcd that the benchmark needs: gRPC over HTTP/2, written by hand.
+//! A client for the three calls of etcd that the benchmark needs: gRPC over HTTP/2, written by
+//! hand.
 //!
-//! Shape: a call is a POST request. Its body is one message (flag byte, length, protobuf), and the trailers of
-//! the response contain the status.
-//! Source: etcd 3.4 `rpc.proto` and `kv.proto` (field numbers), gRPC over HTTP2. Fields that the benchmark does
-//! not use are left out, and protobuf skips them in responses.
+//! Shape: a call is a POST request. Its body is one message (flag byte, length, protobuf), and the
+//! trailers of the response contain the status.
+//! Source: etcd 3.4 `rpc.proto` and `kv.proto` (field numbers), gRPC over HTTP2. Fields that the
+//! benchmark does not use are left out, and protobuf skips them in responses.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
@@ -124,12 +125,14 @@ impl Member {
         self.call::<PutResponse>("Put", &PutRequest { key, value }).await.map(drop)
     }
 
-    /// Reads the values from `key` until before `end`, or that of `key` if `end` is empty. Returns whether there is any.
+    /// Reads the values from `key` until before `end`, or that of `key` if `end` is empty. Returns
+    /// whether there is any.
     pub async fn read(&mut self, key: Vec<u8>, end: Vec<u8>) -> Outcome<bool> {
         Ok(!self.call::<RangeResponse>("Range", &RangeRequest { key, end }).await?.pairs.is_empty())
     }
 
-    /// Writes a value to all keys if each has its revision. Returns whether they had, and updates the revisions.
+    /// Writes a value to all keys if each has its revision. Returns whether they had, and updates
+    /// the revisions.
     pub async fn replace(&mut self, keys: &mut [(Vec<u8>, i64)], value: &[u8]) -> Outcome<bool> {
         let mut request = TxnRequest::default();
         for (key, revision) in keys.iter().cloned() {

@@ -48,8 +48,8 @@ impl Access {
         if method == Method::PUT { request.header("x-garage-causality-token", self.token()) } else { request }
     }
 
-    /// Returns a token that covers what any node has written until now. So a put replaces the value without a read,
-    /// as in the other systems, instead of adding a sibling.
+    /// Returns a token that covers what any node has written until now. So a put replaces the value
+    /// without a read, as in the other systems, instead of adding a sibling.
     fn token(&self) -> String {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let words = self.nodes.iter().flat_map(|&node| [node, now_ms]);

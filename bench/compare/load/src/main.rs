@@ -1,10 +1,10 @@
 //! `compare-load`: the workloads of `shoal bench` for other systems and for HTTP, in a closed loop.
 //!
-//! Shape: every key is written once, which is not measured. Then there is a phase for each operation.
-//! Each client is a task, and sends its next request when the last one was served. Each phase prints a line of
-//! JSON with the fields of `shoal bench`.
-//! Units: latencies in us. CPU time (us) and bytes written to disks are sums of the given processes and their
-//! children, per operation.
+//! Shape: every key is written once, which is not measured. Then there is a phase for each
+//! operation. Each client is a task, and sends its next request when the last one was served. Each
+//! phase prints a line of JSON with the fields of `shoal bench`.
+//! Units: latencies in us. CPU time (us) and bytes written to disks are sums of the given processes
+//! and their children, per operation.
 //! Invariant: a request without success counts as an error, not as an operation.
 
 mod etcd;
@@ -37,7 +37,8 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 struct Options {
     #[arg(long, value_enum)]
     system: System,
-    /// Client addresses of the members, such as 127.0.0.1:2379. For Redis and PostgreSQL, only that of the primary.
+    /// Client addresses of the members, such as 127.0.0.1:2379. For Redis and PostgreSQL, only that
+    /// of the primary.
     #[arg(long = "endpoint", required = true)]
     endpoints: Vec<String>,
     /// Shoal's token, or `KEY,SECRET,TIME,NODE...` for Garage.
@@ -269,7 +270,8 @@ impl Connection {
         }
     }
 
-    /// Writes a value to some keys by their revisions, again and again until no other write has come in between.
+    /// Writes a value to some keys by their revisions, again and again until no other write has
+    /// come in between.
     async fn replace(&mut self, numbers: &[u32], revisions: &mut [i64], value: &[u8]) -> Outcome<()> {
         let Self::Etcd(member) = self else { return Err(NO_REVISIONS.into()) };
         let mut keys: Vec<_> = numbers.iter().map(|&n| (key(n), revisions[n as usize])).collect();
@@ -280,7 +282,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads a key, and writes it by the revision that was read. A refused write returns the new revision.
+    /// Reads a key, and writes it by the revision that was read. A refused write returns the new
+    /// revision.
     async fn update(&mut self, n: u32, revisions: &mut [i64], value: &[u8]) -> Outcome<()> {
         let Self::Etcd(member) = self else { return Err(NO_REVISIONS.into()) };
         revisions[n as usize] = member.revision(key(n)).await?;

@@ -1,4 +1,5 @@
-//! The workloads: shares of actions, and the distribution of keys. They equal those of `shoal bench`.
+//! The workloads: shares of actions, and the distribution of keys. They equal those of
+//! `shoal bench`.
 //!
 //! Source: A to F are those of YCSB (Cooper et al., SoCC 2010, table 2).
 
@@ -17,7 +18,8 @@ pub enum Mix {
     F,
     /// A put by revision, each client to keys of its own. Only for etcd.
     Replace,
-    /// A put by revision to any key, repeated until it succeeds. This is how a client of etcd adds to a number.
+    /// A put by revision to any key, repeated until it succeeds. This is how a client of etcd adds
+    /// to a number.
     Add,
     /// A read of any key, and then the same as `add`.
     Update,

@@ -8,7 +8,8 @@ use tokio_postgres::{Client, NoTls, Statement};
 
 use crate::Outcome;
 
-/// A connection to the primary. It is not shared, because its server process runs one statement at a time.
+/// A connection to the primary. It is not shared, because its server process runs one statement at
+/// a time.
 #[derive(Clone)]
 pub struct Backend {
     client: Rc<Client>,

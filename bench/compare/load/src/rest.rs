@@ -1,7 +1,7 @@
 //! Clients for three JSON APIs over HTTP/1.1: Shoal's, etcd's gateway, and Garage's K2V.
 //!
-//! Shape: each client has one connection, without TLS. A value is a JSON string. All keys are in one collection or
-//! partition, so that they can be scanned in order.
+//! Shape: each client has one connection, without TLS. A value is a JSON string. All keys are in
+//! one collection or partition, so that they can be scanned in order.
 
 use std::rc::Rc;
 
@@ -70,7 +70,8 @@ impl Server {
         Ok(self.send(Method::GET, &path, String::new()).await?.is_some())
     }
 
-    /// Reads `limit` values from `from` on; `to` is the key after them. Returns whether there is any.
+    /// Reads `limit` values from `from` on; `to` is the key after them. Returns whether there is
+    /// any.
     pub async fn scan(&self, from: &str, to: &str, limit: u32) -> Outcome<bool> {
         let (method, path, body) = match self.api {
             Api::Shoal { .. } => (Method::GET, format!("{SHOAL_COLLECTION}?from={from}&limit={limit}"), String::new()),

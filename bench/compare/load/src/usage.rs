@@ -1,7 +1,7 @@
 //! The resources that processes have used, from the same files in /proc as `shoal bench` reads.
 //!
-//! A server counts with its children: PostgreSQL has a process for each connection, and Redis forks to rewrite its
-//! file. Linux adds the counts of a child that has ended to those of its parent.
+//! A server counts with its children: PostgreSQL has a process for each connection, and Redis forks
+//! to rewrite its file. Linux adds the counts of a child that has ended to those of its parent.
 
 use std::fs;
 
@@ -49,11 +49,13 @@ fn cpu_ns(process: &str) -> Outcome<u64> {
         let Ok(schedstat) = fs::read_to_string(thread?.path().join("schedstat")) else { continue };
         sum += number(schedstat.split_ascii_whitespace().next())?;
     }
-    // The total of the process is coarser, but includes the threads that have ended, of which Garage has many.
+    // The total of the process is coarser, but includes the threads that have ended, of which
+    // Garage has many.
     Ok(sum.max(stat_ns(process, 14)?))
 }
 
-/// Adds two fields of proc_pid_stat(5): from 14 the times of the process, from 16 those of its ended children.
+/// Adds two fields of proc_pid_stat(5): from 14 the times of the process, from 16 those of its
+/// ended children.
 fn stat_ns(process: &str, first_field: usize) -> Outcome<u64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
     let mut fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(first_field - 3);

@@ -18,7 +18,8 @@ use crate::value;
 pub struct Aggregates {
     /// The rows that matched, with or without the fields.
     pub count: Count,
-    /// Each aggregate with its value as JSON, in the requested order. Numbers have all their digits.
+    /// Each aggregate with its value as JSON, in the requested order. Numbers have all their
+    /// digits.
     pub values: Vec<(Aggregate, String)>,
 }
 
@@ -31,11 +32,13 @@ impl Scan {
         Ok(self.aggregate(&[]).await?.count)
     }
 
-    /// Counts the rows, and computes up to 8 aggregates of their fields, as in `&[(Sum, "price"), (Max, "placed")]`.
+    /// Counts the rows, and computes up to 8 aggregates of their fields, as in
+    /// `&[(Sum, "price"), (Max, "placed")]`.
     ///
     /// # Errors
-    /// `bad_query`, also with a `limit`, because the rows are read in any order. `limit` if a sum has more than 400 digits
-    /// on one side of its point, or `Min` or `Max` meets a term of more than 4 KiB. For others see docs/reference/errors.md.
+    /// `bad_query`, also with a `limit`, because the rows are read in any order. `limit` if a sum
+    /// has more than 400 digits on one side of its point, or `Min` or `Max` meets a term of more
+    /// than 4 KiB. For others see docs/reference/errors.md.
     pub async fn aggregate(
         self,
         aggregates: &[(AggregateFunction, &str)],
@@ -73,10 +76,12 @@ impl Scan {
 }
 
 impl Aggregates {
-    /// Reads one value. Use an `Option` for `Min` and `Max`, which are `null` if no row has the field.
+    /// Reads one value. Use an `Option` for `Min` and `Max`, which are `null` if no row has the
+    /// field.
     ///
     /// # Errors
-    /// `config` if this aggregate was not requested; `value` if it cannot be read as `T`, such as 1.5 as an integer.
+    /// `config` if this aggregate was not requested; `value` if it cannot be read as `T`, such as
+    /// 1.5 as an integer.
     pub fn value<T: DeserializeOwned>(
         &self,
         function: AggregateFunction,

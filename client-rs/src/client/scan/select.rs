@@ -1,6 +1,7 @@
 //! Queries that return some fields of each row.
 //!
-//! Invariant: such a row has a type of its own and no context, because writing it back would remove the other fields.
+//! Invariant: such a row has a type of its own and no context, because writing it back would remove
+//! the other fields.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;

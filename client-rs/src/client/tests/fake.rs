@@ -1,6 +1,6 @@
-//! A cluster in memory. Its nodes speak frames over `tokio::io::duplex` and share one store, as if every
-//! write reached all of them. Tests can script a node's reactions to its next data requests, and read a log
-//! of all requests.
+//! A cluster in memory. Its nodes speak frames over `tokio::io::duplex` and share one store, as if
+//! every write reached all of them. Tests can script a node's reactions to its next data requests,
+//! and read a log of all requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -81,7 +81,8 @@ struct FakeNode {
 pub(crate) const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
 
 impl FakeCluster {
-    /// Starts nodes `a`, `b`, ... with the keyspaces `app` (siblings, collections) and `cache` (lww, keys).
+    /// Starts nodes `a`, `b`, ... with the keyspaces `app` (siblings, collections) and `cache`
+    /// (lww, keys).
     pub(crate) fn start(nodes_count: u8) -> Self {
         let node = |n| FakeNode {
             id: NodeId(u64::from(n) + 1),
@@ -125,7 +126,8 @@ impl FakeCluster {
         Arc::new(self.clone())
     }
 
-    /// Scripts the reactions to the node's next data requests. After them it responds normally again.
+    /// Scripts the reactions to the node's next data requests. After them it responds normally
+    /// again.
     pub(crate) fn script(&self, node: &str, acts: &[Act]) {
         locked(&self.0).nodes.get_mut(node).unwrap().script.extend(acts.iter().cloned());
     }

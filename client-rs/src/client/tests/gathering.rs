@@ -10,7 +10,8 @@ use tokio::io::AsyncWrite;
 use super::*;
 use crate::transport::{Dial, Dialing, Stream};
 
-/// Counts the flushes of a writer, or of all writers that a dialer opens. Each flush is at least one packet.
+/// Counts the flushes of a writer, or of all writers that a dialer opens. Each flush is at least
+/// one packet.
 struct Counting<T>(T, Arc<AtomicUsize>);
 
 impl Dial for Counting<Arc<dyn Dial>> {

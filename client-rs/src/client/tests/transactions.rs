@@ -1,4 +1,5 @@
-//! The repetitions of transactions, with nodes that commit everything or fail. All times are virtual.
+//! The repetitions of transactions, with nodes that commit everything or fail. All times are
+//! virtual.
 
 use shoal_protocol::client::ClientRequest;
 use shoal_protocol::conditional::IdempotencyKey;

@@ -10,8 +10,8 @@ use super::{Counter, Flag, Register};
 use crate::error::Error;
 use crate::value::IntoElement;
 
-/// A set of strings, integers and bytes. If one client adds an element while another removes it, the element
-/// stays.
+/// A set of strings, integers and bytes. If one client adds an element while another removes it,
+/// the element stays.
 #[derive(Clone, Debug)]
 pub struct Set {
     pub(super) key: Key,
@@ -69,8 +69,8 @@ impl Set {
     }
 }
 
-/// A map with fields of any type. If one client updates a field while another removes it, the field stays,
-/// with only the content that the removing client had not seen.
+/// A map with fields of any type. If one client updates a field while another removes it, the field
+/// stays, with only the content that the removing client had not seen.
 #[derive(Clone, Debug)]
 pub struct Map {
     pub(super) key: Key,
@@ -78,8 +78,8 @@ pub struct Map {
 }
 
 impl Map {
-    /// Returns the fields with their content. A field has several views if concurrent writes used different
-    /// types. An absent map is empty.
+    /// Returns the fields with their content. A field has several views if concurrent writes used
+    /// different types. An absent map is empty.
     ///
     /// # Errors
     /// `wrong_type`, `type_conflict`, or the read failed: see docs/reference/errors.md.

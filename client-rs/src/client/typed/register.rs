@@ -26,12 +26,13 @@ impl Register {
         Entry::new(self.key.read().await?, self.path.clone())
     }
 
-    /// Writes `value` as JSON without reading first. Only for keyspaces that keep the last write (`lww`).
+    /// Writes `value` as JSON without reading first. Only for keyspaces that keep the last write
+    /// (`lww`).
     ///
     /// # Errors
-    /// `bad_request` in a `siblings` keyspace, where a write must say which values it replaces: use `read`
-    /// and `replace`, `update`, or `add_sibling`. For others see docs/reference/errors.md; `unknown` contains the bound
-    /// operation.
+    /// `bad_request` in a `siblings` keyspace, where a write must say which values it replaces: use
+    /// `read` and `replace`, `update`, or `add_sibling`. For others see docs/reference/errors.md;
+    /// `unknown` contains the bound operation.
     pub fn put<T: Serialize + ?Sized>(
         &self,
         value: &T,
@@ -78,12 +79,13 @@ impl Register {
         self.operate(Operation::AddSibling { value })
     }
 
-    /// Reads all values, passes them to `merge` (an empty list if the register is absent), and replaces
-    /// exactly those by the result. It expires with the last of them, unless the handle has `expires_in`.
+    /// Reads all values, passes them to `merge` (an empty list if the register is absent), and
+    /// replaces exactly those by the result. It expires with the last of them, unless the handle
+    /// has `expires_in`.
     ///
     /// # Errors
-    /// `value` if a value cannot be read as `T`. For others see docs/reference/errors.md; `unknown` contains the bound
-    /// operation.
+    /// `value` if a value cannot be read as `T`. For others see docs/reference/errors.md; `unknown`
+    /// contains the bound operation.
     pub async fn update<T: Serialize + DeserializeOwned>(
         &self,
         merge: impl FnOnce(Vec<T>) -> T,

@@ -6,8 +6,9 @@ use shoal_protocol::object::{Operation, Path, TypeTag, View};
 use super::super::Key;
 use crate::error::Error;
 
-/// A counter. A client's operations on one key wait for each other in order of arrival, because each one contains the
-/// running total. Additions that wait together are sent as one, and get the same verdict.
+/// A counter. A client's operations on one key wait for each other in order of arrival, because
+/// each one contains the running total. Additions that wait together are sent as one, and get the
+/// same verdict.
 #[derive(Clone, Debug)]
 pub struct Counter {
     pub(super) key: Key,

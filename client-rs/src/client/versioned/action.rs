@@ -13,9 +13,11 @@ use crate::client::Filter;
 use crate::error::Error;
 use crate::value;
 
-/// One action of [`Client::commit`](crate::Client::commit). A write has the fencing token and the expiry of its key's handle.
+/// One action of [`Client::commit`](crate::Client::commit). A write has the fencing token and the
+/// expiry of its key's handle.
 ///
-/// A put, patch, delete or check takes one `if_` condition. With any other use of them, the commit fails with `bad_request`.
+/// A put, patch, delete or check takes one `if_` condition. With any other use of them, the commit
+/// fails with `bad_request`.
 #[derive(Clone, Debug)]
 #[must_use = "an action does nothing until it is committed"]
 pub struct Action {
@@ -26,7 +28,8 @@ pub struct Action {
 }
 
 impl Action {
-    /// Creates any action, such as the put of a value that is not JSON. The value has its own expiry.
+    /// Creates any action, such as the put of a value that is not JSON. The value has its own
+    /// expiry.
     pub fn new(key: &Versioned, kind: ActionKind) -> Self {
         Self { key: key.clone(), kind, has_excess_condition: false }
     }

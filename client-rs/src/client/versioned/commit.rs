@@ -1,7 +1,9 @@
-//! One-shot transactions and snapshots: one request to any node, repeated with the same idempotency key.
+//! One-shot transactions and snapshots: one request to any node, repeated with the same idempotency
+//! key.
 //!
 //! Source: docs/design/transactions.md.
-//! Invariant: a transaction gets a new idempotency key only if no attempt with the old one can have committed.
+//! Invariant: a transaction gets a new idempotency key only if no attempt with the old one can have
+//! committed.
 
 use std::sync::Arc;
 
@@ -24,20 +26,24 @@ use crate::transport::{Target, locked};
 impl Client {
     /// Performs all actions at one moment, or none, and returns their results in the same order.
     ///
-    /// A transaction has 1 to 100 actions on distinct keys of consistent keyspaces, and up to 4 MiB of values. The client repeats
-    /// it until the shortest deadline of its keys, and it counts once.
+    /// A transaction has 1 to 100 actions on distinct keys of consistent keyspaces, and up to 4 MiB
+    /// of values. The client repeats it until the shortest deadline of its keys, and it counts
+    /// once.
     ///
     /// ```no_run
     /// # use shoal_client::{Action, Client, Error, Versioned};
-    /// # async fn example(client: Client, stock: Versioned, order: Versioned) -> Result<(), Error> {
-    /// let results = client.commit([Action::add(&stock, -1, 0..), Action::put(&order, "lamp")?.if_absent()]).await?;
+    /// # async fn example(client: Client, stock: Versioned, order: Versioned)
+    /// # -> Result<(), Error> {
+    /// let actions = [Action::add(&stock, -1, 0..), Action::put(&order, "lamp")?.if_absent()];
+    /// let results = client.commit(actions).await?;
     /// println!("{:?} lamps are left", results[0].number);
     /// # Ok(()) }
     /// ```
     ///
     /// # Errors
-    /// `refused` names each action whose condition does not hold. `conflict`: other requests kept the keys busy. After
-    /// `unknown`, all actions or none have happened. See docs/reference/errors.md for others.
+    /// `refused` names each action whose condition does not hold. `conflict`: other requests kept
+    /// the keys busy. After `unknown`, all actions or none have happened. See
+    /// docs/reference/errors.md for others.
     pub async fn commit(
         &self,
         actions: impl IntoIterator<Item = Action>,
@@ -45,11 +51,13 @@ impl Client {
         self.engine.commit(&Vec::from_iter(actions), None).await
     }
 
-    /// Like `commit`, with an idempotency key that the caller keeps. After `unknown`, the same call returns the outcome, also in
-    /// another process, for as long as the cluster remembers it. Later it returns `unknown`, and has no effect.
+    /// Like `commit`, with an idempotency key that the caller keeps. After `unknown`, the same call
+    /// returns the outcome, also in another process, for as long as the cluster remembers it. Later
+    /// it returns `unknown`, and has no effect.
     ///
     /// # Errors
-    /// As for `commit`, and `idempotency_key_reused`. Only `refused` and `conflict` hold for earlier calls, too.
+    /// As for `commit`, and `idempotency_key_reused`. Only `refused` and `conflict` hold for
+    /// earlier calls, too.
     pub async fn commit_once(
         &self,
         idempotency_key: IdempotencyKey,
@@ -64,7 +72,8 @@ impl Client {
         self.engine.idempotency_key()
     }
 
-    /// Reads 1 to 100 distinct keys of consistent keyspaces as they were at one moment. The results show no leases.
+    /// Reads 1 to 100 distinct keys of consistent keyspaces as they were at one moment. The results
+    /// show no leases.
     ///
     /// # Errors
     /// `conflict` if the keys kept changing until the deadline; `limit` above 4 MiB of values.

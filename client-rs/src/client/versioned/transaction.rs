@@ -1,7 +1,9 @@
-//! Optimistic transactions: a function reads and computes, and its writes are committed if no key that it has read has changed.
+//! Optimistic transactions: a function reads and computes, and its writes are committed if no key
+//! that it has read has changed.
 //!
 //! Source: Kung and Robinson (1981), "On optimistic methods for concurrency control".
-//! Invariant: each read checks all earlier ones, so the function sees only states that have existed.
+//! Invariant: each read checks all earlier ones, so the function sees only states that have
+//! existed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
@@ -24,10 +26,11 @@ use crate::retry::backoff;
 use crate::transport::locked;
 use crate::value;
 
-/// One run of the function of [`Client::transaction`], on up to 100 keys. Its writes are sent when the function returns.
+/// One run of the function of [`Client::transaction`], on up to 100 keys. Its writes are sent when
+/// the function returns.
 ///
-/// A key is read once, and later reads show the run's own put or delete. An `add` or `patch` must be the only write of its
-/// key, and its last use; otherwise the methods fail with `bad_request`.
+/// A key is read once, and later reads show the run's own put or delete. An `add` or `patch` must
+/// be the only write of its key, and its last use; otherwise the methods fail with `bad_request`.
 #[derive(Debug)]
 pub struct Transaction {
     client: Client,
@@ -40,8 +43,9 @@ pub struct Transaction {
 }
 
 impl Client {
-    /// Runs `function`, and commits its writes if all that it has read is unchanged. Otherwise it runs the function again,
-    /// which should therefore have no other effects. Returns the result of the last run.
+    /// Runs `function`, and commits its writes if all that it has read is unchanged. Otherwise it
+    /// runs the function again, which should therefore have no other effects. Returns the result of
+    /// the last run.
     ///
     /// ```no_run
     /// # use shoal_client::{Client, Error, Versioned};
@@ -56,8 +60,9 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// That of the function, and then nothing is written; `try_transaction` allows other types. `conflict` if other writes came in
-    /// between until the client's deadline. Otherwise as for `commit`; the function does not run again after `unknown`.
+    /// That of the function, and then nothing is written; `try_transaction` allows other types.
+    /// `conflict` if other writes came in between until the client's deadline. Otherwise as for
+    /// `commit`; the function does not run again after `unknown`.
     pub async fn transaction<T>(
         &self,
         function: impl AsyncFnMut(&mut Transaction) -> Result<T, Error>,
@@ -69,7 +74,11 @@ impl Client {
     ///
     /// ```no_run
     /// # use shoal_client::{Client, Versioned};
-    /// async fn pay(client: &Client, from: &Versioned, to: &Versioned) -> Result<(), Box<dyn std::error::Error>> {
+    /// async fn pay(
+    ///     client: &Client,
+    ///     from: &Versioned,
+    ///     to: &Versioned,
+    /// ) -> Result<(), Box<dyn std::error::Error>> {
     ///     client.try_transaction(async |tx| {
     ///         let balance: i64 = tx.get(from).await?.unwrap_or(0);
     ///         if balance < 10 {
@@ -82,7 +91,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As for `transaction`. After an outdated read the function runs again, whichever error it has made of that.
+    /// As for `transaction`. After an outdated read the function runs again, whichever error it has
+    /// made of that.
     pub async fn try_transaction<T, E: From<Error>>(
         &self,
         mut function: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
@@ -118,7 +128,8 @@ impl Transaction {
     /// Returns the value of a key; `None` if it is absent.
     ///
     /// # Errors
-    /// `value` if it cannot be read as `T`. `refused` if an earlier read is outdated: return it, and the function runs again.
+    /// `value` if it cannot be read as `T`. `refused` if an earlier read is outdated: return it,
+    /// and the function runs again.
     pub async fn get<T: DeserializeOwned>(&mut self, key: &Versioned) -> Result<Option<T>, Error> {
         Ok(self.snapshot([key]).await?.pop().flatten())
     }
@@ -154,7 +165,8 @@ impl Transaction {
         keys.into_iter().map(|key| self.shown(key).map(value::decode).transpose()).collect()
     }
 
-    /// Writes `value` as JSON. A value that was read keeps its expiry, unless the handle has `expires_in` or `new_lifetime`.
+    /// Writes `value` as JSON. A value that was read keeps its expiry, unless the handle has
+    /// `expires_in` or `new_lifetime`.
     ///
     /// # Errors
     /// `value` if it cannot be encoded.
@@ -175,10 +187,12 @@ impl Transaction {
         self.write(Action::delete(key))
     }
 
-    /// Adds to a whole number, as [`Versioned::add`] does. Unless the key was read, other writes to it cause no further run.
+    /// Adds to a whole number, as [`Versioned::add`] does. Unless the key was read, other writes to
+    /// it cause no further run.
     ///
     /// # Errors
-    /// `refused` if the key was read, and is no number or would leave `bounds`. For other keys, the commit fails in this way.
+    /// `refused` if the key was read, and is no number or would leave `bounds`. For other keys, the
+    /// commit fails in this way.
     pub fn add(
         &mut self,
         key: &Versioned,

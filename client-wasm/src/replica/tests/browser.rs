@@ -1,5 +1,5 @@
-//! A simulated browser, the host of a replica: it has a database with its history, a place for the witness, a
-//! connection, subscriptions, and the outcomes that the application got.
+//! A simulated browser, the host of a replica: it has a database with its history, a place for the
+//! witness, a connection, subscriptions, and the outcomes that the application got.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -160,8 +160,8 @@ impl Browser {
         database
     }
 
-    /// Crashes the tab and opens it again, with the database as it was `back` states ago. `got_through`: the
-    /// running commit was durable.
+    /// Crashes the tab and opens it again, with the database as it was `back` states ago.
+    /// `got_through`: the running commit was durable.
     pub(super) fn restart(&mut self, got_through: bool, back: usize) {
         // Loading a page takes time.
         self.now.wall.0 += 1;

@@ -5,7 +5,8 @@ use shoal_protocol::time::Hlc;
 
 use super::*;
 
-/// Returns a server on which another browser has crowded `note` with `first`, and a browser that has read it.
+/// Returns a server on which another browser has crowded `note` with `first`, and a browser that
+/// has read it.
 fn crowded_by(first: Operation) -> (Server, Browser) {
     let (mut server, mut other) = pair();
     server.limits.crowd_sessions_max = 1;

@@ -37,7 +37,8 @@ fn shown(browser: &Browser) -> String {
     json(&browser.replica.fetched(&note()).object)
 }
 
-/// Responds to the next request with an error, and lets the pause after it pass. `is_stored`: the server has taken it.
+/// Responds to the next request with an error, and lets the pause after it pass. `is_stored`: the
+/// server has taken it.
 fn fail(server: &mut Server, browser: &mut Browser, is_stored: bool, error: RequestError) {
     browser.settle_store();
     let (request, body) = browser.flying.pop_front().unwrap();

@@ -1,12 +1,13 @@
-//! Offline writes: at purged keys, and the rows of the table in docs/design/fields.md, also at crowded keys and across a reload.
+//! Offline writes: at purged keys, and the rows of the table in docs/design/fields.md, also at
+//! crowded keys and across a reload.
 
 use shoal_protocol::document::{Document, merge_patch, whole_write};
 
 use super::documents::{holding, write};
 use super::*;
 
-/// The first value of the field `f`, the steps of a `desk` and an offline `phone`, and what `f` then shows under `lww` and under
-/// `siblings`. `blind` is a phone that does not hold the key.
+/// The first value of the field `f`, the steps of a `desk` and an offline `phone`, and what `f`
+/// then shows under `lww` and under `siblings`. `blind` is a phone that does not hold the key.
 const ROWS: &[[&str; 4]] = &[
     ["10", "desk add -3; phone write 50", "50", "47"],
     ["10", "desk add -3; blind write 50", "50", "50"],

@@ -1,4 +1,5 @@
-//! A node for tests of single rules, which decide when it gets each request. It has all keys and one list of changes.
+//! A node for tests of single rules, which decide when it gets each request. It has all keys and
+//! one list of changes.
 
 use std::collections::BTreeMap;
 

@@ -20,7 +20,8 @@ impl Rig {
         next
     }
 
-    /// Writes a key, and acknowledges that before the open request of the subscription. Returns the delta.
+    /// Writes a key, and acknowledges that before the open request of the subscription. Returns the
+    /// delta.
     fn write_acked(&mut self, id: WriteId, key: &'static str, operation: Operation) -> Object {
         let write = LocalWrite { id, place: place(key), operation, basis: Basis::Now, level: None };
         self.act(|tab, out| tab.write(now(), write, out));

@@ -67,7 +67,8 @@ seeds: {{ join "," .Values.join | quote }}
 {{- else }}
 seeds: {{ range until 3 }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ $ring }}{{ end }}
 {{- end }}
-# Kubernetes stops a pod and removes it from the Service at the same time. Requests still arrive for a moment.
+# Kubernetes stops a pod and removes it from the Service at the same time.
+# Requests still arrive for a moment.
 shutdown_delay_ms: 10000
 web_origins: {{ include "shoal.origins" . | quote }}
 {{- end }}

@@ -9,7 +9,8 @@ spec:
     - { name: quic, port: 7400, protocol: UDP }
     - { name: https, port: 7400, protocol: TCP }
 ---
-# Gives each pod a DNS name, also before it is ready: a node becomes ready only after the others have found it.
+# Gives each pod a DNS name, also before it is ready: a node becomes ready only after the others
+# have found it.
 apiVersion: v1
 kind: Service
 metadata:

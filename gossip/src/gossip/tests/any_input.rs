@@ -58,8 +58,8 @@ fn input() -> impl Strategy<Value = Input> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [16, 64, 640])))]
 
-    /// For any inputs in any order, the outputs report every change of belief once, and the next deadline is
-    /// in the future.
+    /// For any inputs in any order, the outputs report every change of belief once, and the next
+    /// deadline is in the future.
     #[test]
     fn outputs_report_every_change_exactly_once(inputs in prop::collection::vec((input(), 0..3_000_000u64), 1..80), leaves in any::<bool>()) {
         let mut list = single();
@@ -104,8 +104,8 @@ proptest! {
             for (node, liveness) in list.members().map(|(member, liveness)| (member.node, liveness)) {
                 let (told, told_liveness) = believed.get_mut(&node).expect("told");
                 prop_assert_eq!(*told_liveness, liveness);
-                // The test renews its copy only after `Changed`, so a change that was not reported is found
-                // here.
+                // The test renews its copy only after `Changed`, so a change that was not reported
+                // is found here.
                 if told.boot_nonce == 99 {
                     *told = list.member(node).unwrap().clone();
                 }

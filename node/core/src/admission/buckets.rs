@@ -1,8 +1,9 @@
 //! Rate limits: a leaky bucket, a bucket for each key, and buckets in the two levels of tenants.
 //!
-//! Shape: work is allowed while its bucket is not overfull, and may overfill it. So work of any size passes in the end,
-//! and can be counted after it was done.
-//! Invariant: in any span of time, no more passes than the rate allows, plus the burst, plus the last piece of work.
+//! Shape: work is allowed while its bucket is not overfull, and may overfill it. So work of any
+//! size passes in the end, and can be counted after it was done.
+//! Invariant: in any span of time, no more passes than the rate allows, plus the burst, plus the
+//! last piece of work.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,7 +65,8 @@ impl LeakyBucket {
     }
 }
 
-/// A bucket for each key. Work counts as the time that the bucket needs to leak it. Empty buckets are removed.
+/// A bucket for each key. Work counts as the time that the bucket needs to leak it. Empty buckets
+/// are removed.
 #[derive(Debug)]
 pub struct LeakyBuckets<K> {
     burst: Duration,
@@ -113,8 +115,9 @@ impl<K: Ord + Clone> LeakyBuckets<K> {
     }
 }
 
-/// A bucket for each credential. As in a pool, each subject has a small part of a reserve while its fellows keep the
-/// bucket full. That work counts for the credential, too, so the rate holds for all subjects together.
+/// A bucket for each credential. As in a pool, each subject has a small part of a reserve while its
+/// fellows keep the bucket full. That work counts for the credential, too, so the rate holds for
+/// all subjects together.
 #[derive(Debug)]
 pub(crate) struct TenantBuckets {
     credentials: LeakyBuckets<u64>,

@@ -1,10 +1,13 @@
 //! The CPU queue: shares the time of one event loop among tenants.
 //!
-//! Shape: work runs when it arrives, as long as nothing waits and the loop iteration has time left. Otherwise it stays in
-//! the `Backlog` of its module, and its tenant gets a ticket for that module in a fair queue. Each ticket is good for one
-//! `Quantum`, which is one input of the node. The host measures every input, and the tenant pays for it afterwards.
-//! Source: docs/design/admission.md#processor. Units: nanoseconds. A loop iteration is everything with the same `now`.
-//! Invariant: an iteration that has done nothing else serves a ticket, so the loop is never idle while work waits.
+//! Shape: work runs when it arrives, as long as nothing waits and the loop iteration has time left.
+//! Otherwise it stays in the `Backlog` of its module, and its tenant gets a ticket for that module
+//! in a fair queue. Each ticket is good for one `Quantum`, which is one input of the node. The host
+//! measures every input, and the tenant pays for it afterwards.
+//! Source: docs/design/admission.md#processor. Units: nanoseconds. A loop iteration is everything
+//! with the same `now`.
+//! Invariant: an iteration that has done nothing else serves a ticket, so the loop is never idle
+//! while work waits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,7 +24,8 @@ use super::{FairQueue, Meter, Used};
 pub(crate) struct CpuQueue<S> {
     tickets: FairQueue<S>,
     iteration: Iteration,
-    /// Until when a long input is recent, so that more are likely. Meanwhile all work is queued, and runs item by item.
+    /// Until when a long input is recent, so that more are likely. Meanwhile all work is queued,
+    /// and runs item by item.
     cautious_until: Instant,
     /// The last ticket, with the time of its iteration.
     served: Option<(Instant, Tenant, S)>,
@@ -88,7 +92,8 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
     pub(crate) fn may_pop(&self, now: Instant) -> bool {
         let Some((next, _)) = self.tickets.peek() else { return false };
         let Iteration { spent, started_count, last, has_several, .. } = self.iteration;
-        // Messages leave at the end of an iteration, so a long input would hold back those of the other tenants.
+        // Messages leave at the end of an iteration, so a long input would hold back those of the
+        // other tenants.
         let holds_back = || {
             (has_several || last.is_some_and(|last| last != next))
                 && now < self.cautious_until
@@ -99,8 +104,8 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
 
     /// Gives the current input to the next ticket. Returns that with its quantum in bytes.
     pub(crate) fn pop(&mut self) -> Option<(Tenant, S, usize)> {
-        // A module whose items run singly keeps its tenant's turn within an iteration. Otherwise each of its cheap items would
-        // wait for a long step of another module.
+        // A module whose items run singly keeps its tenant's turn within an iteration. Otherwise
+        // each of its cheap items would wait for a long step of another module.
         let now = self.iteration.now;
         let (next, _) = self.tickets.peek()?;
         let kept = self
@@ -119,8 +124,8 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
         self.iteration.started_count += count;
     }
 
-    /// Charges the `time` of the last input to the tenant of its work. An input for several tenants, such as a read of
-    /// several rows, is divided by bytes.
+    /// Charges the `time` of the last input to the tenant of its work. An input for several
+    /// tenants, such as a read of several rows, is divided by bytes.
     pub(crate) fn took(&mut self, time: Duration, quantum: &mut Quantum) {
         if std::mem::take(&mut self.has_quantum) {
             self.iteration.spent += time;
@@ -160,8 +165,9 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
     }
 }
 
-/// The work that a module may do in the current input, and has done. A core cannot read a clock, so it counts the bytes
-/// that it decodes. They only end the input: tenants are charged its measured time.
+/// The work that a module may do in the current input, and has done. A core cannot read a clock, so
+/// it counts the bytes that it decodes. They only end the input: tenants are charged its measured
+/// time.
 #[derive(Debug)]
 pub(crate) struct Quantum {
     left_bytes: usize,
@@ -244,8 +250,8 @@ impl<T> Backlog<T> {
         }
     }
 
-    /// Removes the first item of a tenant, or asks for another ticket if the quantum has ended. Call it until it returns
-    /// `None`.
+    /// Removes the first item of a tenant, or asks for another ticket if the quantum has ended.
+    /// Call it until it returns `None`.
     pub(crate) fn pop(&mut self, tenant: Tenant, quantum: &mut Quantum) -> Option<T> {
         let queue = self.queues.get_mut(&tenant)?;
         if !quantum.has_time() {
@@ -279,13 +285,15 @@ impl<T> Backlog<T> {
     }
 }
 
-/// The time after which a loop iteration begins no more work, because the node hears no other tenant meanwhile. A request
-/// waits for several iterations of several nodes.
+/// The time after which a loop iteration begins no more work, because the node hears no other
+/// tenant meanwhile. A request waits for several iterations of several nodes.
 const SLICE: Duration = Duration::from_millis(1);
-/// The starts after which an iteration ends: a little less than one quantum has. A start takes little time, but the
-/// responses that follow it are not queued, and thousands of them would arrive in one iteration.
+/// The starts after which an iteration ends: a little less than one quantum has. A start takes
+/// little time, but the responses that follow it are not queued, and thousands of them would arrive
+/// in one iteration.
 const STARTS_MAX: usize = 24;
-/// The work of one input, in bytes of encoded deltas. Maps of counters of this size take about a `SLICE`.
+/// The work of one input, in bytes of encoded deltas. Maps of counters of this size take about a
+/// `SLICE`.
 pub(crate) const QUANTUM_BYTES: usize = 32 << 10;
 /// What every item counts beside its content.
 const ITEM_BYTES: usize = QUANTUM_BYTES / 256;

@@ -1,11 +1,13 @@
 //! Hierarchical start-time fair queuing: orders the work that waits for one resource.
 //!
-//! Shape: credentials share the resource by weight, and the subjects of a credential share its part equally. On both
-//! levels, each flow has a *tag*: the cost charged to it, divided by its weight. The waiting flow with the lowest tag is
-//! served next, and the level's virtual time moves to that tag. A new flow begins at the virtual time, so idleness earns
-//! no credit. The order does not depend on the cost of waiting items, which can therefore be measured after they ran.
+//! Shape: credentials share the resource by weight, and the subjects of a credential share its part
+//! equally. On both levels, each flow has a *tag*: the cost charged to it, divided by its weight.
+//! The waiting flow with the lowest tag is served next, and the level's virtual time moves to that
+//! tag. A new flow begins at the virtual time, so idleness earns no credit. The order does not
+//! depend on the cost of waiting items, which can therefore be measured after they ran.
 //! Source: Goyal, Vin and Cheng, "Start-time Fair Queuing" (1996); docs/decisions/0077.
-//! Invariants: the items of one tenant leave in order. A flow without items is kept only while it is in debt.
+//! Invariants: the items of one tenant leave in order. A flow without items is kept only while it
+//! is in debt.
 
 #[cfg(test)]
 mod tests;
@@ -17,7 +19,8 @@ use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
 use super::Held;
 
-/// Items that wait for a resource, in fair order. The owner decides when the resource has capacity, and limits the size.
+/// Items that wait for a resource, in fair order. The owner decides when the resource has capacity,
+/// and limits the size.
 #[derive(Debug)]
 pub struct FairQueue<T> {
     credentials: Level<Level<VecDeque<Item<T>>>>,
@@ -113,7 +116,8 @@ impl<T> FairQueue<T> {
         self.push_sized(tenant, value, 1);
     }
 
-    /// Appends an item that holds `size` units of memory, at least 1. The size has no effect on the order.
+    /// Appends an item that holds `size` units of memory, at least 1. The size has no effect on the
+    /// order.
     pub fn push_sized(&mut self, tenant: Tenant, value: T, size: usize) {
         let size = size.max(1);
         self.len = self.len + 1;
@@ -138,8 +142,8 @@ impl<T> FairQueue<T> {
         self.pop_where(|_, _| true)
     }
 
-    /// Like `pop`, but skips the tenants whose first item `is_ready` rejects. They earn no credit meanwhile.
-    /// Looks at the first few subjects of each credential only.
+    /// Like `pop`, but skips the tenants whose first item `is_ready` rejects. They earn no credit
+    /// meanwhile. Looks at the first few subjects of each credential only.
     pub fn pop_where(
         &mut self,
         mut is_ready: impl FnMut(Tenant, &T) -> bool,
@@ -149,7 +153,8 @@ impl<T> FairQueue<T> {
         self.take(tenant, VecDeque::pop_front)
     }
 
-    /// Charges a tenant for work, whether that has waited here or not. All costs of a queue must have the same unit.
+    /// Charges a tenant for work, whether that has waited here or not. All costs of a queue must
+    /// have the same unit.
     ///
     /// While nothing waits, only the last charge remains as debt.
     pub fn charge(&mut self, tenant: Tenant, cost: u64) {
@@ -159,8 +164,8 @@ impl<T> FairQueue<T> {
             cost / u128::from(tenant.weight.max(1)),
             |credential| {
                 let subjects = &mut credential.content;
-                // Subjects cost nothing to create. If new ones did not move the virtual time, a stream of them would starve
-                // the others, and no debt would ever end.
+                // Subjects cost nothing to create. If new ones did not move the virtual time, a
+                // stream of them would starve the others, and no debt would ever end.
                 if !subjects.charge(tenant.subject, cost, |subject| {
                     std::mem::replace(&mut subject.was_charged, true)
                 }) {
@@ -172,13 +177,15 @@ impl<T> FairQueue<T> {
         self.credentials.forget_settled();
     }
 
-    /// Removes the first item of a tenant that `is_it` selects. Takes time in proportion to that tenant's items.
+    /// Removes the first item of a tenant that `is_it` selects. Takes time in proportion to that
+    /// tenant's items.
     pub fn remove(&mut self, tenant: Tenant, mut is_it: impl FnMut(&T) -> bool) -> Option<T> {
         let index = self.flow(tenant)?.content.iter().position(|item| is_it(&item.value))?;
         self.discard(tenant, |items| items.remove(index)).map(|(_, value)| value)
     }
 
-    /// Removes all items that `is_taken` selects, those of each tenant in order. Looks at every item.
+    /// Removes all items that `is_taken` selects, those of each tenant in order. Looks at every
+    /// item.
     pub fn extract_if(&mut self, mut is_taken: impl FnMut(Tenant, &T) -> bool) -> Vec<(Tenant, T)> {
         let mut tenants = Vec::new();
         let subjects = self
@@ -204,8 +211,9 @@ impl<T> FairQueue<T> {
         tenants.into_iter().filter_map(|tenant| self.discard(tenant, VecDeque::pop_front)).collect()
     }
 
-    /// Removes items until the size is at most `size_max`: each time the newest of the largest subject of the credential that
-    /// is largest for its weight. Looks at the subjects of a credential once.
+    /// Removes items until the size is at most `size_max`: each time the newest of the largest
+    /// subject of the credential that is largest for its weight. Looks at the subjects of a
+    /// credential once.
     pub fn shed(&mut self, size_max: usize) -> Vec<(Tenant, T)> {
         let mut shed = Vec::new();
         let mut by_size = BTreeMap::new();

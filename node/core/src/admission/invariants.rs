@@ -1,7 +1,9 @@
-//! Checks memory accounting: the counters of a budget equal the sums of the reservations and requests that exist.
+//! Checks memory accounting: the counters of a budget equal the sums of the reservations and
+//! requests that exist.
 //!
-//! Shape: a budget does not know its reservations, so their owners list them in an `Audit`. A reservation that was leaked
-//! is in no list, and shows as a difference. So all balances of a node at rest must be zero.
+//! Shape: a budget does not know its reservations, so their owners list them in an `Audit`. A
+//! reservation that was leaked is in no list, and shows as a difference. So all balances of a node
+//! at rest must be zero.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;

@@ -1,7 +1,8 @@
 //! The messages that wait for one stream of a link between nodes.
 //!
-//! Shape: a `FairQueue` that charges each message with its encoded bytes. Both ends of a link have one for each stream, so
-//! a response is charged when its size is known. Source: docs/design/admission.md#links. Units: bytes.
+//! Shape: a `FairQueue` that charges each message with its encoded bytes. Both ends of a link have
+//! one for each stream, so a response is charged when its size is known. Source:
+//! docs/design/admission.md#links. Units: bytes.
 
 use shoal_protocol::id::Tenant;
 
@@ -19,8 +20,8 @@ impl<T> LinkQueue<T> {
         self.messages.is_empty()
     }
 
-    /// Returns whether a tenant may add a message to a queue that is limited to `bytes_max`. Tenants with few waiting
-    /// bytes have a reserve beyond that.
+    /// Returns whether a tenant may add a message to a queue that is limited to `bytes_max`.
+    /// Tenants with few waiting bytes have a reserve beyond that.
     #[must_use]
     pub fn admits(&self, bytes_max: usize, tenant: Option<Tenant>) -> bool {
         self.is_empty()

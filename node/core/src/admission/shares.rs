@@ -1,7 +1,9 @@
-//! The rule by which tenants share a pool of bytes or places, which cannot be taken back once they are granted.
+//! The rule by which tenants share a pool of bytes or places, which cannot be taken back once they
+//! are granted.
 //!
-//! Shape: one tenant can use the whole pool. A further quarter is a reserve for tenants that hold little. Its second half
-//! is only for those whose whole credential holds little, so no number of subjects can lock another credential out.
+//! Shape: one tenant can use the whole pool. A further quarter is a reserve for tenants that hold
+//! little. Its second half is only for those whose whole credential holds little, so no number of
+//! subjects can lock another credential out.
 //! Source: docs/design/admission.md. Units: those of the pool.
 
 use shoal_protocol::id::Tenant;
@@ -17,8 +19,8 @@ pub struct Held {
 }
 
 impl Held {
-    /// Whether the tenant has reached a limit that each tenant has for itself. All subjects of a credential together have
-    /// twice that limit, so that one of them cannot stop the others.
+    /// Whether the tenant has reached a limit that each tenant has for itself. All subjects of a
+    /// credential together have twice that limit, so that one of them cannot stop the others.
     #[must_use]
     pub const fn has_reached(self, max: usize) -> bool {
         self.subject >= max || self.credential / 2 >= max
@@ -26,8 +28,8 @@ impl Held {
 
     /// Whether the tenant may take `more`, when `taken` is in use in total.
     ///
-    /// An empty pool admits any size, so that a limit below the size of one request delays the request but never
-    /// blocks it.
+    /// An empty pool admits any size, so that a limit below the size of one request delays the
+    /// request but never blocks it.
     #[must_use]
     pub const fn admits(self, pool_max: usize, taken: usize, more: usize) -> bool {
         let after = taken.saturating_add(more);
@@ -55,7 +57,8 @@ impl std::iter::Sum for Held {
 pub struct Shares {
     total: usize,
     tenants: Table<Tenant, usize>,
-    /// The sum over the subjects of each credential. A token is not in it, so it needs only one lookup.
+    /// The sum over the subjects of each credential. A token is not in it, so it needs only one
+    /// lookup.
     subjects: Table<u64, usize>,
 }
 
@@ -111,7 +114,8 @@ pub(super) const fn credential_max(pool_max: usize) -> usize {
 
 /// The reserve for small holders is the pool divided by this.
 pub(super) const RESERVE_PART: usize = 4;
-/// A holder counts as small up to the reserve divided by this, so that four small holders fit into each half.
+/// A holder counts as small up to the reserve divided by this, so that four small holders fit into
+/// each half.
 pub(super) const SMALL_PART: usize = 8;
 
 #[cfg(test)]

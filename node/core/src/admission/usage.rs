@@ -1,7 +1,8 @@
 //! What each credential uses of a node, and the quotas that limit it.
 //!
-//! Shape: the accounts of all subjects of a credential share one `CredentialAccount`, across the event loops. Work that
-//! has a tenant but no account, such as that of a replica, reports through a `Meter`.
+//! Shape: the accounts of all subjects of a credential share one `CredentialAccount`, across the
+//! event loops. Work that has a tenant but no account, such as that of a replica, reports through a
+//! `Meter`.
 //! Source: docs/operations/tenants.md.
 
 use std::collections::BTreeMap;
@@ -152,7 +153,8 @@ impl Budget {
         }
     }
 
-    /// Returns the use of each valid credential and of the built-in tenants, in the order of their names.
+    /// Returns the use of each valid credential and of the built-in tenants, in the order of their
+    /// names.
     pub(crate) fn usage(&self) -> Vec<CredentialUsage> {
         let mut all: Vec<_> = lock(&self.0.credentials)
             .values()
@@ -200,7 +202,8 @@ impl Account {
         }
     }
 
-    /// Counts operations, if the credential's rate allows them. Those of one second can arrive at once.
+    /// Counts operations, if the credential's rate allows them. Those of one second can arrive at
+    /// once.
     ///
     /// # Errors
     /// `quota_exceeded`, with the time to wait.
@@ -227,7 +230,8 @@ impl Account {
     /// Counts further operations of a request that was admitted as one.
     pub(crate) fn admit_further(&self, now: Instant, count: u32) -> Result<(), RequestError> {
         let mut result = self.admit_operations(now, count);
-        // The next attempt begins with one operation again, which fills the bucket for up to a second.
+        // The next attempt begins with one operation again, which fills the bucket for up to a
+        // second.
         if let Err(RequestError::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, .. }) =
             &mut result
         {
@@ -254,7 +258,8 @@ impl Account {
         self.check_open(Quota::Watches, more, |limits| limits.watches)
     }
 
-    /// Counts a shared poll, unless the credential has as many as it may have watches, and it replaces none of them.
+    /// Counts a shared poll, unless the credential has as many as it may have watches, and it
+    /// replaces none of them.
     pub(crate) fn count_poll(&self, is_replacement: bool) -> Option<CountedPoll> {
         let credential = &self.0.credential;
         let count = credential.polls_count.fetch_add(1, Relaxed);
@@ -273,7 +278,8 @@ impl Account {
         self.0.budget.watches_count.fetch_sub(1, Relaxed);
     }
 
-    /// Counts an error that the client gets, if it is `overloaded` or `quota_exceeded`, and returns it.
+    /// Counts an error that the client gets, if it is `overloaded` or `quota_exceeded`, and returns
+    /// it.
     pub fn refuse(&self, error: RequestError) -> RequestError {
         let totals = &self.0.credential.totals;
         if let RequestError::Overloaded { resource, .. } = error {
@@ -290,8 +296,8 @@ impl Account {
         }
     }
 
-    /// Checks a count against its quota. The last eighth is for subjects that hold little, so that one user of a signing
-    /// key cannot lock out the others.
+    /// Checks a count against its quota. The last eighth is for subjects that hold little, so that
+    /// one user of a signing key cannot lock out the others.
     fn check_open(
         &self,
         quota: Quota,

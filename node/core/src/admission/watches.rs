@@ -1,8 +1,9 @@
 //! Limits the watches of a node.
 //!
-//! Shape: a node counts only the requests that wait in it, so a watch holds no capacity between two requests. A new watch is
-//! therefore refused at a limit that leaves headroom for those that continue, also from another node. The first few watches of
-//! each tenant may use a reserve instead, so that no client locks the others out.
+//! Shape: a node counts only the requests that wait in it, so a watch holds no capacity between two
+//! requests. A new watch is therefore refused at a limit that leaves headroom for those that
+//! continue, also from another node. The first few watches of each tenant may use a reserve
+//! instead, so that no client locks the others out.
 //! Source: docs/design/requests.md#watches.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,7 +24,8 @@ pub struct WatchDemand {
 }
 
 impl WatchDemand {
-    /// Returns the demand of a request. The first partition asks for all of its keyspace, which is thus refused as a whole.
+    /// Returns the demand of a request. The first partition asks for all of its keyspace, which is
+    /// thus refused as a whole.
     pub(crate) fn of(watch: &Watch) -> Self {
         match (&watch.cursor, watch.partition) {
             (None, None) => Self { count: 1, is_new: true },
@@ -32,7 +34,8 @@ impl WatchDemand {
         }
     }
 
-    /// Checks that the watch fits into the node of `account` beside `taken_count` requests of others.
+    /// Checks that the watch fits into the node of `account` beside `taken_count` requests of
+    /// others.
     ///
     /// # Errors
     /// The limit `watches`.
@@ -66,7 +69,8 @@ impl WatchCounts {
 
     pub(crate) fn check(&self, account: &Account, demand: WatchDemand) -> Result<(), RequestError> {
         demand.check(account, account.0.budget.watches_count.load(Relaxed)).or_else(|error| {
-            // The subjects of one credential can use up the reserve, so other credentials do not depend on it.
+            // The subjects of one credential can use up the reserve, so other credentials do not
+            // depend on it.
             let Held { credential, subject } = self.shares.of(account.tenant());
             let has_reserve = self.reserve_count < demand.count_max(account) / RESERVE_PART;
             let own = if has_reserve { subject } else { credential };
@@ -94,7 +98,8 @@ fn watches_max(account: &Account) -> usize {
     (account.0.budget.bytes_max / WATCH_BYTES).max(PARTITIONS_COUNT.into())
 }
 
-/// Memory for clients that a node needs for each watch. That covers a request with a shared poll of its own.
+/// Memory for clients that a node needs for each watch. That covers a request with a shared poll of
+/// its own.
 pub(crate) const WATCH_BYTES: usize = 5 << 10;
 /// The watches of a tenant that may use the reserve. Guess: those of a large page.
 const FEW_COUNT: usize = 64;

@@ -1,9 +1,11 @@
-//! The directory check: finds out at each start whether this node's data directory is an outdated copy.
+//! The directory check: finds out at each start whether this node's data directory is an outdated
+//! copy.
 //!
-//! Such a copy lacks writes and votes that its stores have acknowledged. So a process sends a *claim* to its stores to the other
-//! nodes. Each of these *witnesses* notes the process durably, and responds with its note. The directory is *confirmed*
-//! when a majority of the layout's members, this node included, has noted the process, and when all other nodes have
-//! responded or have taken too long. With regions, it is a majority of those in this node's region.
+//! Such a copy lacks writes and votes that its stores have acknowledged. So a process sends a
+//! *claim* to its stores to the other nodes. Each of these *witnesses* notes the process durably,
+//! and responds with its note. The directory is *confirmed* when a majority of the layout's
+//! members, this node included, has noted the process, and when all other nodes have responded or
+//! have taken too long. With regions, it is a majority of those in this node's region.
 //!
 //! An outdated copy is detected if a reachable witness
 //!
@@ -13,11 +15,12 @@
 //!
 //! The store then continues as a new incarnation.
 //!
-//! Source: docs/design/membership.md#the-directory-check; docs/decisions/0016 lists the cases that are not detected.
-//! Shape: `confirmation` asks about this node's directory. `witness` responds to other nodes from the `notes`.
-//! `duplicate_nodes` refuses a second process of a node when it connects.
-//! Invariants: a response contains only durable notes. A noted process is replaced only by one that lists it.
-//! A process claims and serves nothing before the list in its directory is durable.
+//! Source: docs/design/membership.md#the-directory-check; docs/decisions/0016 lists the cases that
+//! are not detected.
+//! Shape: `confirmation` asks about this node's directory. `witness` responds to other nodes from
+//! the `notes`. `duplicate_nodes` refuses a second process of a node when it connects.
+//! Invariants: a response contains only durable notes. A noted process is replaced only by one that
+//! lists it. A process claims and serves nothing before the list in its directory is durable.
 
 mod acked;
 mod confirmation;
@@ -65,8 +68,8 @@ pub(crate) struct DirectoryCheck<T> {
 }
 
 impl<T: Copy> DirectoryCheck<T> {
-    /// Opens the notes from the blob that the home store has kept, if any. `held` is how far each store is synced.
-    /// The first input must be `Started`.
+    /// Opens the notes from the blob that the home store has kept, if any. `held` is how far each
+    /// store is synced. The first input must be `Started`.
     pub(crate) fn open(
         stored: Option<&[u8]>,
         boot_nonce: u64,
@@ -96,7 +99,8 @@ impl<T: Copy> DirectoryCheck<T> {
             Input::Started => self.witness.write_notes(out),
             Input::Tick => {
                 self.tick(now, view, out);
-                // Positions need no deadline of their own, because gossip causes a tick each second.
+                // Positions need no deadline of their own, because gossip causes a tick each
+                // second.
                 if self.witness.has_positions_due(now)
                     && view.stores.all()[&CellId::HOME].free_space() < DiskSpace::None
                 {
@@ -145,7 +149,8 @@ impl<T: Copy> DirectoryCheck<T> {
         self.witness.notes.acked.note_synced(synced);
     }
 
-    /// Takes over the acks of other nodes. All that have arrived must be here before the next input.
+    /// Takes over the acks of other nodes. All that have arrived must be here before the next
+    /// input.
     pub(crate) fn take_acks(&mut self, acks: &mut Acked) {
         self.witness.notes.acked.take_over(acks);
     }
@@ -156,13 +161,14 @@ impl<T: Copy> DirectoryCheck<T> {
         confirmation.into_iter().chain(self.duplicate_claims.next_deadline()).min()
     }
 
-    /// Returns whether other nodes have confirmed that this data directory is not an outdated copy. Until then,
-    /// the stores may lack writes that were acknowledged under their incarnations.
+    /// Returns whether other nodes have confirmed that this data directory is not an outdated copy.
+    /// Until then, the stores may lack writes that were acknowledged under their incarnations.
     pub(crate) const fn is_proven(&self) -> bool {
         self.is_proven
     }
 
-    /// Returns whether the check lacks only a majority: no node has objected in time, and no other process of this node was seen.
+    /// Returns whether the check lacks only a majority: no node has objected in time, and no other
+    /// process of this node was seen.
     pub(crate) const fn lacks_majority(&self) -> bool {
         self.is_overdue && !self.duplicate_connections.was_seen()
     }
@@ -177,7 +183,8 @@ impl<T: Copy> DirectoryCheck<T> {
         self.duplicate_connections.is_refused(now) && !self.is_proven
     }
 
-    /// Asks the connected process of a node whether it still runs. Returns the number of the request.
+    /// Asks the connected process of a node whether it still runs. Returns the number of the
+    /// request.
     fn probe_process(&mut self, check: CheckPurpose, to: NodeId, out: &mut Vec<Effect<T>>) -> u64 {
         // A claim without stores asks only this.
         let request = NodeRequest::ConfirmDirectory {
@@ -196,6 +203,6 @@ impl<T: Copy> DirectoryCheck<T> {
     }
 }
 
-/// How long a process may take to respond before it counts as ended. Guess: many round trips, and shorter than a
-/// claimant waits for its own response.
+/// How long a process may take to respond before it counts as ended. Guess: many round trips, and
+/// shorter than a claimant waits for its own response.
 const GONE_AFTER: Duration = Duration::from_secs(1);

@@ -1,10 +1,10 @@
 //! The rules for changes of groups, as a pure function of a row.
 //!
-//! Shape: the proposer of the row applies each change in the order of arrival. The coordinator tries it on a copy before,
-//! so that a refused request writes nothing.
+//! Shape: the proposer of the row applies each change in the order of arrival. The coordinator
+//! tries it on a copy before, so that a refused request writes nothing.
 //! Source: docs/design/login.md#groups.
-//! Invariants: no user takes the last admin from a group. Each open invitation is from a present admin or an operator. A change that is applied
-//! twice in a row succeeds twice, and counts once.
+//! Invariants: no user takes the last admin from a group. Each open invitation is from a present
+//! admin or an operator. A change that is applied twice in a row succeeds twice, and counts once.
 
 use shoal_protocol::group::{
     AccessRow, GROUPS_COUNT_MAX, Group, GroupChange, GroupMember, GroupRefusal,
@@ -243,7 +243,8 @@ fn note(
     }
 }
 
-/// Most removals that an invitation outlasts. With the other limits, the row fits into `ROW_BYTES_MAX`.
+/// Most removals that an invitation outlasts. With the other limits, the row fits into
+/// `ROW_BYTES_MAX`.
 const REMOVALS_COUNT_MAX: u16 = 256;
 /// Largest row of a group or a user, in bytes. Nodes read and cache such rows to check requests.
 pub(crate) const ROW_BYTES_MAX: usize = 64 << 10;

@@ -1,8 +1,9 @@
-//! Repairs the writes from before an index needed merged values, with the evidence and the quorums of rebalancing.
+//! Repairs the writes from before an index needed merged values, with the evidence and the quorums
+//! of rebalancing.
 //!
-//! Shape: a node that has stored the new stage is *fenced*. It is *repaired* when it has run anti-entropy on each of its partitions
-//! with P fenced holders, itself included. When S holders of each partition are repaired, any node ends the repair.
-//! P and S are counted in each replica set.
+//! Shape: a node that has stored the new stage is *fenced*. It is *repaired* when it has run
+//! anti-entropy on each of its partitions with P fenced holders, itself included. When S holders of
+//! each partition are repaired, any node ends the repair. P and S are counted in each replica set.
 //! Source: docs/design/queries.md#compound-indexes-and-sums.
 //! Invariant: only exchanges count that began after the fence of their peer, under a single layout.
 
@@ -19,7 +20,8 @@ use crate::rules::Rule;
 /// This node's anti-entropy exchanges for all pending indexes.
 #[derive(Debug, Default)]
 pub(crate) struct IndexExchanges {
-    /// The indexes that the exchanges count for, each with the layout and the fenced nodes at their beginning.
+    /// The indexes that the exchanges count for, each with the layout and the fenced nodes at their
+    /// beginning.
     basis: BTreeMap<DefinitionId, (LayoutId, BTreeSet<IndexEvidence>)>,
     /// For each unfinished partition, how many more peers it needs, and which can serve.
     left: BTreeMap<Partition, (usize, BTreeSet<NodeId>)>,

@@ -1,10 +1,12 @@
 //! The signing keys of the policy's issuers: when this node fetches them, and which ones it trusts.
 //!
-//! Shape: the host performs each `KeyFetch`, and returns exactly one `FetchedKeys` for it. A fetched set replaces the
-//! last one. After a failure the last one stays, also over a restart, until it is `TRUSTED_FOR` old.
+//! Shape: the host performs each `KeyFetch`, and returns exactly one `FetchedKeys` for it. A
+//! fetched set replaces the last one. After a failure the last one stays, also over a restart,
+//! until it is `TRUSTED_FOR` old.
 //! Source: docs/design/login.md#issuers.
-//! Invariants: an issuer has one fetch in flight at most, and `FETCH_GAP` between two. Nothing is kept of a token, so
-//! invented key ids take no memory. A key is called unknown only by a set that is newer than the token.
+//! Invariants: an issuer has one fetch in flight at most, and `FETCH_GAP` between two. Nothing is
+//! kept of a token, so invented key ids take no memory. A key is called unknown only by a set that
+//! is newer than the token.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,7 +66,8 @@ pub enum PublicKey {
     P256(Bytes),
     /// For EdDSA.
     Ed25519(Bytes),
-    /// A key that verifies nothing. It is kept, so that the refusal of its tokens can give the reason.
+    /// A key that verifies nothing. It is kept, so that the refusal of its tokens can give the
+    /// reason.
     Unusable { reason: String },
 }
 
@@ -217,8 +220,8 @@ impl IssuerKeys {
         self.issuers.get(url).and_then(|issuer| issuer.trusted(now)).map_or(&[], |set| &set.keys)
     }
 
-    /// Returns the error for a token whose key is not among the trusted ones: `not_serving` if the issuer may have
-    /// published the key since the last fetch, and otherwise `unauthenticated`.
+    /// Returns the error for a token whose key is not among the trusted ones: `not_serving` if the
+    /// issuer may have published the key since the last fetch, and otherwise `unauthenticated`.
     #[must_use]
     pub fn missing_key(&self, url: &str, issued_at: WallTime, now: WallTime) -> RequestError {
         let is_complete = |issuer: &IssuerState| {
@@ -240,7 +243,8 @@ impl IssuerKeys {
         RequestError::NotServing { reason }
     }
 
-    /// Checks that the key which has verified a token is still trusted; `None` if no issuer has that key.
+    /// Checks that the key which has verified a token is still trusted; `None` if no issuer has
+    /// that key.
     pub(crate) fn check(
         &self,
         key: CredentialId,
@@ -254,7 +258,8 @@ impl IssuerKeys {
             .map(|date| if is_recent(*date, now) { Ok(()) } else { Err(outdated()) })
     }
 
-    /// Returns a warning for each issuer whose users cannot log in at this node, now or within a day.
+    /// Returns a warning for each issuer whose users cannot log in at this node, now or within a
+    /// day.
     pub(crate) fn warnings(&self, node: &str, now: WallTime) -> Vec<String> {
         let warning = |(url, issuer): (&String, &IssuerState)| {
             let consequence = match issuer.trusted(now).filter(|set| set.is_usable()) {
@@ -322,14 +327,16 @@ fn is_recent(date: WallTime, now: WallTime) -> bool {
     age(date, now) < TRUSTED_FOR
 }
 
-/// A date in the future counts as old, too: otherwise a set from a time with a wrong clock could stay for years.
+/// A date in the future counts as old, too: otherwise a set from a time with a wrong clock could
+/// stay for years.
 const fn age(date: WallTime, now: WallTime) -> Duration {
     Duration::from_millis(now.0.abs_diff(date.0))
 }
 
 /// How long a withdrawn key can still be accepted while its provider responds.
 const FETCH_EVERY: Duration = Duration::from_secs(600);
-/// Least time between the starts of two fetches. It bounds the load that forged tokens put on a provider.
+/// Least time between the starts of two fetches. It bounds the load that forged tokens put on a
+/// provider.
 const FETCH_GAP: Duration = Duration::from_secs(10);
 /// As long as the longest token lasts, so that an outage of the provider ends few logins early.
 const TRUSTED_FOR: Duration = Duration::from_millis(WallTime::DAY_MS);

@@ -1,13 +1,15 @@
 //! Cluster metadata: the description of the cluster that all nodes share.
 //!
-//! What: `ClusterMetadata` holds one node's copy of `MetadataState`. It joins the states that peers send, forms the
-//! first layout by votes, and brings changes of keyspaces, roles and credentials to a majority.
+//! What: `ClusterMetadata` holds one node's copy of `MetadataState`. It joins the states that peers
+//! send, forms the first layout by votes, and brings changes of keyspaces, roles and credentials to
+//! a majority.
 //! Shape: `handle(now, MetadataInput, &mut Vec<MetadataEffect>)` and `next_deadline`; no I/O.
-//! There are two copies of the state. The *working* copy has everything joined so far. The *durable* copy is
-//! the one that the host has confirmed to be on disk. Queries, responses and requests to peers use only the
-//! durable copy. So a vote, a proposal or a keyspace that another node has seen survives any crash of this
-//! node.
-//! `exchange` keeps the copies of all nodes equal, and `checkpoint` stores them. Both move only the changed `parts`.
+//! There are two copies of the state. The *working* copy has everything joined so far. The
+//! *durable* copy is the one that the host has confirmed to be on disk. Queries, responses and
+//! requests to peers use only the durable copy. So a vote, a proposal or a keyspace that another
+//! node has seen survives any crash of this node.
+//! `exchange` keeps the copies of all nodes equal, and `checkpoint` stores them. Both move only the
+//! changed `parts`.
 //! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariants: at most one `Persist` is open; the durable state only grows.
 
@@ -87,7 +89,8 @@ pub struct MetadataConfig {
     pub formation: FormationConfig,
     /// Treatment of nodes that no layout lists.
     pub join: JoinMode,
-    /// Seed for the randomness of keys and keyspace ids. A real node takes it from the operating system.
+    /// Seed for the randomness of keys and keyspace ids. A real node takes it from the operating
+    /// system.
     pub seed: [u8; 32],
 }
 
@@ -105,8 +108,8 @@ pub struct ClusterMetadata {
     peers: MetadataPeers,
     /// Whether this store once was its node's newest, and so may have acknowledged changes.
     was_newest: bool,
-    /// Peers whose durable state named this store, with the version of the working copy that contains all of
-    /// that state.
+    /// Peers whose durable state named this store, with the version of the working copy that
+    /// contains all of that state.
     met: BTreeMap<NodeId, u64>,
     rng: ChaCha8Rng,
     copies: Copies,
@@ -116,8 +119,8 @@ pub struct ClusterMetadata {
 }
 
 impl ClusterMetadata {
-    /// Opens the cluster metadata of a node from the blobs of `Persist` and the bytes of the last `NoteSpreading`, if
-    /// there were any.
+    /// Opens the cluster metadata of a node from the blobs of `Persist` and the bytes of the last
+    /// `NoteSpreading`, if there were any.
     ///
     /// # Errors
     /// These bytes are damaged, or of a newer version.
@@ -153,8 +156,8 @@ impl ClusterMetadata {
         })
     }
 
-    /// Handles one input and appends the effects to `out`, in order. The first input after `open` must be a
-    /// `Tick`.
+    /// Handles one input and appends the effects to `out`, in order. The first input after `open`
+    /// must be a `Tick`.
     pub fn handle(&mut self, now: Now, input: MetadataInput, out: &mut Vec<MetadataEffect>) {
         match input {
             MetadataInput::PeerUp { node, role, incarnation } => {
@@ -248,8 +251,8 @@ impl ClusterMetadata {
         self.copies.durable.stability.calendar()
     }
 
-    /// Returns the active layouts, the target first. There is none before the first one is formed; a node
-    /// serves requests only with a layout.
+    /// Returns the active layouts, the target first. There is none before the first one is formed;
+    /// a node serves requests only with a layout.
     #[must_use]
     pub fn layouts(&self) -> &[Layout] {
         &self.copies.active
@@ -261,14 +264,16 @@ impl ClusterMetadata {
         self.copies.active.first()
     }
 
-    /// Returns this node's region; empty if it has none. Its setting counts only until it has a role.
+    /// Returns this node's region; empty if it has none. Its setting counts only until it has a
+    /// role.
     #[must_use]
     pub fn region(&self) -> &str {
         let placed = self.target().and_then(|target| target.region_of(self.node));
         placed.filter(|_| !Rule::RegionIsFixed.is_broken()).unwrap_or(&self.joining.role.region)
     }
 
-    /// Returns the newest known store of this node, or `None` if that is not the store of this process.
+    /// Returns the newest known store of this node, or `None` if that is not the store of this
+    /// process.
     #[must_use]
     pub fn store_generation(&self) -> Option<StoreGeneration> {
         self.store_generation_of(self.node).filter(|store| store.incarnation == self.incarnation)
@@ -286,8 +291,9 @@ impl ClusterMetadata {
         self.was_newest && self.copies.durable.incarnation(self.node) != Some(self.incarnation)
     }
 
-    /// Returns whether this store has exchanged views with a peer: the peer's durable state names this store,
-    /// and all of that state is durable here. Exchanges of earlier processes do not count.
+    /// Returns whether this store has exchanged views with a peer: the peer's durable state names
+    /// this store, and all of that state is durable here. Exchanges of earlier processes do not
+    /// count.
     #[must_use]
     pub fn has_met(&self, peer: NodeId) -> bool {
         self.met.get(&peer).is_some_and(|version| *version <= self.copies.durable_version)
@@ -336,14 +342,15 @@ impl ClusterMetadata {
     /// Returns a keyspace as clients may see it.
     ///
     /// # Errors
-    /// `UnknownKeyspace`. `Unavailable`: this node has created the keyspace, and no majority holds it yet.
+    /// `UnknownKeyspace`. `Unavailable`: this node has created the keyspace, and no majority holds
+    /// it yet.
     pub fn show_keyspace(&self, name: KeyspaceName) -> Result<KeyspaceInfo, RequestError> {
         self.changes.check_established(&name, &self.copies.working)?;
         self.keyspace_by_name(&name).ok_or(RequestError::UnknownKeyspace { name })
     }
 
-    /// Returns whether this node established the keyspace and does not know yet that a majority holds it.
-    /// Until then, the keyspace can be lost with this node.
+    /// Returns whether this node established the keyspace and does not know yet that a majority
+    /// holds it. Until then, the keyspace can be lost with this node.
     #[must_use]
     pub fn is_spreading(&self, id: KeyspaceId) -> bool {
         self.changes.spreading().any(|spreading| spreading == id)
@@ -371,8 +378,8 @@ impl ClusterMetadata {
         }
     }
 
-    /// Returns whether peers may see this store's state. They count it as the state of the node's newest
-    /// store.
+    /// Returns whether peers may see this store's state. They count it as the state of the node's
+    /// newest store.
     fn may_speak(&self) -> bool {
         let is_newest = || self.copies.durable.incarnation(self.node) == Some(self.incarnation);
         self.copies.founded.is_none() || self.changes.is_proven() && is_newest()
@@ -412,11 +419,11 @@ impl ClusterMetadata {
         let mut verdicts = Vec::new();
         let mut intended = Vec::new();
         let working = &mut self.copies.working;
-        // Each step returns whether it changed the state. A change can make another step possible, so the loop ends
-        // only when no step changes anything.
+        // Each step returns whether it changed the state. A change can make another step possible,
+        // so the loop ends only when no step changes anything.
         while self.formation.advance(working, &self.peers, &mut self.rng)
-            // This store lost its place as the newest, so it missed what the other store acknowledged. It
-            // continues under a new incarnation.
+            // This store lost its place as the newest, so it missed what the other store
+            // acknowledged. It continues under a new incarnation.
             || (working.formed().is_some()
                 && self.changes.is_proven()
                 && !self.was_newest

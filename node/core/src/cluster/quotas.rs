@@ -1,8 +1,10 @@
 //! Storage quotas: decides whether a client's write may add to its keyspace and its collection.
 //!
-//! Shape: the limits come from the cluster metadata. The use is in the `ledger`, which all workers share, and which
-//! `rounds` of measurements keep current. A write to a keyspace without quotas takes no lock.
-//! Only live data counts against a limit. The `throttle` bounds deleted rows, and the removed parts of live ones.
+//! Shape: the limits come from the cluster metadata. The use is in the `ledger`, which all workers
+//! share, and which `rounds` of measurements keep current. A write to a keyspace without quotas
+//! takes no lock.
+//! Only live data counts against a limit. The `throttle` bounds deleted rows, and the removed parts
+//! of live ones.
 //! Source: docs/design/quotas.md. Units: uncompressed bytes of the keys and objects of one replica.
 //! Invariants: no write waits for a measurement. Only the side that admits a write checks it.
 
@@ -93,7 +95,8 @@ impl Quotas {
                 let revives = is_live(&merged) && !is_live(current);
                 let marked = if frees { current.weight_marked_by(delta) } else { 0 };
                 let shrinks = || !revives && growth_bytes(current, &merged) <= marked;
-                // Concurrent replacements become siblings, so they could grow an object without end.
+                // Concurrent replacements become siblings, so they could grow an object without
+                // end.
                 let may_pass = !is_far || frees || delta.is_removal() && shrinks();
                 let is_admitted = may_pass && (delta.is_small_removal() || shrinks());
                 if !is_admitted {
@@ -136,7 +139,8 @@ impl Quotas {
             .map_or(Ok(()), |excess| Err(excess.error))
     }
 
-    /// Notes a delta that another replica has admitted. A removal may have undone what this node has admitted.
+    /// Notes a delta that another replica has admitted. A removal may have undone what this node
+    /// has admitted.
     pub(crate) fn note_merged(&self, now: Instant, key: &RowKey, delta: &Object) {
         if self.limits.contains_key(&key.keyspace())
             && (delta.is_removal() || delta.has_removed_parts())
@@ -290,7 +294,9 @@ fn live_bytes(object: &Object, encoded_bytes: usize) -> usize {
     encoded_bytes - object.removed_bytes(encoded_bytes)
 }
 
-/// A use is far above its limit at twice the limit, but not before one value of the largest size is too much.
+/// A use is far above its limit at twice the limit, but not before one value of the largest size is
+/// too much.
 const FAR_BYTES_MIN: u64 = 1 << 20;
-/// The history that a removal may then add: its own actor, and a few writes that this replica has missed.
+/// The history that a removal may then add: its own actor, and a few writes that this replica has
+/// missed.
 const FAR_HISTORY_BYTES_MAX: usize = 128;

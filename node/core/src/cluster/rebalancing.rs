@@ -1,7 +1,7 @@
 //! Rebalancing: takes this node from one layout to the next, and lets it catch up after a loss.
 //!
-//! Shape: a *check* (`steps`) runs when views or connections have changed, and when the last pull that a
-//! step needs is done. It takes every step that the durable cluster metadata allows:
+//! Shape: a *check* (`steps`) runs when views or connections have changed, and when the last pull
+//! that a step needs is done. It takes every step that the durable cluster metadata allows:
 //!
 //! - attest that this store knows the active layouts (it is *fenced*);
 //! - choose the partitions to pull, and the nodes to pull them from;
@@ -9,18 +9,20 @@
 //! - ask for a layout that names this store, once it has caught up;
 //! - retire an older layout when nothing depends on it any more.
 //!
-//! There are two reasons to pull a partition. It is *incoming* if it moves here from an older layout: then it
-//! is pulled from P fenced holders of that layout. It is *recovered* if an active layout names an earlier
-//! store of this node: then it is pulled from P other holders that have met this store.
-//! P is N - W + 1: so many holders have every acknowledged write among them. To *attest* a step is to record it in
-//! the cluster metadata. Two stores have *met* when they have exchanged that state durably
-//! (`ClusterMetadata::has_met`).
+//! There are two reasons to pull a partition. It is *incoming* if it moves here from an older
+//! layout: then it is pulled from P fenced holders of that layout. It is *recovered* if an active
+//! layout names an earlier store of this node: then it is pulled from P other holders that have met
+//! this store.
+//! P is N - W + 1: so many holders have every acknowledged write among them. To *attest* a step is
+//! to record it in the cluster metadata. Two stores have *met* when they have exchanged that state
+//! durably (`ClusterMetadata::has_met`).
 //!
-//! Holders are counted in this node's replica set. If that is short of complete ones, it is *refilled*: both kinds of pull
-//! then also need P holders of every other set.
+//! Holders are counted in this node's replica set. If that is short of complete ones, it is
+//! *refilled*: both kinds of pull then also need P holders of every other set.
 //!
-//! `catching_up` decides which requests are served meanwhile, and `dropped` deletes the partitions that moved away.
-//! `lost_votes` holds the steps back that would let a store vote after most holders have lost their data.
+//! `catching_up` decides which requests are served meanwhile, and `dropped` deletes the partitions
+//! that moved away. `lost_votes` holds the steps back that would let a store vote after most
+//! holders have lost their data.
 //! Source: docs/design/layouts.md#rebalancing; the numbers are in `ring::numbers`.
 //! Invariants: pulls for one target do not count for another; a node attests only what is durable.
 
@@ -57,7 +59,8 @@ pub(crate) struct Rebalancing {
     is_due: bool,
     /// The number of peers that this store had met at the last check.
     met_count: usize,
-    /// Layouts that do not name this store, although it has all the data that they assign to this node.
+    /// Layouts that do not name this store, although it has all the data that they assign to this
+    /// node.
     caught_up: BTreeSet<LayoutId>,
     lost_votes: LostVotes,
     dropped: DroppedPartitions,
@@ -100,8 +103,8 @@ impl Rebalancing {
         }
     }
 
-    /// Returns a time in the past if a check is due. The module has no timers: it only defers a check until the node
-    /// has handled its current input.
+    /// Returns a time in the past if a check is due. The module has no timers: it only defers a
+    /// check until the node has handled its current input.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.is_due.then_some(Instant(0))
     }
@@ -125,8 +128,8 @@ impl Rebalancing {
         self.dropped.is_empty()
     }
 
-    /// Returns whether this store has all data that a layout assigns to this node, although the layout does
-    /// not name it.
+    /// Returns whether this store has all data that a layout assigns to this node, although the
+    /// layout does not name it.
     fn has_caught_up(&self, layout: LayoutId) -> bool {
         self.caught_up.contains(&layout)
     }

@@ -1,13 +1,15 @@
 //! Placement: which nodes hold which partition under a layout.
 //!
-//! Everything here is a pure function of a layout: the preference lists, the quorum numbers of a replication class, and
-//! what must move from one layout to the next. There are no messages, no time and no randomness.
-//! Shape: `Ring::new(layout)`, then `preference` for all holders, or `sets` for quorums. Placement tables are computed at
-//! first use and cached by list of regions and number of replicas. `Rings` has the rings of all
-//! active layouts, the target's first. `RebalancingStep` is the rebalancing from an older layout to the target.
+//! Everything here is a pure function of a layout: the preference lists, the quorum numbers of a
+//! replication class, and what must move from one layout to the next. There are no messages, no
+//! time and no randomness.
+//! Shape: `Ring::new(layout)`, then `preference` for all holders, or `sets` for quorums. Placement
+//! tables are computed at first use and cached by list of regions and number of replicas. `Rings`
+//! has the rings of all active layouts, the target's first. `RebalancingStep` is the rebalancing
+//! from an older layout to the target.
 //! Source: docs/design/layouts.md#placement.
-//! Invariants: every node computes the same map from the same intent; if a node joins and leaves again, the
-//! old map returns; the ring never decides which nodes are in a layout.
+//! Invariants: every node computes the same map from the same intent; if a node joins and leaves
+//! again, the old map returns; the ring never decides which nodes are in a layout.
 
 mod assignment;
 mod numbers;
@@ -61,8 +63,8 @@ impl Ring {
         Self { layout, areas, no_area, no_nodes: PreferenceList::default() }
     }
 
-    /// Takes the target's placement for the areas that are newer than this layout. No write depends on this layout
-    /// there, so it needs no quorum of its own, and nothing moves.
+    /// Takes the target's placement for the areas that are newer than this layout. No write depends
+    /// on this layout there, so it needs no quorum of its own, and nothing moves.
     fn adopt_new_areas(&mut self, target: &Self) {
         for (number, record) in &target.layout.intent().areas {
             if self.layout.intent().areas.get(number).map_or(0, |own| own.generation)
@@ -77,7 +79,8 @@ impl Ring {
         self.areas.get(&class.area).unwrap_or(&self.no_area)
     }
 
-    /// Returns whether the area of a class is newer than this layout. Its holders need not be members here.
+    /// Returns whether the area of a class is newer than this layout. Its holders need not be
+    /// members here.
     #[must_use]
     pub fn predates(&self, class: ReplicationClass, target: &Self) -> bool {
         let generation = |ring: &Self| {
@@ -106,7 +109,8 @@ impl Ring {
         self.area(partition.class).sets(partition.class, partition.index)
     }
 
-    /// Returns the set in which a coordinator in `region` counts: that of its region, or else the first one.
+    /// Returns the set in which a coordinator in `region` counts: that of its region, or else the
+    /// first one.
     #[must_use]
     pub fn own_set(&self, partition: Partition, region: &str) -> ReplicaSet<'_> {
         let mut sets = self.sets(partition);
@@ -125,14 +129,15 @@ impl Ring {
         &self.layout
     }
 
-    /// Returns the preference lists of all partitions of a replication class. Replication classes that differ only in
-    /// quorums share them. A replication class with more than `REPLICAS_MAX` replicas, which no keyspace can have, gets
-    /// that many.
+    /// Returns the preference lists of all partitions of a replication class. Replication classes
+    /// that differ only in quorums share them. A replication class with more than `REPLICAS_MAX`
+    /// replicas, which no keyspace can have, gets that many.
     pub fn placement(&self, class: ReplicationClass) -> &Placement {
         self.area(class).placement(class)
     }
 
-    /// Returns the preference list of a partition, with the nodes of all its sets; an empty one if the index does not exist.
+    /// Returns the preference list of a partition, with the nodes of all its sets; an empty one if
+    /// the index does not exist.
     pub fn preference(&self, partition: Partition) -> &PreferenceList {
         self.placement(partition.class).preference(partition.index).unwrap_or(&self.no_nodes)
     }

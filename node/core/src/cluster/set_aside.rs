@@ -1,9 +1,11 @@
-//! Decides when the files of an outdated or damaged data directory are set aside, so that the node catches up.
+//! Decides when the files of an outdated or damaged data directory are set aside, so that the node
+//! catches up.
 //!
-//! Shape: the node probes the members with a request of repair. A node refuses that if it is outdated, or if a store has failed.
+//! Shape: the node probes the members with a request of repair. A node refuses that if it is
+//! outdated, or if a store has failed.
 //! Source: docs/design/tombstone-gc.md#outdated-directories, docs/design/storage.md#damaged-stores.
-//! Invariant: the files stay in place until each of the node's partitions has other holders that are complete: one if the
-//! files are outdated, and all that catching up needs if they are damaged.
+//! Invariant: the files stay in place until each of the node's partitions has other holders that
+//! are complete: one if the files are outdated, and all that catching up needs if they are damaged.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,14 +21,16 @@ use crate::rules::Rule;
 /// Why a node ends by itself.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ending {
-    /// Set the files of all stores aside (`shoal_storage::engine::set_aside`), and start the node again.
+    /// Set the files of all stores aside (`shoal_storage::engine::set_aside`), and start the node
+    /// again.
     SetAside {
         /// Whether the node holds partitions, so that its disk needs room for a second copy.
         is_refilled: bool,
         /// The path of the damaged file; `None` if the directory is outdated.
         damaged: Option<String>,
     },
-    /// The file at this path is damaged, and some partitions have no other holder. An operator must decide.
+    /// The file at this path is damaged, and some partitions have no other holder. An operator must
+    /// decide.
     OnlyCopy { damaged: String },
 }
 
@@ -69,8 +73,9 @@ impl SetAside {
 
         let mut is_covered = true;
         for ring in rings.iter() {
-            // A damaged node cannot store newer layouts, so it believes a member that has caught up since. A named store counts
-            // in any condition, because it may need this node to confirm its directory.
+            // A damaged node cannot store newer layouts, so it believes a member that has caught up
+            // since. A named store counts in any condition, because it may need this node to
+            // confirm its directory.
             let is_complete = |node: NodeId| {
                 let named = ring.layout().stores().get(&node).map(|store| store.incarnation);
                 self.current.contains(&node)
@@ -98,7 +103,8 @@ impl SetAside {
             }
         }
 
-        // Without keyspaces there are no partitions, but the cluster metadata needs another copy, too.
+        // Without keyspaces there are no partitions, but the cluster metadata needs another copy,
+        // too.
         if rings.target().layout().members().iter().all(|node| *node == view.me) {
             return only_copy();
         }

@@ -1,8 +1,9 @@
 //! Requests that replicas have not responded to when their operation ends.
 //!
-//! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The requests of a watch are
-//! cancelled or no longer sent, like those of a read or a write. The pages of a scan count against the client's share until they
-//! arrive or expire, but never with more than the scan had reserved.
+//! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The
+//! requests of a watch are cancelled or no longer sent, like those of a read or a write. The pages
+//! of a scan count against the client's share until they arrive or expire, but never with more than
+//! the scan had reserved.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +56,8 @@ impl AbandonedPages {
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Cancels the requests that a watch has made under an earlier view. It asks again, and they would wait for minutes.
+    /// Cancels the requests that a watch has made under an earlier view. It asks again, and they
+    /// would wait for minutes.
     pub(crate) fn abandon_outdated_poll(&mut self, cluster: ClusterView<'_>, id: OpId) {
         if self
             .ops

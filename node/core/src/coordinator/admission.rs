@@ -1,9 +1,10 @@
 //! Admission control: starts requests at once, from the backlog, or when there is memory for them.
 //!
-//! Shape: a batch is split into its items. Each request counts against its client's share of the memory. If
-//! clients send more requests than the node can start at once, the requests wait in `queued`. A scan
-//! also waits in `Waiting`, until there is memory for a page. While requests time out, `shedding` refuses some on arrival.
-//! A replica that *validates* a write does something else; see `validators`.
+//! Shape: a batch is split into its items. Each request counts against its client's share of the
+//! memory. If clients send more requests than the node can start at once, the requests wait in
+//! `queued`. A scan also waits in `Waiting`, until there is memory for a page. While requests time
+//! out, `shedding` refuses some on arrival. A replica that *validates* a write does something else;
+//! see `validators`.
 
 pub(crate) mod queued;
 pub(crate) mod shedding;
@@ -46,7 +47,8 @@ impl<T: Copy> Coordinator<T> {
         self.admit(cluster, reply, call, out);
     }
 
-    /// Starts the items of a batch. Their responses come back to the batch, which responds to the client.
+    /// Starts the items of a batch. Their responses come back to the batch, which responds to the
+    /// client.
     pub fn start_batch(
         &mut self,
         cluster: ClusterView<'_>,
@@ -191,8 +193,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Starts a request that has waited in the backlog. Refuses it if its deadline has passed, or if it is a
-    /// read and the response of its batch is full.
+    /// Starts a request that has waited in the backlog. Refuses it if its deadline has passed, or
+    /// if it is a read and the response of its batch is full.
     fn start_late(
         &mut self,
         cluster: ClusterView<'_>,

@@ -21,7 +21,8 @@ use crate::task::{RequestResult, Task};
 pub(super) enum Origin {
     /// To the client. A request that is never shed has no permit.
     Outside(Option<Permit>),
-    /// To the task that has started the request with this index. A scan gets the reads of its keys in the same way.
+    /// To the task that has started the request with this index. A scan gets the reads of its keys
+    /// in the same way.
     Task { id: OpId, index: usize },
     /// To the node in another region whose `Relay` request has this number.
     Relay(u64),
@@ -52,7 +53,8 @@ impl<T: Copy> ReplySlot<T> {
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Gives the caller the response that a step has found, and drops the operation if it has ended.
+    /// Gives the caller the response that a step has found, and drops the operation if it has
+    /// ended.
     pub(super) fn respond_once(
         &mut self,
         cluster: ClusterView<'_>,
@@ -82,7 +84,8 @@ impl<T: Copy> Coordinator<T> {
                 out.push(Effect::Relayed { number, response: write.relay_response() });
             }
             let mut rest = entry.reservation.account().reservation();
-            // The client's connection stops counting the request now, but a write may still wait for its first replica.
+            // The client's connection stops counting the request now, but a write may still wait
+            // for its first replica.
             if let Op::Write(write) = &entry.op
                 && let bytes @ 1.. = write.payload_bytes()
             {
@@ -126,7 +129,8 @@ impl<T: Copy> Coordinator<T> {
         if is_refused { self.remove(now, id) } else { self.retire(now, id) }
     }
 
-    /// Passes a blocked request to the task that settles its intents. The first intent starts that task.
+    /// Passes a blocked request to the task that settles its intents. The first intent starts that
+    /// task.
     fn settle(
         &mut self,
         cluster: ClusterView<'_>,
@@ -188,7 +192,8 @@ impl<T: Copy> Coordinator<T> {
                 });
             }
             Origin::Task { id, index } => self.step_task(cluster, id, out, |task, cx| {
-                // A task that passes the result on passes its reservation on, too, with any overdraft.
+                // A task that passes the result on passes its reservation on, too, with any
+                // overdraft.
                 if reservation.bytes() >= cx.reservation.bytes() {
                     *cx.reservation = reservation;
                 } else {
@@ -199,7 +204,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Begins further reads of the keys of a scan. A client with many requests gets one read at a time.
+    /// Begins further reads of the keys of a scan. A client with many requests gets one read at a
+    /// time.
     pub(super) fn read_rows(
         &mut self,
         cluster: ClusterView<'_>,

@@ -1,12 +1,13 @@
 //! Finds the collections that clients ask for most, with a fixed amount of memory.
 //! Under the layout `key`, each key is placed by itself, and counts as a collection here.
 //!
-//! Shape: there are `COUNTERS_COUNT` counters. A collection without a counter takes over the smallest one and
-//! its count, which is noted as a possible error. All counts are halved from time to time, so that
-//! collections that are no longer hot free capacity. Source: Metwally, Agrawal, El Abbadi, Efficient Computation
-//! of Frequent and Top-k Elements in Data Streams (2005), space-saving.
-//! Invariants: a collection with more than one in `COUNTERS_COUNT` of the counted requests has a counter; a
-//! reported share is never too high.
+//! Shape: there are `COUNTERS_COUNT` counters. A collection without a counter takes over the
+//! smallest one and its count, which is noted as a possible error. All counts are halved from time
+//! to time, so that collections that are no longer hot free capacity. Source: Metwally, Agrawal, El
+//! Abbadi, Efficient Computation of Frequent and Top-k Elements in Data Streams (2005),
+//! space-saving.
+//! Invariants: a collection with more than one in `COUNTERS_COUNT` of the counted requests has a
+//! counter; a reported share is never too high.
 
 use std::cmp::Reverse;
 
@@ -55,13 +56,15 @@ struct WindowCounts {
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Returns the collections that the clients of these coordinators ask for most, the hottest first.
+    /// Returns the collections that the clients of these coordinators ask for most, the hottest
+    /// first.
     #[must_use]
     pub fn hottest(all: &[&Self]) -> Vec<HotCollection> {
         HotCollections::sum(all.iter().map(|one| &one.hot)).hottest()
     }
 
-    /// Returns the keys and collections that get so many of the requests at present that the status warns.
+    /// Returns the keys and collections that get so many of the requests at present that the status
+    /// warns.
     pub(crate) fn hot_spots(all: &[&Self], now: Instant) -> Vec<HotCollection> {
         HotCollections::sum(all.iter().map(|one| &one.hot)).hot_spots(now)
     }
@@ -172,7 +175,8 @@ impl HotCollections {
         shown.map(|(count, one)| one.report(count, self.requests_count)).collect()
     }
 
-    /// Returns the collections that had many requests in the last complete window, and more than a third of all.
+    /// Returns the collections that had many requests in the last complete window, and more than a
+    /// third of all.
     pub(super) fn hot_spots(&self, now: Instant) -> Vec<HotCollection> {
         let last = |counts: WindowCounts| counts.at(WindowCounts::one(now).index).previous;
         let all_count = last(self.recent);
@@ -191,12 +195,14 @@ impl HotCollections {
 
 /// The time over which the rate of a hot spot is measured. Guess: longer than a burst.
 const WINDOW_S: u64 = 10;
-/// The lowest rate of a hot spot at one coordinator. Guess: harmless unless many nodes coordinate as much.
+/// The lowest rate of a hot spot at one coordinator. Guess: harmless unless many nodes coordinate
+/// as much.
 const HOT_PER_S_MIN: u64 = 100;
-/// Each request searches all counters, which takes at most a microsecond. A collection with more than 3 % of
-/// the requests is always found.
+/// Each request searches all counters, which takes at most a microsecond. A collection with more
+/// than 3 % of the requests is always found.
 const COUNTERS_COUNT: usize = 32;
-/// At this number of requests all counts are halved. Guess: seconds on a busy node, minutes on others.
+/// At this number of requests all counts are halved. Guess: seconds on a busy node, minutes on
+/// others.
 const REQUESTS_COUNT_MAX: u64 = 1 << 16;
 /// Number of collections to report.
 const SHOWN_COUNT: usize = 5;

@@ -1,5 +1,5 @@
-//! Checks the coordinator: its counts and indexes match the operations in flight, and each quorum counts only what
-//! replicas have sent.
+//! Checks the coordinator: its counts and indexes match the operations in flight, and each quorum
+//! counts only what replicas have sent.
 
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 

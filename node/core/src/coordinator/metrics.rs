@@ -2,8 +2,8 @@
 //!
 //! Shape: counts since the process began, with one entry for each node that was ever asked. Units:
 //! `Duration`, in buckets whose bounds double from 250 µs to 8 s.
-//! Invariants: a replica request is counted once: as served, refused, late or lost. Watches and scans are not
-//! timed, because a watch waits on purpose, and pages differ in size.
+//! Invariants: a replica request is counted once: as served, refused, late or lost. Watches and
+//! scans are not timed, because a watch waits on purpose, and pages differ in size.
 
 use std::iter::Sum;
 use std::time::Duration;
@@ -32,7 +32,8 @@ pub struct CoordinatorMetrics {
 pub struct ReplicaMetrics {
     /// Time from a replica request to its response.
     pub responses: Times,
-    /// Requests that the replica refused, because of another view, overload, a full disk or failed storage.
+    /// Requests that the replica refused, because of another view, overload, a full disk or failed
+    /// storage.
     pub refused: u64,
     /// Replica requests without a response at the deadline of the request.
     pub late: u64,
@@ -120,8 +121,8 @@ impl Times {
         self.sum
     }
 
-    /// Returns the upper bound of each bucket and the number of durations in it. The last bucket has no
-    /// bound.
+    /// Returns the upper bound of each bucket and the number of durations in it. The last bucket
+    /// has no bound.
     pub fn buckets(&self) -> impl Iterator<Item = (Option<Duration>, u64)> {
         let bounds = (0..BOUNDS_COUNT).map(|bucket| Some(bound(bucket))).chain([None]);
         bounds.zip(self.counts)

@@ -1,7 +1,9 @@
-//! Starts the writes that other regions relay, and keeps this node's relays from holding up local writes.
+//! Starts the writes that other regions relay, and keeps this node's relays from holding up local
+//! writes.
 //!
 //! Source: docs/design/regions.md#levels-and-relays.
-//! Invariant: no limit of a client refuses a relay, because its write was admitted in another region.
+//! Invariant: no limit of a client refuses a relay, because its write was admitted in another
+//! region.
 
 use shoal_protocol::id::RequestId;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
@@ -38,7 +40,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Gives up a relay that waits for a full window, unless the quorum can need it. Its region gets a handoff instead.
+    /// Gives up a relay that waits for a full window, unless the quorum can need it. Its region
+    /// gets a handoff instead.
     pub(super) fn shed_relay(
         &mut self,
         cluster: ClusterView<'_>,

@@ -1,6 +1,7 @@
 //! Runs tasks: calls them, and performs their steps.
 //!
-//! Invariant: a task that ends takes its watch with it, because that could wait for minutes. Its other requests run to their end.
+//! Invariant: a task that ends takes its watch with it, because that could wait for minutes. Its
+//! other requests run to their end.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -27,7 +28,8 @@ pub(super) struct RunningTask<T> {
     pub(super) wake: Option<Instant>,
     client: Call<()>,
     steps: VecDeque<TaskStep>,
-    /// Whether `run_task` is on the stack. A request can fail while it is started, and must not deepen the stack.
+    /// Whether `run_task` is on the stack. A request can fail while it is started, and must not
+    /// deepen the stack.
     is_running: bool,
 }
 
@@ -155,7 +157,8 @@ impl<T: Copy> Coordinator<T> {
         Some(reply)
     }
 
-    /// Ends the tasks of clients that have gone. Returns those that go on: transactions that have begun, and their own tasks.
+    /// Ends the tasks of clients that have gone. Returns those that go on: transactions that have
+    /// begun, and their own tasks.
     pub(super) fn forget_tasks(
         &mut self,
         now: Instant,
@@ -229,7 +232,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Ends the open transactions of a key after a while. If too many keys wait, the next sweep reports this one again.
+    /// Ends the open transactions of a key after a while. If too many keys wait, the next sweep
+    /// reports this one again.
     pub(crate) fn recover(
         &mut self,
         cluster: ClusterView<'_>,
@@ -254,7 +258,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Starts a task that serves many clients. It chooses the deadlines of its requests, and has no response.
+    /// Starts a task that serves many clients. It chooses the deadlines of its requests, and has no
+    /// response.
     fn start_own_task(
         &mut self,
         cluster: ClusterView<'_>,
@@ -273,5 +278,6 @@ const GATE_TIMERS_PER_TICK: usize = 256;
 const POLLS_PER_TICK: usize = 64;
 /// The same for tasks that sleep.
 const TASKS_PER_TICK: usize = 256;
-/// Most keys whose transactions are recovered at a time. Guess: those that a busy coordinator leaves when it dies.
+/// Most keys whose transactions are recovered at a time. Guess: those that a busy coordinator
+/// leaves when it dies.
 const RECOVERIES_COUNT_MAX: usize = 1_024;

@@ -1,5 +1,5 @@
-//! Golden traces of the coordinator: its replica requests, the responses and its effects as text, so that a change
-//! shows as a diff.
+//! Golden traces of the coordinator: its replica requests, the responses and its effects as text,
+//! so that a change shows as a diff.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -271,8 +271,8 @@ fn applied() -> PeerResponse {
     applied_under(0, &[])
 }
 
-/// Returns an ack of a store of this generation. `known` has the generations of other nodes' stores that it
-/// names.
+/// Returns an ack of a store of this generation. `known` has the generations of other nodes' stores
+/// that it names.
 fn applied_under(generation: u64, known: &[(u64, u64)]) -> PeerResponse {
     let known = known
         .iter()
@@ -478,8 +478,8 @@ fn a_replica_that_is_catching_up_is_not_read_from_and_validates_writes_last() {
     scene.start(write(None));
     scene.respond(2, PeerResponse::Refused(Refusal::overloaded(Resource::Cpu)));
     scene.respond(3, PeerResponse::Refused(Refusal::overloaded(Resource::Cpu)));
-    // Replicas know before this node that they are catching up. The one object is not enough for a response,
-    // and the two refusals do not count as "absent".
+    // Replicas know before this node that they are catching up. The one object is not enough for a
+    // response, and the two refusals do not count as "absent".
     scene.replaced.clear();
     scene.start(get(None));
     scene.respond(1, PeerResponse::Refused(Refusal::NotSynced));

@@ -30,8 +30,8 @@ impl<T: Copy> Coordinator<T> {
 
     /// Handles the timers that are due, the earliest first.
     pub(super) fn fire_timers(&mut self, cluster: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        // A read that has merged large objects takes milliseconds to end. Further timers then wait for the next loop
-        // iteration.
+        // A read that has merged large objects takes milliseconds to end. Further timers then wait
+        // for the next loop iteration.
         let mut work_bytes = 0;
         while work_bytes < QUANTUM_BYTES
             && let Some(&(at, id)) =
@@ -45,7 +45,8 @@ impl<T: Copy> Coordinator<T> {
                 && acks_until > cluster.now.instant
                 && matches!(entry.op, Op::Write(_))
             {
-                // The client gets its response now. The write goes on, because each missing ack is noted for handoff.
+                // The client gets its response now. The write goes on, because each missing ack is
+                // noted for handoff.
                 entry.deadline = acks_until;
                 self.timers.insert((acks_until, id));
                 self.step(cluster, id, out, Op::out_of_time);
@@ -84,8 +85,9 @@ impl<T: Copy> Coordinator<T> {
 }
 
 impl<T> RunningOp<T> {
-    /// Returns the deadline of the operation's replica requests. A replica drops a late request in silence, and a write
-    /// without any ack costs its partition an anti-entropy exchange. So a client cannot shorten a write's deadline at will.
+    /// Returns the deadline of the operation's replica requests. A replica drops a late request in
+    /// silence, and a write without any ack costs its partition an anti-entropy exchange. So a
+    /// client cannot shorten a write's deadline at will.
     pub(super) fn deadline_at_replicas(&self) -> Instant {
         if matches!(self.op, Op::Write(_)) {
             self.deadline.max(self.began + ACKS_WITHIN)
@@ -95,6 +97,6 @@ impl<T> RunningOp<T> {
     }
 }
 
-/// The least time that a write waits for missing acks, however short the client's deadline is. Guess: much longer than
-/// a sync of the WAL takes.
+/// The least time that a write waits for missing acks, however short the client's deadline is.
+/// Guess: much longer than a sync of the WAL takes.
 pub(crate) const ACKS_WITHIN: Duration = Duration::from_secs(1);

@@ -1,7 +1,8 @@
 //! Chooses the nodes that get this node's hints.
 //!
-//! Invariant: a hint goes to a node other than its target only if the target no longer holds the partition,
-//! or if this node is draining or leaving. It stays in the target's replica set, or goes to the first one if that is gone.
+//! Invariant: a hint goes to a node other than its target only if the target no longer holds the
+//! partition, or if this node is draining or leaving. It stays in the target's replica set, or goes
+//! to the first one if that is gone.
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::member::Presence;
@@ -13,15 +14,17 @@ use crate::rules::Rule;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Receivers {
     pub(crate) nodes: Vec<NodeId>,
-    /// The target, if they are to keep the hints for it. `None` if they are to apply the writes themselves.
+    /// The target, if they are to keep the hints for it. `None` if they are to apply the writes
+    /// themselves.
     pub(crate) hint_for: Option<NodeId>,
 }
 
 impl Decommission {
-    /// Returns the nodes that are to get the hints for `target`: the target itself; the present holders, if
-    /// it is no longer one of them; or, if this node drains or leaves and cannot reach it, a fallback that keeps the
-    /// hints in this node's place. Without such a fallback the reachable holders get them, if there are at least W.
-    /// They also get them if the actor of a hint `has_ended`, because the fallback may have closed its day.
+    /// Returns the nodes that are to get the hints for `target`: the target itself; the present
+    /// holders, if it is no longer one of them; or, if this node drains or leaves and cannot reach
+    /// it, a fallback that keeps the hints in this node's place. Without such a fallback the
+    /// reachable holders get them, if there are at least W. They also get them if the actor of a
+    /// hint `has_ended`, because the fallback may have closed its day.
     pub(crate) fn receivers(
         &self,
         view: &DecommissionView<'_>,

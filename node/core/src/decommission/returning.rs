@@ -1,11 +1,12 @@
-//! Nodes that return: they first get the writes that they missed, and are repaired by anti-entropy afterwards.
+//! Nodes that return: they first get the writes that they missed, and are repaired by anti-entropy
+//! afterwards.
 //!
-//! An anti-entropy exchange would find the same keys, and so send them a second time while clients wait. So this node
-//! begins no exchange with such a peer, and puts off the peer's own requests for roots. Source: Dynamo
-//! §4.6, §4.7; docs/decisions/0035.
-//! Invariants: a node that has lost its store waits for no handoff, and lets no peer wait, because it
-//! cannot serve before its exchanges. No node is put off for longer than `PUT_OFF_MAX`, even if the delivery of pending handoffs never
-//! ends.
+//! An anti-entropy exchange would find the same keys, and so send them a second time while clients
+//! wait. So this node begins no exchange with such a peer, and puts off the peer's own requests for
+//! roots. Source: Dynamo §4.6, §4.7; docs/decisions/0035.
+//! Invariants: a node that has lost its store waits for no handoff, and lets no peer wait, because
+//! it cannot serve before its exchanges. No node is put off for longer than `PUT_OFF_MAX`, even if
+//! the delivery of pending handoffs never ends.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +35,8 @@ impl Returning {
         self.returned_at.remove(&node);
     }
 
-    /// Notes a request of a peer. It can come before this node can reach the peer, or although it never can.
+    /// Notes a request of a peer. It can come before this node can reach the peer, or although it
+    /// never can.
     pub(super) fn on_request(&mut self, now: Instant, node: NodeId) {
         self.returned_at.or_insert_with(node, || now);
     }
@@ -53,7 +55,8 @@ impl Returning {
         }
     }
 
-    /// Returns the peers that are getting pending handoffs, and are exempt from anti-entropy meanwhile.
+    /// Returns the peers that are getting pending handoffs, and are exempt from anti-entropy
+    /// meanwhile.
     pub(super) fn put_off(&self, now: Instant, view: &DecommissionView<'_>) -> BTreeSet<NodeId> {
         let is_settled =
             view.rings.is_some_and(|rings| rings.older().is_empty()) && view.data.is_synced;
@@ -65,13 +68,15 @@ impl Returning {
             .collect()
     }
 
-    /// Returns whether a peer came back so recently that it may still be getting pending handoffs, or is still away.
+    /// Returns whether a peer came back so recently that it may still be getting pending handoffs,
+    /// or is still away.
     fn is_back(&self, now: Instant, node: NodeId) -> bool {
         self.returned_at.get(&node).is_none_or(|at| now < *at + PUT_OFF_MAX)
     }
 }
 
-/// Longest time for which a peer is put off. Guess: enough to deliver some hundred thousand objects.
+/// Longest time for which a peer is put off. Guess: enough to deliver some hundred thousand
+/// objects.
 const PUT_OFF_MAX: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Tombstone GC: closes days, and releases a node that has left.
 //!
-//! Shape: replicas refuse the actors of a day as soon as the next day has begun. Their writes can then be in two places
-//! besides their holders: in hints, and in the *leftovers* of past owners. A node that has delivered both *closes* the day if it
-//! is a member, and otherwise *releases* itself, so that the horizon no longer waits for it.
+//! Shape: replicas refuse the actors of a day as soon as the next day has begun. Their writes can
+//! then be in two places besides their holders: in hints, and in the *leftovers* of past owners. A
+//! node that has delivered both *closes* the day if it is a member, and otherwise *releases*
+//! itself, so that the horizon no longer waits for it.
 //! Source: docs/design/tombstone-gc.md#rounds.
-//! Invariants: a day is closed for one layout, because the next one makes new leftovers. No member closes a day before all
-//! nodes that have left are released.
+//! Invariants: a day is closed for one layout, because the next one makes new leftovers. No member
+//! closes a day before all nodes that have left are released.
 
 use shoal_protocol::id::{LayoutId, NodeId};
 use shoal_protocol::time::{Day, Instant};
@@ -25,7 +26,8 @@ pub(super) struct Closing {
 }
 
 impl Closing {
-    /// Closes the last day in `news`, or notes in `record` that this node has handed everything over.
+    /// Closes the last day in `news`, or notes in `record` that this node has handed everything
+    /// over.
     pub(super) fn advance(
         &mut self,
         view: &GcView<'_>,
@@ -61,7 +63,8 @@ impl Closing {
 
         if is_member {
             tracing::debug!(day = day.0, "tombstone GC: closing a day");
-            // After a change of the store or the layout, the earlier entry can win. The next day then replaces it.
+            // After a change of the store or the layout, the earlier entry can win. The next day
+            // then replaces it.
             let own = news.members.entry(view.me).or_default();
             own.closed = own.closed.max(Some((day, view.own.incarnation, layout.id())));
         } else {
@@ -69,10 +72,12 @@ impl Closing {
         }
     }
 
-    /// Returns whether the remaining hints are harmless. Under steady sloppy writes, some can remain at all times.
+    /// Returns whether the remaining hints are harmless. Under steady sloppy writes, some can
+    /// remain at all times.
     ///
-    /// The first lap delivers the writes of the day. Such a write stays in its hint if a newer one was merged into it meanwhile.
-    /// The second lap delivers the newer one, which keeps the holders from removing the row with its tombstones.
+    /// The first lap delivers the writes of the day. Such a write stays in its hint if a newer one
+    /// was merged into it meanwhile. The second lap delivers the newer one, which keeps the holders
+    /// from removing the row with its tombstones.
     fn has_lapped(&mut self, now: Instant, oldest: Instant) -> bool {
         let is_lap_over = oldest > *self.hints_until.get_or_insert(now);
         if is_lap_over && !self.is_second_lap {
@@ -84,8 +89,9 @@ impl Closing {
     }
 }
 
-/// Returns whether this node must exchange no rows with `peer`, because a round without the peer has begun. A write that a
-/// removed node brought now would not reach all holders before they purge.
+/// Returns whether this node must exchange no rows with `peer`, because a round without the peer
+/// has begun. A write that a removed node brought now would not reach all holders before they
+/// purge.
 pub(crate) fn is_closed_to(metadata: &ClusterMetadata, me: NodeId, peer: NodeId) -> bool {
     let stability = metadata.state().stability();
     metadata.target().filter(|target| !target.lists(peer)).is_some_and(|target| {

@@ -1,8 +1,9 @@
 //! The calendar of tombstone GC: begins the first day and each later one.
 //!
-//! Shape: a day begins when the trusted date changes, or when a majority has known the present day for the length of a day, with or
-//! without restarts. So the calendar goes on after wrong clocks have moved it ahead, and no single node can make it run. The first
-//! day begins a day after the cluster was formed. The trusted time is noted in the cluster metadata, for the next start.
+//! Shape: a day begins when the trusted date changes, or when a majority has known the present day
+//! for the length of a day, with or without restarts. So the calendar goes on after wrong clocks
+//! have moved it ahead, and no single node can make it run. The first day begins a day after the
+//! cluster was formed. The trusted time is noted in the cluster metadata, for the next start.
 //! Source: docs/design/tombstone-gc.md#days.
 
 use std::time::Duration;
@@ -67,7 +68,8 @@ impl Days {
     }
 }
 
-/// Returns whether this node has known the present day for the length of a day. After a large step of the time it restarts.
+/// Returns whether this node has known the present day for the length of a day. After a large step
+/// of the time it restarts.
 fn has_known_for_a_day(view: &GcView<'_>, config: GcConfig, record: &mut Record) -> bool {
     let today = view.stability().today;
     let day_ms = config.day_ms as u64;
@@ -80,18 +82,22 @@ fn has_known_for_a_day(view: &GcView<'_>, config: GcConfig, record: &mut Record)
 }
 
 impl GcConfig {
-    /// Returns by how many days wrong clocks have moved the calendar ahead of `wall`, if that is worth a warning.
+    /// Returns by how many days wrong clocks have moved the calendar ahead of `wall`, if that is
+    /// worth a warning.
     pub(crate) fn days_ahead(self, today: Day, wall: WallTime) -> Option<u16> {
         let days = today.0.saturating_sub(Day::of(wall).0);
         (days > AHEAD_DAYS_MAX && self.day_ms as u64 >= WallTime::DAY_MS).then_some(days)
     }
 }
 
-/// The latest date that the calendar jumps to, in 2049. A clock that is far ahead must leave days for the years to come.
+/// The latest date that the calendar jumps to, in 2049. A clock that is far ahead must leave days
+/// for the years to come.
 const DATE_MAX: Day = Day(29_000);
-/// Time between two notes of the trusted time. Guess: each is a write of the cluster metadata on every node.
+/// Time between two notes of the trusted time. Guess: each is a write of the cluster metadata on
+/// every node.
 const NOTE_PERIOD_MS: u64 = 3_600_000;
-/// Least time between two notes of one process, so that nodes that trust different times do not answer each other without end.
+/// Least time between two notes of one process, so that nodes that trust different times do not
+/// answer each other without end.
 const NOTE_PAUSE: Duration = Duration::from_secs(60);
 /// Largest step of the time that can end a day before it is trusted. Guess: a long weekend.
 const STEP_MS_MAX: u64 = 3 * WallTime::DAY_MS;

@@ -11,7 +11,8 @@ use crate::cluster::metadata::Stability;
 
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// The cluster metadata may have a new horizon. The rest of the view need not be up to date yet.
+    /// The cluster metadata may have a new horizon. The rest of the view need not be up to date
+    /// yet.
     HorizonKnown,
     /// The cluster metadata has changed, or time has passed.
     Changed,
@@ -31,11 +32,13 @@ pub(crate) enum Effect {
     Attest(Box<Stability>),
     /// Store the record in the home store. Result: `Persisted`.
     Persist(Bytes),
-    /// The horizon has moved: repair and handoff must drop all that they have read, and stores must flush.
+    /// The horizon has moved: repair and handoff must drop all that they have read, and stores must
+    /// flush.
     Horizon(Day),
     /// Look for rows of partitions that this node gave away. Meanwhile `has_leftovers` holds.
     SearchLeftovers,
-    /// End the running anti-entropy exchanges, so that every later result is from one that begins now.
+    /// End the running anti-entropy exchanges, so that every later result is from one that begins
+    /// now.
     RestartAntiEntropy,
     /// Run anti-entropy on these partitions with each peer soon. Result: `Equal`.
     AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),

@@ -1,7 +1,8 @@
-//! The record of tombstone GC: what this store has settled and purged. It is a blob of the home store.
+//! The record of tombstone GC: what this store has settled and purged. It is a blob of the home
+//! store.
 //!
-//! Shape: a version byte, then MessagePack. A restored copy of the data directory brings its own record. So a store trusts
-//! only the record, and never what the cluster metadata says of it.
+//! Shape: a version byte, then MessagePack. A restored copy of the data directory brings its own
+//! record. So a store trusts only the record, and never what the cluster metadata says of it.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,8 @@ use crate::cluster::metadata::{Horizon, RoundId, Stability};
 pub(super) struct Record {
     /// The incarnation that `settled` speaks of.
     store: Option<Actor>,
-    /// The latest horizon that the directory has followed; `None` until it knows a layout, and so can take rows.
+    /// The latest horizon that the directory has followed; `None` until it knows a layout, and so
+    /// can take rows.
     followed: Option<Day>,
     /// The revision of a role without partitions, under which the directory was empty.
     pub(super) emptied: Option<u32>,
@@ -65,15 +67,17 @@ impl Record {
         [&[VERSION], &codec::encode(self)[..]].concat().into()
     }
 
-    /// Notes the store's incarnation. A new one means that writes were lost, so no partition is complete any more.
+    /// Notes the store's incarnation. A new one means that writes were lost, so no partition is
+    /// complete any more.
     pub(super) fn belongs_to(&mut self, store: Actor) {
         if self.store.replace(store) != Some(store) {
             self.lose(|_| true);
         }
     }
 
-    /// Follows the horizon. Returns false if the directory is outdated: it may have had rows before the horizon's round, and
-    /// has not settled that day. `unlisted` is the revision of the node's role, if no active layout lists the node.
+    /// Follows the horizon. Returns false if the directory is outdated: it may have had rows before
+    /// the horizon's round, and has not settled that day. `unlisted` is the revision of the node's
+    /// role, if no active layout lists the node.
     pub(super) fn follow(&mut self, horizon: &Horizon, me: NodeId, unlisted: Option<u32>) -> bool {
         if self.followed >= Some(horizon.day) {
             return true;
@@ -85,14 +89,16 @@ impl Record {
         {
             self.flushed.clone_from(&settled.flushed);
         } else if horizon.revisions.get(&me).copied() > self.emptied {
-            // A node that has joined since the round has no role in it, or the one under which it was empty.
+            // A node that has joined since the round has no role in it, or the one under which it
+            // was empty.
             return false;
         }
         self.followed = Some(horizon.day);
         true
     }
 
-    /// Takes how far the rows of each store go after it was opened, and forgets the rounds that they lack.
+    /// Takes how far the rows of each store go after it was opened, and forgets the rounds that
+    /// they lack.
     pub(super) fn check_rows(&mut self, flushed: &[Lsn]) {
         let is_older =
             |noted: &[Lsn]| flushed.iter().zip(noted).any(|(found, noted)| found < noted);

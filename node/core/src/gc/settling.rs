@@ -1,10 +1,11 @@
 //! Tombstone GC: settles days.
 //!
-//! Shape: when all members have closed a day, the writes of its actors are on holders. A store *settles* the day by running
-//! anti-entropy on each of its partitions with each other holder in any region, and flushing what that has brought.
+//! Shape: when all members have closed a day, the writes of its actors are on holders. A store
+//! *settles* the day by running anti-entropy on each of its partitions with each other holder in
+//! any region, and flushing what that has brought.
 //! Source: docs/design/tombstone-gc.md#rounds.
-//! Invariants: only anti-entropy exchanges count that began after all members had closed the day. A store settles each day
-//! at most once, so that two rounds cannot end with the same day.
+//! Invariants: only anti-entropy exchanges count that began after all members had closed the day. A
+//! store settles each day at most once, so that two rounds cannot end with the same day.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,7 +52,8 @@ impl Settling {
 
         let Some(running) = &mut self.running else { return };
         if running.left.is_empty() {
-            // Otherwise a lost WAL, or an older copy of one store, could lack a tombstone unnoticed.
+            // Otherwise a lost WAL, or an older copy of one store, could lack a tombstone
+            // unnoticed.
             if !std::mem::replace(&mut running.is_flushing, true) {
                 out.push(Effect::Flush);
             } else if view.own.is_flushed {
@@ -77,7 +79,8 @@ impl Settling {
         self.running.is_some()
     }
 
-    /// Notes that an anti-entropy exchange has made a partition equal to a peer's. Returns whether it was the last one.
+    /// Notes that an anti-entropy exchange has made a partition equal to a peer's. Returns whether
+    /// it was the last one.
     pub(super) fn exchanged(&mut self, partition: Partition, with: NodeId) -> bool {
         let Some(RoundExchanges { left, .. }) = &mut self.running else { return false };
         if left

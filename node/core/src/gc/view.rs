@@ -32,7 +32,8 @@ pub(crate) struct GcView<'a> {
 pub(crate) struct StoreReadiness {
     /// The durable incarnation of the home store.
     pub(crate) incarnation: Actor,
-    /// Whether the data directory is confirmed, the node is not catching up, all its stores serve, and it knows all its hints.
+    /// Whether the data directory is confirmed, the node is not catching up, all its stores serve,
+    /// and it knows all its hints.
     pub(crate) is_complete: bool,
     /// Whether everything from before the last `Effect::Flush` is in the rows.
     pub(crate) is_flushed: bool,

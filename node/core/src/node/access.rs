@@ -1,9 +1,9 @@
 //! Checks whether a caller may make a request.
 //!
-//! Shape: the host identifies the caller (`Principal`) and passes it with every request. This file checks for
-//! each request that the caller's token is still valid, because tokens expire or are revoked while
-//! connections are open. Then it checks the rights for requests about keyspaces and the cluster. The
-//! coordinator checks those for data, each item of a batch separately.
+//! Shape: the host identifies the caller (`Principal`) and passes it with every request. This file
+//! checks for each request that the caller's token is still valid, because tokens expire or are
+//! revoked while connections are open. Then it checks the rights for requests about keyspaces and
+//! the cluster. The coordinator checks those for data, each item of a batch separately.
 //! Source: docs/design/security.md#access. Invariant: a request has no effect before these checks.
 
 use core::net::IpAddr;
@@ -32,8 +32,8 @@ pub struct Principal {
     /// The party that its work is charged to. The tenant's `Account` has the current weight.
     pub tenant: Tenant,
     pub rights: Rights,
-    /// The credential that grants the rights, or the issuer's key that has signed the token. `None` for operators and
-    /// anonymous callers, and while access control is off.
+    /// The credential that grants the rights, or the issuer's key that has signed the token. `None`
+    /// for operators and anonymous callers, and while access control is off.
     pub credential: Option<CredentialId>,
     /// When the caller's token expires.
     pub expires_at: Option<WallTime>,
@@ -55,7 +55,8 @@ impl Principal {
         }
     }
 
-    /// Returns the holder of a token, or a user of a signing key, with all rights and without an expiry.
+    /// Returns the holder of a token, or a user of a signing key, with all rights and without an
+    /// expiry.
     #[must_use]
     pub fn named(credential: &str, subject: Option<&str>) -> Self {
         let name = match subject {
@@ -69,7 +70,8 @@ impl Principal {
     pub fn check_rights(&self, request: &ClientRequest) -> Result<(), RequestError> {
         let rights = &self.rights;
         match request {
-            // Users and anonymous callers are untrusted. These requests describe the nodes, and most load them all.
+            // Users and anonymous callers are untrusted. These requests describe the nodes, and
+            // most load them all.
             ClientRequest::Cluster(
                 ClusterRequest::Status
                 | ClusterRequest::Explain { .. }
@@ -97,7 +99,8 @@ impl Principal {
                         rights.check(Right::Read, name, None)
                     }
                 }
-                // A keyspace takes an id for ever, and a new replication class adds partitions to every node.
+                // A keyspace takes an id for ever, and a new replication class adds partitions to
+                // every node.
                 KeyspaceRequest::Create { .. } => rights.check_everywhere(Right::Admin),
                 KeyspaceRequest::List => Ok(()),
             },
@@ -119,7 +122,8 @@ impl Principal {
                 ClusterRequest::PauseTransactions { keyspaces, .. } => {
                     keyspaces.iter().try_for_each(|name| rights.check(Right::Read, name, None))
                 }
-                // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
+                // Every client needs some of these to find its way. `Explain` is about data, and is
+                // checked later.
                 ClusterRequest::Routes { .. }
                 | ClusterRequest::Status
                 | ClusterRequest::Explain { .. } => Ok(()),
@@ -187,9 +191,10 @@ impl Node {
         self.cluster.metadata.show_keyspace(name.clone()).ok()
     }
 
-    /// Checks that this node knows all credentials, so that it can refuse an unknown one. For this a majority
-    /// of the members must have told it their cluster metadata since the process started. Otherwise a node that
-    /// is new, was away or was wiped would refuse valid tokens, and clients would give up.
+    /// Checks that this node knows all credentials, so that it can refuse an unknown one. For this
+    /// a majority of the members must have told it their cluster metadata since the process
+    /// started. Otherwise a node that is new, was away or was wiped would refuse valid tokens, and
+    /// clients would give up.
     ///
     /// # Errors
     /// `not_serving`: the client can try again, here or at another node.
@@ -208,8 +213,9 @@ impl Node {
     /// Checks that a caller's credentials are still valid.
     ///
     /// # Errors
-    /// `unauthenticated`: the token has expired, or it or its signing key was revoked. `not_serving`: the rights are from
-    /// an earlier policy, and the same token may do on a new connection.
+    /// `unauthenticated`: the token has expired, or it or its signing key was revoked.
+    /// `not_serving`: the rights are from an earlier policy, and the same token may do on a new
+    /// connection.
     pub fn check_proof(&self, now: Now, principal: &Principal) -> Result<(), RequestError> {
         let outdated = |reason: &str| Err(RequestError::Unauthenticated { reason: reason.into() });
         if principal.expires_at.is_some_and(|end| end <= now.wall) {

@@ -1,10 +1,12 @@
-//! Completes the acks of this node's replicas with the store generations that a coordinator needs to count them.
+//! Completes the acks of this node's replicas with the store generations that a coordinator needs
+//! to count them.
 //!
-//! An ack no longer counts if its holder has lost the data since. So each ack names the generation of its own store,
-//! and those of the other holders that are known to have replaced their stores or lost rows of the partition.
+//! An ack no longer counts if its holder has lost the data since. So each ack names the generation
+//! of its own store, and those of the other holders that are known to have replaced their stores or
+//! lost rows of the partition.
 //! Source: docs/design/data-model.md#actors.
-//! Invariant: an ack names the replaced holders that are known when it is *sent*, so it includes news that
-//! came after the write.
+//! Invariant: an ack names the replaced holders that are known when it is *sent*, so it includes
+//! news that came after the write.
 
 use bytes::Bytes;
 use shoal_protocol::id::{Lsn, NodeId, Partition};
@@ -47,14 +49,16 @@ impl Node {
         StoreGeneration { generation, incarnation, refill }
     }
 
-    /// Returns the newest store generation of another holder, or `None` if it still has its first one.
+    /// Returns the newest store generation of another holder, or `None` if it still has its first
+    /// one.
     fn later_store_generation(
         &self,
         node: NodeId,
         partition: Partition,
     ) -> Option<StoreGeneration> {
         let newest = self.cluster.metadata.store_generation_of(node)?;
-        // A store that comes back from a copy has a new generation, and may have lost its refill counts.
+        // A store that comes back from a copy has a new generation, and may have lost its refill
+        // counts.
         let is_newest =
             |noted: &StoreGeneration| StoreGeneration { refill: newest.refill, ..*noted } == newest;
         let store =

@@ -1,5 +1,6 @@
-//! Requests that change keyspaces, layouts or credentials. A change is passed to the cluster metadata, and the client
-//! gets its response when the state has accepted or refused it. Requests to show or list keyspaces are served at once.
+//! Requests that change keyspaces, layouts or credentials. A change is passed to the cluster
+//! metadata, and the client gets its response when the state has accepted or refused it. Requests
+//! to show or list keyspaces are served at once.
 
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientResponse, KeyspaceRequest};
@@ -91,8 +92,8 @@ impl Node {
         }
     }
 
-    /// Passes a command to the cluster metadata. The client gets its response when the state has accepted or refused
-    /// it.
+    /// Passes a command to the cluster metadata. The client gets its response when the state has
+    /// accepted or refused it.
     pub(super) fn intend(
         &mut self,
         now: Now,

@@ -1,6 +1,7 @@
 //! Requests to other nodes: which part of this node sent each one, and so receives its response.
 //!
-//! Shape: the id of a request has its owner in the top four bits, and a number. Another node returns the id unchanged.
+//! Shape: the id of a request has its owner in the top four bits, and a number. Another node
+//! returns the id unchanged.
 //! Invariant: an owner ignores responses to requests that it has given up.
 
 use shoal_protocol::id::{NodeId, RequestId};
@@ -16,7 +17,8 @@ use crate::report;
 /// The part of this node that sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// The coordinator. It numbers its requests itself, and uses the numbers as ids: its owner bits are 0.
+    /// The coordinator. It numbers its requests itself, and uses the numbers as ids: its owner bits
+    /// are 0.
     Coordinator = 0,
     /// The module `repair`. It numbers its requests itself.
     Repair,
@@ -29,7 +31,8 @@ pub(super) enum Owner {
     /// The module `operator`. It numbers its requests itself.
     Gatherings,
     Handoff,
-    /// Commands to drain, or to pause transactions. Their clients look at the effect, so the response is ignored.
+    /// Commands to drain, or to pause transactions. Their clients look at the effect, so the
+    /// response is ignored.
     Commands,
     /// The module `proposer`. It numbers its requests itself.
     Proposer,
@@ -158,7 +161,8 @@ impl Node {
                 Owner::Lookups => self.lookups_lost(now, node, out),
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
-                // The directory check was told above, and the response to a command is ignored. Quotas look at their next tick.
+                // The directory check was told above, and the response to a command is ignored.
+                // Quotas look at their next tick.
                 Owner::DuplicateClaims
                 | Owner::DuplicateConnections
                 | Owner::Commands

@@ -1,13 +1,13 @@
 //! The cells of a node. Each cell has a store of its own, and the replica code that owns it.
 //!
-//! Shape: of S cells, number c holds the partitions p with p mod S = c. A request goes to the cell of its
-//! partition, and a completed storage effect to the cell that it names. The *home cell* (number 0) also keeps
-//! the node's blobs, such as the cluster metadata and refill counts. The incarnation of its store is the node's
-//! incarnation, which acks, hellos and views name.
+//! Shape: of S cells, number c holds the partitions p with p mod S = c. A request goes to the cell
+//! of its partition, and a completed storage effect to the cell that it names. The *home cell*
+//! (number 0) also keeps the node's blobs, such as the cluster metadata and refill counts. The
+//! incarnation of its store is the node's incarnation, which acks, hellos and views name.
 //! Of W workers, number w owns the cells c with c mod W = w.
 //! Source: docs/design/storage.md#cells.
-//! Invariants: there is at least one cell, and the number of cells never changes. A cell with failed storage
-//! refuses requests, and the others continue.
+//! Invariants: there is at least one cell, and the number of cells never changes. A cell with
+//! failed storage refuses requests, and the others continue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,7 +28,8 @@ use crate::report::StoreMetrics;
 
 #[derive(Debug)]
 pub(super) struct Cells {
-    /// The cells of each worker, in the order of their numbers. A worker that is lent has taken them along.
+    /// The cells of each worker, in the order of their numbers. A worker that is lent has taken
+    /// them along.
     groups: Vec<Vec<Replica<Requester>>>,
     count: u8,
     workers_count: u8,
@@ -44,8 +45,8 @@ pub(super) struct Cells {
 }
 
 impl Cells {
-    /// Creates a cell for each store, the home store first. `refills` contains the encoded refill counts,
-    /// if the node has any.
+    /// Creates a cell for each store, the home store first. `refills` contains the encoded refill
+    /// counts, if the node has any.
     ///
     /// # Errors
     /// If the refill counts are damaged, or a newer version wrote them.
@@ -116,8 +117,8 @@ impl Cells {
         std::mem::take(&mut self.groups[usize::from(worker.0)])
     }
 
-    /// Takes the cells of a worker back. The home cell passes work to the node whenever it changes what is copied here, so
-    /// the copies are renewed before it handles another input.
+    /// Takes the cells of a worker back. The home cell passes work to the node whenever it changes
+    /// what is copied here, so the copies are renewed before it handles another input.
     pub(super) fn put_back(&mut self, worker: WorkerId, cells: Vec<Replica<Requester>>) {
         if worker == WorkerId::FIRST {
             self.incarnation = cells[0].store().leases().incarnation;
@@ -261,8 +262,8 @@ impl Cells {
         sum
     }
 
-    /// Sets the view that requests are checked against. If it has changed, waiting writes are refused, because
-    /// they were checked against an older one.
+    /// Sets the view that requests are checked against. If it has changed, waiting writes are
+    /// refused, because they were checked against an older one.
     pub(super) fn serve_under(&mut self, view: ViewId, out: &mut VecDeque<Work>) {
         if self.view.replace(view) == Some(view) {
             return;
@@ -369,7 +370,8 @@ mod tests {
         assert_eq!(before, [Actor(100), Actor(101), Actor(102)]);
         assert!(!rig.status().members[0].catching_up);
 
-        // The home store cannot be renewed while it has failed, so that happens once it serves again.
+        // The home store cannot be renewed while it has failed, so that happens once it serves
+        // again.
         rig.stored(0, StoreDone::Failed(StoreFailure::Full));
         rig.stored(2, StoreDone::Failed(StoreFailure::Full));
         rig.stored(2, StoreDone::Reopened(Box::new(recovered(2, 1))));
@@ -380,16 +382,16 @@ mod tests {
         assert_eq!([0, 1, 2].map(|cell| before.contains(&of(&rig, cell))), [false, true, false]);
         let status = rig.status();
         assert_eq!(status.incarnation, of(&rig, 0));
-        // There is no other node to pull from. So the next layout names the new store, and a warning tells of
-        // the loss.
+        // There is no other node to pull from. So the next layout names the new store, and a
+        // warning tells of the loss.
         assert!(
             !status.members[0].catching_up
                 && status.warnings.iter().any(|warning| warning.contains("are gone"))
         );
     }
 
-    /// A new holder may have pulled from this node once the node was fenced. It would miss a write minted
-    /// afterwards.
+    /// A new holder may have pulled from this node once the node was fenced. It would miss a write
+    /// minted afterwards.
     #[test]
     fn a_write_that_waits_for_its_row_while_the_layout_changes_is_refused_and_a_read_is_not() {
         let mut rig = Rig::start(COUNT);

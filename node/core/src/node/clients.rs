@@ -1,8 +1,9 @@
-//! Requests of clients: grants sessions, and passes each request to the part of the node that responds to it.
+//! Requests of clients: grants sessions, and passes each request to the part of the node that
+//! responds to it.
 //!
-//! Requests for data go to the coordinator of the client's worker, which has admitted every request. Changes of
-//! keyspaces, layouts and credentials go to the cluster metadata. Other requests are served by the node itself, some of
-//! them after asking all nodes.
+//! Requests for data go to the coordinator of the client's worker, which has admitted every
+//! request. Changes of keyspaces, layouts and credentials go to the cluster metadata. Other
+//! requests are served by the node itself, some of them after asking all nodes.
 //! Source: docs/design/data-model.md#actors, docs/design/admission.md.
 
 use std::time::Duration;
@@ -75,8 +76,8 @@ impl Node {
     /// Checks the session that a caller has brought.
     ///
     /// # Errors
-    /// If the session belongs to another cluster or another principal, if its operations are no longer
-    /// accepted, or if this node does not serve yet.
+    /// If the session belongs to another cluster or another principal, if its operations are no
+    /// longer accepted, or if this node does not serve yet.
     pub fn check_session(
         &self,
         now: Now,
@@ -85,7 +86,8 @@ impl Node {
     ) -> Result<(), RequestError> {
         let (key, today) = self.session_key(now)?;
         if !constant_time_eq_16(&grant.mac, &mac(&key, grant.actor, principal)) {
-            // A client that has only lost its token must keep its session, and the writes that it has bound.
+            // A client that has only lost its token must keep its session, and the writes that it
+            // has bound.
             let is_anonymous = principal.rights.is_anonymous();
             return Err(if is_anonymous {
                 RequestError::token_needed()
@@ -93,7 +95,8 @@ impl Node {
                 RequestError::SessionExpired
             });
         }
-        // After its last day of minting, a session can still repeat the operations that it bound before.
+        // After its last day of minting, a session can still repeat the operations that it bound
+        // before.
         session_lives(grant.actor, today)
     }
 
@@ -203,8 +206,8 @@ impl Node {
         };
 
         match request {
-            // Only a client that may ask for the views of all members can make this node ask them. A status is
-            // never refused for load, so a busy node responds with its own view.
+            // Only a client that may ask for the views of all members can make this node ask them.
+            // A status is never refused for load, so a busy node responds with its own view.
             ClusterRequest::Status
                 if client.rights.check_everywhere(Right::Read).is_ok()
                     && self.gatherings.len() < STATUS_GATHERINGS_MAX
@@ -304,7 +307,8 @@ impl Node {
         }
     }
 
-    /// Adds the addresses of a few nodes to a `wrong_region` error, the reachable and near ones first.
+    /// Adds the addresses of a few nodes to a `wrong_region` error, the reachable and near ones
+    /// first.
     fn redirect(&self, error: &mut RequestError) {
         let (RequestError::WrongRegion { regions, addresses }, Some(rings)) =
             (error, &self.cluster.rings)
@@ -358,7 +362,8 @@ fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
 const REDIRECT_NODES_MAX: usize = 3;
 /// Members have half of this time to confirm a status, besides two round trips.
 const STATUS_DEADLINE: Duration = Duration::from_secs(1);
-/// While this many requests wait for all members, no status is confirmed. Guess: more than operators and monitors send.
+/// While this many requests wait for all members, no status is confirmed. Guess: more than
+/// operators and monitors send.
 const STATUS_GATHERINGS_MAX: usize = 128;
 
 #[cfg(test)]

@@ -1,15 +1,18 @@
-//! Chooses the time that this node uses: its own clock, or that of the majority if they differ much.
+//! Chooses the time that this node uses: its own clock, or that of the majority if they differ
+//! much.
 //!
-//! Shape: every node sends the time of its clock when it connects, and with each exchange of cluster metadata.
-//! If more than half of the clocks agree and this node's clock is far from them, the node uses their time and
-//! reports that, until its own clock is right again. So a wrong clock gives no write a wrong date and lets no
-//! value expire early.
-//! Without a majority, as when one of three nodes is down, the clocks count that still show the time of an earlier
-//! majority. If that decides nothing, the time is *disputed*, and the node refuses writes that depend on it.
-//! Units: a clock is stored as the wall time, in ms since 1970, at which this process's monotonic clock was
+//! Shape: every node sends the time of its clock when it connects, and with each exchange of
+//! cluster metadata. If more than half of the clocks agree and this node's clock is far from them,
+//! the node uses their time and reports that, until its own clock is right again. So a wrong clock
+//! gives no write a wrong date and lets no value expire early.
+//! Without a majority, as when one of three nodes is down, the clocks count that still show the
+//! time of an earlier majority. If that decides nothing, the time is *disputed*, and the node
+//! refuses writes that depend on it.
+//! Units: a clock is stored as the wall time, in ms since 1970, at which this process's monotonic
+//! clock was
 //! 0. This number stays the same while a clock runs, so any change means that the clock was set.
-//! Source: docs/decisions/0041. Invariant: the time of an earlier majority is never used itself, because the monotonic
-//! clock stands still while a machine is suspended.
+//! Source: docs/decisions/0041. Invariant: the time of an earlier majority is never used itself,
+//! because the monotonic clock stands still while a machine is suspended.
 
 mod trust;
 
@@ -27,7 +30,8 @@ use crate::rules::Rule;
 pub(super) struct Clocks {
     own: NodeClock,
     others: SortedMap<NodeId, NodeClock>,
-    /// The last clocks of nodes whose link has ended. They do not vote, but show whether the next report is late.
+    /// The last clocks of nodes whose link has ended. They do not vote, but show whether the next
+    /// report is late.
     disconnected: SortedMap<NodeId, NodeClock>,
     /// The last reading of this node's clocks.
     last: Now,
@@ -47,7 +51,8 @@ pub(super) struct Clocks {
     differed_at: Option<Instant>,
     /// `None` until the cluster is formed.
     trusted: Option<TrustedTime>,
-    /// Until when this node may lack writes whose clocks it has not seen; `None` while it has no link to a majority.
+    /// Until when this node may lack writes whose clocks it has not seen; `None` while it has no
+    /// link to a majority.
     rejoins_until: Option<Instant>,
 }
 
@@ -73,7 +78,8 @@ pub(super) struct ClockReport {
 }
 
 impl NodeClock {
-    /// This node's monotonic clock can jump, too. So it advances the report of another node only a little.
+    /// This node's monotonic clock can jump, too. So it advances the report of another node only a
+    /// little.
     fn confirms_until(&self) -> WallTime {
         wall_at(self.trusted.unwrap_or(self.shows).min(self.shows), self.heard_at + REPORT_RUNS_FOR)
     }
@@ -113,7 +119,8 @@ impl Clocks {
         self.corrected(now)
     }
 
-    /// Returns the same as `read` without taking the reading; `None` if the clock was set, which `read` must see.
+    /// Returns the same as `read` without taking the reading; `None` if the clock was set, which
+    /// `read` must see.
     pub(super) fn peek(&self, now: Now) -> Option<Now> {
         let step_ms = at_zero(now.wall, now.instant).abs_diff(self.own.shows);
         (step_ms <= STEP_MS).then(|| self.corrected(now))
@@ -147,7 +154,8 @@ impl Clocks {
         self.compare();
     }
 
-    /// Returns whether a report may have waited on a busy link: its clock was right a moment ago, and now seems a little behind.
+    /// Returns whether a report may have waited on a busy link: its clock was right a moment ago,
+    /// and now seems a little behind.
     fn may_be_late(&self, known: &NodeClock, shows: i64, now: Instant) -> bool {
         let used = self.used();
         let is_behind = shows < used && (OFF_MS + 1..=DELAY_MS_MAX).contains(&shows.abs_diff(used));
@@ -160,19 +168,20 @@ impl Clocks {
         self.compare();
     }
 
-    /// Returns how far this node's clock is ahead of the majority's, or behind it if negative; `None` if the
-    /// difference is small.
+    /// Returns how far this node's clock is ahead of the majority's, or behind it if negative;
+    /// `None` if the difference is small.
     pub(super) fn is_off_by_ms(&self) -> Option<i64> {
         (self.ahead_ms != 0).then_some(self.ahead_ms)
     }
 
-    /// Returns the largest difference between the clocks, if it is large and no majority decides which one is right.
+    /// Returns the largest difference between the clocks, if it is large and no majority decides
+    /// which one is right.
     pub(super) const fn dispute_ms(&self) -> Option<u64> {
         self.dispute_ms
     }
 
-    /// Returns whether the time in use has jumped since the last call that returned true. Connected clients still
-    /// have the earlier time.
+    /// Returns whether the time in use has jumped since the last call that returned true. Connected
+    /// clients still have the earlier time.
     pub(super) const fn take_jump(&mut self) -> bool {
         let used = self.used();
         let has_jumped = used.abs_diff(self.welcomed) > OFF_MS;
@@ -189,7 +198,8 @@ impl Clocks {
             || self.differed_at.is_some_and(|at| now.since(at) < DATES_AHEAD_FOR)
     }
 
-    /// Returns until when this node may lack writes that were dated while it had no link to a majority.
+    /// Returns until when this node may lack writes that were dated while it had no link to a
+    /// majority.
     pub(super) fn rejoins_until(&self) -> Instant {
         if Rule::RejoinersCheckDates.is_broken() {
             Instant(0)
@@ -198,7 +208,8 @@ impl Clocks {
         }
     }
 
-    /// Updates the trusted time. `noted` is the one in the cluster metadata; a new cluster has none, and trusts its clocks.
+    /// Updates the trusted time. `noted` is the one in the cluster metadata; a new cluster has
+    /// none, and trusts its clocks.
     pub(super) fn follow(&mut self, now: Instant, members_count: usize, noted: Option<WallTime>) {
         let has_majority = 2 * (self.others.len() + 1) > members_count;
         if let Some(noted) = noted {
@@ -233,9 +244,10 @@ impl Clocks {
         self.trusted?.large_step_ms(self.used())
     }
 
-    /// Returns a time that has certainly passed: the trusted time and most clocks of the connected nodes have reached it, and
-    /// another node confirms it. Returns `None` if this node is cut off from all others of `members_count` nodes.
-    /// Hiding a value too early can be undone, but deleting it cannot.
+    /// Returns a time that has certainly passed: the trusted time and most clocks of the connected
+    /// nodes have reached it, and another node confirms it. Returns `None` if this node is cut off
+    /// from all others of `members_count` nodes. Hiding a value too early can be undone, but
+    /// deleting it cannot.
     pub(super) fn passed(&self, now: Instant, members_count: usize) -> Option<WallTime> {
         let reached = wall_at(self.reached, now).min(self.trusted(now)?);
         if members_count > 1 {
@@ -249,7 +261,8 @@ impl Clocks {
         self.own.shows - self.ahead_ms
     }
 
-    /// Compares all clocks, and decides which time to use. A node that is alone keeps its correction.
+    /// Compares all clocks, and decides which time to use. A node that is alone keeps its
+    /// correction.
     fn compare(&mut self) {
         let all = self.sorted();
         let own = self.own.shows;
@@ -316,22 +329,26 @@ fn at_zero(wall: WallTime, instant: Instant) -> i64 {
     wall.0.min(WALL_MS_MAX).cast_signed() - (instant.0 / 1_000).cast_signed()
 }
 
-/// Largest difference that is ignored. Guess: more than a message takes on busy machines, less than people
-/// notice.
+/// Largest difference that is ignored. Guess: more than a message takes on busy machines, less than
+/// people notice.
 const OFF_MS: u64 = 5_000;
-/// Longest delay of a report that is not taken for a difference of clocks at once. Guess: longer than a busy link delays one.
+/// Longest delay of a report that is not taken for a difference of clocks at once. Guess: longer
+/// than a busy link delays one.
 const DELAY_MS_MAX: u64 = 60_000;
 /// How long such reports are ignored. After that, the other node's clock is taken to be behind.
 const LATE_FOR: Duration = Duration::from_secs(60);
-/// Largest difference at which clocks count as equal. Guess: more than a message takes between two regions.
+/// Largest difference at which clocks count as equal. Guess: more than a message takes between two
+/// regions.
 const CLOSE_MS: u64 = 250;
 /// How long a date from a wrong clock can stay ahead. A later date is implausible, and is replaced.
 const DATES_AHEAD_FOR: Duration = Duration::from_secs(60);
-/// How long another node's clock is assumed to run on after its report. Guess: a few exchanges of cluster metadata.
+/// How long another node's clock is assumed to run on after its report. Guess: a few exchanges of
+/// cluster metadata.
 const REPORT_RUNS_FOR: Duration = Duration::from_secs(10);
 /// If this node's clock is set by more than this, all clocks are compared again.
 const STEP_MS: u64 = 100;
-/// A later reading counts as this one, so that differences of clocks cannot overflow. It is the last that an `Hlc` can hold.
+/// A later reading counts as this one, so that differences of clocks cannot overflow. It is the
+/// last that an `Hlc` can hold.
 const WALL_MS_MAX: u64 = (1 << 48) - 1;
 
 #[cfg(test)]

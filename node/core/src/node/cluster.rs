@@ -1,6 +1,8 @@
-//! This node's knowledge of the cluster: the cluster metadata, the rings that follow from it, and the other nodes.
+//! This node's knowledge of the cluster: the cluster metadata, the rings that follow from it, and
+//! the other nodes.
 //!
-//! Shape: `metadata.rs` and `membership.rs` keep these values up to date. Modules get read-only views of them.
+//! Shape: `metadata.rs` and `membership.rs` keep these values up to date. Modules get read-only
+//! views of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +26,8 @@ pub(super) struct ClusterState {
     pub(super) metadata: ClusterMetadata,
     /// The rings of the active layouts; `None` until there is a layout.
     pub(super) rings: Option<Rings>,
-    /// The newest store generation of each holder that is catching up, from the durable cluster metadata.
+    /// The newest store generation of each holder that is catching up, from the durable cluster
+    /// metadata.
     pub(super) replaced: BTreeMap<NodeId, StoreGeneration>,
     /// The access policy of the durable cluster metadata.
     pub(super) policy: Arc<Policy>,
@@ -41,7 +44,8 @@ pub(super) struct Membership {
     pub(super) linked: BTreeMap<NodeId, u64>,
     /// Nodes that can be reached. This node is among them while any of its cells serves.
     pub(super) alive: BTreeSet<NodeId>,
-    /// Nodes that have sent this process a request, and so have a link to it. `None` once all live members have.
+    /// Nodes that have sent this process a request, and so have a link to it. `None` once all live
+    /// members have.
     pub(super) reached_by: Option<BTreeSet<NodeId>>,
     /// Nodes that gossip suspects to be down.
     pub(super) suspects: BTreeSet<NodeId>,
@@ -84,9 +88,11 @@ impl ClusterState {
         }
     }
 
-    /// Derives the rings and the replaced stores from changed metadata. Returns whether the rings are new.
+    /// Derives the rings and the replaced stores from changed metadata. Returns whether the rings
+    /// are new.
     ///
-    /// No operation may run before this. It would note the new view, and keep the quorums of the old one.
+    /// No operation may run before this. It would note the new view, and keep the quorums of the
+    /// old one.
     pub(super) fn follow_layouts(&mut self) -> bool {
         self.replaced = self.metadata.state().replaced();
         let layouts = self.metadata.layouts();

@@ -1,7 +1,8 @@
-//! Limits the rate of requests that make the whole cluster work: changes of keyspaces, and costly reports.
+//! Limits the rate of requests that make the whole cluster work: changes of keyspaces, and costly
+//! reports.
 //!
-//! Shape: one leaky bucket for each credential. All workers share it, because a client can choose its worker.
-//! Operators have no limit.
+//! Shape: one leaky bucket for each credential. All workers share it, because a client can choose
+//! its worker. Operators have no limit.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -45,7 +46,8 @@ impl ClusterWork {
     }
 }
 
-/// Returns the least time between two such requests of a client that is no operator, if the request is costly.
+/// Returns the least time between two such requests of a client that is no operator, if the request
+/// is costly.
 const fn interval_of(request: &ClientRequest) -> Option<Duration> {
     use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
     use KeyspaceRequest::{Drop, Indexes, Set};
@@ -76,12 +78,14 @@ const fn interval_of(request: &ClientRequest) -> Option<Duration> {
     }
 }
 
-/// Time between two changes of keyspaces by a client that is no operator. Each one makes all nodes store the cluster
-/// metadata.
+/// Time between two changes of keyspaces by a client that is no operator. Each one makes all nodes
+/// store the cluster metadata.
 const KEYSPACE_CHANGE_INTERVAL: Duration = Duration::from_millis(500);
-/// Time between two of its requests for the sizes of partitions. Each one makes all nodes flush their memtables.
+/// Time between two of its requests for the sizes of partitions. Each one makes all nodes flush
+/// their memtables.
 const WEIGHING_INTERVAL: Duration = Duration::from_secs(5);
-/// Time between two of its requests for a report about all partitions or members. Guess: enough for ten consoles.
+/// Time between two of its requests for a report about all partitions or members. Guess: enough for
+/// ten consoles.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// Such a client can make the requests of this time at once.
 const BURST: Duration = Duration::from_secs(10);

@@ -28,12 +28,13 @@ pub struct NodeConfig {
     pub version: String,
     /// Nodes that must be reached, this one included, before it proposes a first layout.
     pub expect: usize,
-    /// The configured seed addresses. All of them must have responded, without a layout, before this node
-    /// proposes one.
+    /// The configured seed addresses. All of them must have responded, without a layout, before
+    /// this node proposes one.
     pub seeds: Vec<String>,
     /// Whether the node may found a cluster alone. Only an operator can allow this.
     pub found_alone: bool,
-    /// Whether the data directory may lack writes that it has acknowledged, by the word of an operator.
+    /// Whether the data directory may lack writes that it has acknowledged, by the word of an
+    /// operator.
     pub from_snapshot: bool,
     /// What the node does about nodes that no layout lists.
     pub join: JoinMode,
@@ -41,11 +42,13 @@ pub struct NodeConfig {
     pub boot_nonce: u64,
     /// The number of workers, from 1 to `WORKERS_COUNT_MAX`.
     pub workers_count: u8,
-    /// Returns the number of allocations of this process, if the host counts them. The status shows it.
+    /// Returns the number of allocations of this process, if the host counts them. The status shows
+    /// it.
     pub allocations: Option<fn() -> u64>,
     /// The path of the data directory, for messages to operators.
     pub data_dir: String,
-    /// Whether files of this directory were set aside. The node then has a cluster, and must not found another one.
+    /// Whether files of this directory were set aside. The node then has a cluster, and must not
+    /// found another one.
     pub has_set_aside: bool,
     /// The receive window of links, if the socket buffer makes it smaller than the host wants.
     pub small_window_bytes: Option<u32>,
@@ -56,10 +59,11 @@ pub struct NodeConfig {
 pub struct NodeLimits {
     /// Limits of objects, checked when a write is validated.
     pub objects: Limits,
-    /// Most pending client requests, counting each item of a batch. Further requests get `overloaded`.
+    /// Most pending client requests, counting each item of a batch. Further requests get
+    /// `overloaded`.
     pub requests_max: usize,
-    /// Most bytes held for clients: requests, responses of replicas, and responses that clients have not read
-    /// yet.
+    /// Most bytes held for clients: requests, responses of replicas, and responses that clients
+    /// have not read yet.
     pub client_bytes_max: usize,
     /// Most pending requests of other nodes to this node's replica. Further ones are refused as
     /// overloaded.

@@ -1,4 +1,5 @@
-//! Connects `crate::decommission` with handoff, repair and gossip, and forwards an operator's command to drain.
+//! Connects `crate::decommission` with handoff, repair and gossip, and forwards an operator's
+//! command to drain.
 
 use std::time::Duration;
 
@@ -18,14 +19,15 @@ use crate::decommission::{self, DecommissionView, OwnData};
 use crate::repair::{Handoff, RepairInput};
 
 impl Node {
-    /// Returns whether the node has passed on everything that it keeps for others, after `Input::Drain`.
+    /// Returns whether the node has passed on everything that it keeps for others, after
+    /// `Input::Drain`.
     #[must_use]
     pub fn may_stop(&self) -> bool {
         self.presence() == Presence::Parted
     }
 
-    /// Handles an operator's command to drain a node. If the command is lost on its way to the node, that
-    /// does no harm: the client repeats it until the node is ready.
+    /// Handles an operator's command to drain a node. If the command is lost on its way to the
+    /// node, that does no harm: the client repeats it until the node is ready.
     pub(super) fn let_drain(
         &mut self,
         now: Now,
@@ -112,7 +114,8 @@ impl Node {
         OwnData {
             is_synced: self.is_synced(),
             is_searching_hints: self.repairs.handoff_calls.is_searching(),
-            // A member hands its leftovers over after its restart. They can wait for an owner that is down.
+            // A member hands its leftovers over after its restart. They can wait for an owner that
+            // is down.
             has_leftovers: left.is_some() && self.has_leftovers() || is_awaited,
         }
     }

@@ -1,4 +1,5 @@
-//! Connects `crate::cluster::directory_check` with this node's stores and with other nodes, and gives stores new incarnations.
+//! Connects `crate::cluster::directory_check` with this node's stores and with other nodes, and
+//! gives stores new incarnations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +19,12 @@ use crate::cluster::metadata::MetadataInput;
 use crate::cluster::rebalancing;
 
 impl Node {
-    /// Checks whether a process may connect to this node. If it may, the caller must close all links with other
-    /// processes of the same node.
+    /// Checks whether a process may connect to this node. If it may, the caller must close all
+    /// links with other processes of the same node.
     ///
     /// # Errors
-    /// Those of `check_peer`. `DuplicateNode`: another process of its node is connected and stays. `NotServing`:
-    /// this is not known yet, and the process can try again.
+    /// Those of `check_peer`. `DuplicateNode`: another process of its node is connected and stays.
+    /// `NotServing`: this is not known yet, and the process can try again.
     pub fn greet(
         &mut self,
         now: Now,
@@ -39,7 +40,8 @@ impl Node {
         accepted
     }
 
-    /// Returns whether this node serves relaxed requests, whether or not its data directory is confirmed.
+    /// Returns whether this node serves relaxed requests, whether or not its data directory is
+    /// confirmed.
     pub(super) fn serves_relaxed(&self) -> bool {
         self.directory_check.is_proven()
             || (self.directory_check.lacks_majority() && self.is_synced())
@@ -110,8 +112,8 @@ impl Node {
         }
     }
 
-    /// Handles a lease that has become durable. If it belongs to a new incarnation of the home store, all
-    /// nodes are told.
+    /// Handles a lease that has become durable. If it belongs to a new incarnation of the home
+    /// store, all nodes are told.
     pub(super) fn leased(&mut self, now: Now, cell: CellId, out: &mut Vec<Effect>) {
         let durable = self.cells.get(cell).store().leases().incarnation;
         if self.cells.renewing.get(&cell) == Some(&durable) {
@@ -138,9 +140,9 @@ impl Node {
     /// Gives these cells new incarnations, because they have lost acknowledged writes
     /// (docs/design/data-model.md#actors).
     ///
-    /// The home store always gets one, too, because acks and views name only its incarnation. So a loss in
-    /// any cell makes the whole node catch up. That is more than necessary, but the protocol needs only one
-    /// incarnation per node.
+    /// The home store always gets one, too, because acks and views name only its incarnation. So a
+    /// loss in any cell makes the whole node catch up. That is more than necessary, but the
+    /// protocol needs only one incarnation per node.
     pub(super) fn begin_incarnations(
         &mut self,
         cells: impl IntoIterator<Item = CellId>,
@@ -171,11 +173,12 @@ impl Node {
         self.begin_incarnations([cell], out);
     }
 
-    /// Tells a store to begin its new incarnation, if one is pending. The call is repeated when the store is
-    /// reopened, because the failure may have lost the write.
+    /// Tells a store to begin its new incarnation, if one is pending. The call is repeated when the
+    /// store is reopened, because the failure may have lost the write.
     pub(super) fn renew_again(&mut self, cell: CellId, out: &mut Vec<Effect>) {
         let Some(&incarnation) = self.cells.renewing.get(&cell) else { return };
-        // The home store goes first. A renewed store no longer shows its loss, so a crash in between would hide it.
+        // The home store goes first. A renewed store no longer shows its loss, so a crash in
+        // between would hide it.
         if !cell.is_home() && self.cells.renewing.contains_key(&CellId::HOME) {
             return;
         }

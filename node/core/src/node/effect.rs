@@ -48,13 +48,14 @@ pub enum Effect {
         /// A datagram, or a larger message.
         parcel: Parcel,
     },
-    /// A node is new, or has described itself again: keep a connection to it, at its present address.
+    /// A node is new, or has described itself again: keep a connection to it, at its present
+    /// address.
     Learn {
         /// The node's description of itself.
         member: Member,
     },
-    /// End the connections of all clients. They date their writes by the time of their welcome, and this node's time
-    /// has jumped since.
+    /// End the connections of all clients. They date their writes by the time of their welcome, and
+    /// this node's time has jumped since.
     TimeJumped,
     /// End this node at once, because its files must not be used any more.
     End(Ending),

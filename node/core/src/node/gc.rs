@@ -107,7 +107,8 @@ impl Node {
     fn own_stores(&self) -> StoreReadiness {
         let stores = || self.cells.iter().map(|(_, replica)| replica.store());
         let knows_hints = !self.repairs.handoff_calls.is_searching();
-        // While the cluster waits for lost disks, the horizon must not pass the writes that only they have.
+        // While the cluster waits for lost disks, the horizon must not pass the writes that only
+        // they have.
         let has_all = self.is_synced() && self.rebalancing.lost_votes().nodes.is_empty();
         StoreReadiness {
             incarnation: self.cells.incarnation(),

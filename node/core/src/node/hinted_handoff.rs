@@ -1,10 +1,11 @@
 //! Connects hinted handoff (`repair::Handoff`) with this node's stores and with other nodes.
 //!
-//! Shape: this file performs the effects of `Handoff` and returns their results to it. It adds what only the
-//! node knows: which nodes can be reached, which hold a partition now, and which keyspaces were dropped. It
-//! also serves other nodes that ask this one to keep a hint or to note pending handoffs.
-//! Invariants: a hint can be refused before it is stored, but is never dropped afterwards; a node can keep
-//! hints for partitions that it does not hold.
+//! Shape: this file performs the effects of `Handoff` and returns their results to it. It adds what
+//! only the node knows: which nodes can be reached, which hold a partition now, and which keyspaces
+//! were dropped. It also serves other nodes that ask this one to keep a hint or to note pending
+//! handoffs.
+//! Invariants: a hint can be refused before it is stored, but is never dropped afterwards; a node
+//! can keep hints for partitions that it does not hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -57,8 +58,8 @@ impl HandoffCalls {
 }
 
 impl Node {
-    /// Notes a write that a primary did not acknowledge. If another node has to deliver it, that node is
-    /// notified later.
+    /// Notes a write that a primary did not acknowledge. If another node has to deliver it, that
+    /// node is notified later.
     pub(super) fn on_pending_handoff(&mut self, cx: &mut StepContext<'_>, handoff: PendingHandoff) {
         let PendingHandoff { target, partition, by, lsn } = handoff;
         if !self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(target, partition)) {
@@ -73,9 +74,9 @@ impl Node {
         }
     }
 
-    /// Notes that `target` may lack this node's writes to a partition after an lsn. Without an lsn the writes cannot
-    /// be listed, so repair runs anti-entropy on the partition. So it does for another region, which would get the feeds
-    /// of all others, and its own writes back.
+    /// Notes that `target` may lack this node's writes to a partition after an lsn. Without an lsn
+    /// the writes cannot be listed, so repair runs anti-entropy on the partition. So it does for
+    /// another region, which would get the feeds of all others, and its own writes back.
     fn note_pending_handoffs(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -101,7 +102,8 @@ impl Node {
     /// Drops the pending handoffs of nodes that no longer hold the partition.
     pub(super) fn prune_pending_handoffs(&mut self) {
         let Some(rings) = &self.cluster.rings else { return };
-        // They stay noted if this node no longer holds the partition itself: it may be the only one that has them.
+        // They stay noted if this node no longer holds the partition itself: it may be the only one
+        // that has them.
         self.repairs
             .handoff
             .retain_pending_handoffs(|target, partition| rings.is_owner(target, partition));
@@ -154,8 +156,9 @@ impl Node {
             return Err(Refusal::Full);
         }
 
-        // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
-        // limit here, a hint could become too large for a message, and could never be delivered.
+        // Primaries refuse writes to objects above the limit, but none has checked this write.
+        // Without a limit here, a hint could become too large for a message, and could never be
+        // delivered.
         let key = key.row_key(partition);
         let mut stored_bytes = None;
         self.run_cell(cx, cell, |replica, _| stored_bytes = replica.object_weight(&key));
@@ -163,7 +166,8 @@ impl Node {
         let digest = Digest::of_encoded(&keys.digest, place, &[]);
         let stored_bytes =
             stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(digest));
-        // A hint without a tenant was accepted earlier, and is handed on by a node that drains or leaves.
+        // A hint without a tenant was accepted earlier, and is handed on by a node that drains or
+        // leaves.
         let bytes_max = self.config.limits.objects.object_bytes_max;
         if stored_bytes >= bytes_max || of.is_some() && delta.len() > bytes_max {
             return Err(Refusal::Full);
@@ -194,7 +198,8 @@ impl Node {
         self.repairs.handoff_calls.searches.insert(cell, id);
     }
 
-    /// Ends the jobs of a store and searches it for hints again, because it was reopened or has lost hints.
+    /// Ends the jobs of a store and searches it for hints again, because it was reopened or has
+    /// lost hints.
     pub(super) fn restart_handoff(&mut self, now: Now, cell: CellId, out: &mut Vec<Effect>) {
         let calls = &mut self.repairs.handoff_calls;
         calls.feeds.retain(|(of, _), _| *of != cell);
@@ -330,8 +335,9 @@ impl Node {
         self.route(cx);
     }
 
-    /// Replaces the pending handoffs to and from a node that is catching up by one exchange afterwards. The node pulls these
-    /// writes anyway, and its own feed is full of what it has pulled.
+    /// Replaces the pending handoffs to and from a node that is catching up by one exchange
+    /// afterwards. The node pulls these writes anyway, and its own feed is full of what it has
+    /// pulled.
     fn leave_to_repair(&mut self, now: Now, out: &mut Vec<Effect>) {
         let replaced = &self.cluster.replaced;
         let left = &mut self.repairs.handoff_calls.left_to_repair;
@@ -425,7 +431,8 @@ impl Node {
         after: Lsn,
     ) {
         let (cell, replica) = self.cells.of(partition);
-        // A feed shows rows and memtables apart. Either one can have a value whose removal the target has purged.
+        // A feed shows rows and memtables apart. Either one can have a value whose removal the
+        // target has purged.
         if !replica.store().is_past_barrier() {
             return self.repairs.handoff.failed(cx.now.instant, job);
         }
@@ -527,7 +534,8 @@ impl Node {
     }
 }
 
-/// Returns the size with which a hint counts against the limit, when it is admitted and when it is found after a restart.
+/// Returns the size with which a hint counts against the limit, when it is admitted and when it is
+/// found after a restart.
 fn hint_bytes(key: &RowKey, delta: &[u8]) -> usize {
     HINT_BYTES + key.as_bytes().len() + delta.len()
 }
@@ -545,9 +553,11 @@ fn delivery_request(row: HandoffRow, hint_for: Option<NodeId>) -> ReplicaRequest
 const PAGE_ROWS: usize = 256;
 /// Bytes after which a page ends.
 const PAGE_BYTES: usize = 1 << 20;
-/// Bytes that a hint takes in addition to its names and its delta, for its row, digest and feed entry.
+/// Bytes that a hint takes in addition to its names and its delta, for its row, digest and feed
+/// entry.
 const HINT_BYTES: usize = 128;
-/// How long a node may take to store a delivered object. Shorter than the time after which a job is given up.
+/// How long a node may take to store a delivered object. Shorter than the time after which a job is
+/// given up.
 const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -561,7 +571,8 @@ mod tests {
     use super::super::rig::{Rig, place_in};
     use super::*;
 
-    /// Returns whether the node takes the `n`th sibling of a key as a hint. The effects are not performed, so the row is never read.
+    /// Returns whether the node takes the `n`th sibling of a key as a hint. The effects are not
+    /// performed, so the row is never read.
     fn stores_hint(rig: &mut Rig, place: &Place, n: u64, bytes: usize) -> bool {
         let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(1), total: None };
         let add = Operation::AddSibling { value: Value::json("1".repeat(bytes)) };

@@ -1,4 +1,5 @@
-//! Connects indexes with clients: changes go to the cluster metadata, and every response has the progress of all nodes.
+//! Connects indexes with clients: changes go to the cluster metadata, and every response has the
+//! progress of all nodes.
 
 use std::time::Duration;
 

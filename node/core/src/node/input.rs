@@ -11,7 +11,8 @@ use shoal_storage::{CellId, StoreDone};
 use super::{Caller, WorkerId};
 use crate::cluster::issuers::FetchedKeys;
 
-/// Identifies a client's connection within this process. `WorkerId::connection_id` makes the ids of each worker.
+/// Identifies a client's connection within this process. `WorkerId::connection_id` makes the ids of
+/// each worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
@@ -43,7 +44,8 @@ pub enum Input {
         caller: Caller,
         call: ClientCall,
     },
-    /// Clients have gone, so their requests need no responses. The node looks at all open requests once.
+    /// Clients have gone, so their requests need no responses. The node looks at all open requests
+    /// once.
     ClientsGone {
         /// The connections that have ended. Any worker can have requests of them.
         connections: BTreeSet<ConnectionId>,
@@ -53,7 +55,8 @@ pub enum Input {
         /// The node's description of itself.
         hello: Box<PeerHello>,
     },
-    /// The connection to another node has ended. Requests that it has not responded to will get no response.
+    /// The connection to another node has ended. Requests that it has not responded to will get no
+    /// response.
     PeerDown {
         /// The node at the other end.
         node: NodeId,
@@ -70,12 +73,13 @@ pub enum Input {
         /// The new limit.
         bytes: usize,
     },
-    /// The node will be stopped, and must first pass on its hints. `Node::may_stop` tells when that is done.
+    /// The node will be stopped, and must first pass on its hints. `Node::may_stop` tells when that
+    /// is done.
     Drain,
     /// Compare all partitions with their other holders now, instead of at the end of the period.
     AntiEntropy,
-    /// The process is about to end, and the other nodes must know at once. `Node::has_left` tells when they
-    /// do.
+    /// The process is about to end, and the other nodes must know at once. `Node::has_left` tells
+    /// when they do.
     Leave,
     /// A node has responded at a configured seed address. It can be this node itself.
     SeedFound {
@@ -92,7 +96,8 @@ pub enum Input {
     },
     /// An `Effect::FetchIssuerKeys` has ended.
     IssuerKeys(FetchedKeys),
-    /// A token has named a key that the issuer with this URL may have published since the last fetch.
+    /// A token has named a key that the issuer with this URL may have published since the last
+    /// fetch.
     IssuerKeyMissing { url: String },
     /// Another node refuses this process, because another process runs under the same node id.
     DuplicateNode,

@@ -1,4 +1,5 @@
-//! Checks the invariants of a whole node: its stores, coordinators and proposers, and its memory accounting.
+//! Checks the invariants of a whole node: its stores, coordinators and proposers, and its memory
+//! accounting.
 //!
 //! Source: docs/decisions/0055. Invariant: the server never runs these checks.
 
@@ -8,8 +9,8 @@ use super::Node;
 use crate::admission::Audit;
 
 impl Node {
-    /// Checks the state between two inputs. The host must have dropped all effects, and may have no reservations of its own
-    /// in [`Node::budget`]: they would be taken for leaks.
+    /// Checks the state between two inputs. The host must have dropped all effects, and may have no
+    /// reservations of its own in [`Node::budget`]: they would be taken for leaks.
     ///
     /// # Errors
     /// The first invariant that does not hold.

@@ -25,7 +25,8 @@ impl Node {
         );
     }
 
-    /// Takes the outcome of a fetch. Nothing waits for the write, because the next fetch repeats it.
+    /// Takes the outcome of a fetch. Nothing waits for the write, because the next fetch repeats
+    /// it.
     pub(super) fn take_issuer_keys(&mut self, fetched: FetchedKeys, out: &mut Vec<Effect>) {
         if self.cluster.issuers.take(fetched) {
             self.cells.persist(ISSUERS_BLOB, self.cluster.issuers.stored(), out);

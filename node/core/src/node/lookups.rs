@@ -1,18 +1,18 @@
 //! Looks up keyspaces that this node does not know, before it reports that they do not exist.
 //!
-//! Shape: a request that names such a keyspace waits, while all reachable nodes are asked to compare their
-//! cluster metadata with this node's. A node that has another state sends it. The request continues once the
-//! keyspace is known, or once enough members of the layout have responded and their news is durable here.
-//! One *round* of peer requests serves all requests that came before it. Later requests wait for the next round,
-//! because a response may be older than the keyspace that they name. So the cost does not depend on the number of
-//! requests.
+//! Shape: a request that names such a keyspace waits, while all reachable nodes are asked to
+//! compare their cluster metadata with this node's. A node that has another state sends it. The
+//! request continues once the keyspace is known, or once enough members of the layout have
+//! responded and their news is durable here. One *round* of peer requests serves all requests that
+//! came before it. Later requests wait for the next round, because a response may be older than the
+//! keyspace that they name. So the cost does not depend on the number of requests.
 //!
-//! For a name, a majority is enough, because a majority stores every acknowledged keyspace. For an id, all
-//! members must respond: some node has shown the keyspace to the client, and may be the only one that knows it
-//! yet. Members that are catching up do not count, because they may have lost it. If too few members can be
-//! asked, the response is `unavailable`.
-//! Bound: these requests count as requests in flight. Invariant: each is served once, at its deadline at
-//! the latest.
+//! For a name, a majority is enough, because a majority stores every acknowledged keyspace. For an
+//! id, all members must respond: some node has shown the keyspace to the client, and may be the
+//! only one that knows it yet. Members that are catching up do not count, because they may have
+//! lost it. If too few members can be asked, the response is `unavailable`.
+//! Bound: these requests count as requests in flight. Invariant: each is served once, at its
+//! deadline at the latest.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -99,8 +99,8 @@ impl Lookups {
         }
     }
 
-    /// Notes a response. Returns whether it belongs to one of these peer requests. `heard` tells whether the state
-    /// of `from` is known now.
+    /// Notes a response. Returns whether it belongs to one of these peer requests. `heard` tells
+    /// whether the state of `from` is known now.
     fn on_response(&mut self, from: NodeId, request_id: RequestId, heard: bool) -> bool {
         let Some(round) =
             self.round.as_mut().filter(|round| round.waiting.get(&request_id) == Some(&from))
@@ -169,7 +169,8 @@ impl Node {
         }
     }
 
-    /// Begins a round for the requests in `next`: asks all reachable nodes to compare their cluster metadata.
+    /// Begins a round for the requests in `next`: asks all reachable nodes to compare their cluster
+    /// metadata.
     fn begin_round(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.lookups.open = std::mem::take(&mut self.lookups.next);
         let fingerprint = self.cluster.metadata.fingerprint();
@@ -217,8 +218,9 @@ impl Node {
         self.advance_lookups(now, out);
     }
 
-    /// Continues the requests that have found their keyspace or asked enough nodes, and refuses those that
-    /// cannot. Begins the next round if the current one is over, or serves no more requests.
+    /// Continues the requests that have found their keyspace or asked enough nodes, and refuses
+    /// those that cannot. Begins the next round if the current one is over, or serves no more
+    /// requests.
     pub(super) fn advance_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
         loop {
             self.resolve_lookups(now, out);
@@ -247,14 +249,15 @@ impl Node {
         let for_id = self.heard(round, |ring| ring.layout().members().len());
         let is_settled = self.cluster.metadata.is_settled();
 
-        // After the end of the round, its requests wait for the cluster metadata to become durable, which needs no
-        // timer.
+        // After the end of the round, its requests wait for the cluster metadata to become durable,
+        // which needs no timer.
         let mut look_at = if now.instant < until { until } else { now.instant + ROUND_MAX };
         for lookup in std::mem::take(&mut self.lookups.open) {
             let ResponseCount { replied, needed } =
                 if lookup.is_for_name() { for_name } else { for_id };
             if !self.names_unknown(&lookup.call.request) || (is_settled && replied >= needed) {
-                // A batch has counted as one request so far, and now becomes one for each of its items.
+                // A batch has counted as one request so far, and now becomes one for each of its
+                // items.
                 let id = self.worker_of_client(lookup.tag.connection);
                 match self.in_worker(id, |worker| worker.check_requests_count(&lookup.call.account))
                 {
@@ -294,8 +297,9 @@ impl Node {
         }
     }
 
-    /// Returns how many members have responded and how many must, in the active layout that lacks most responses.
-    /// Members that are catching up do not count, because they may have lost the keyspace.
+    /// Returns how many members have responded and how many must, in the active layout that lacks
+    /// most responses. Members that are catching up do not count, because they may have lost the
+    /// keyspace.
     fn heard(&self, round: &LookupRound, needed: impl Fn(&Ring) -> usize) -> ResponseCount {
         let saturating_u8 = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let count = |ring: &Ring| {
@@ -313,6 +317,6 @@ impl Node {
     }
 }
 
-/// How long a round waits for a node that does not respond. Guess: much longer than a response takes, and
-/// shorter than usual deadlines, so that a request can wait for a second round.
+/// How long a round waits for a node that does not respond. Guess: much longer than a response
+/// takes, and shorter than usual deadlines, so that a request can wait for a second round.
 const ROUND_MAX: Duration = Duration::from_secs(1);

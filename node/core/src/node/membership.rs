@@ -1,7 +1,7 @@
 //! Decides which other nodes can be reached, from gossip and from the state of connections.
 //!
-//! A node can be reached while a connection to it is open and gossip does not report it as down or left. A
-//! suspected node can be reached, but is asked last.
+//! A node can be reached while a connection to it is open and gossip does not report it as down or
+//! left. A suspected node can be reached, but is asked last.
 //! Source: docs/design/membership.md#reachable-nodes.
 //! Invariant: neither a lost connection nor gossip ever changes which nodes hold a partition.
 
@@ -40,7 +40,8 @@ impl Node {
         self.gossip(now, GossipInput::Lost(node), out);
     }
 
-    /// Returns the live members of its region with which this starting process does not have links in both directions yet.
+    /// Returns the live members of its region with which this starting process does not have links
+    /// in both directions yet.
     pub(super) fn awaited_links(&self) -> Vec<NodeId> {
         let peers = &self.cluster.peers;
         let (Some(reached_by), Some(layout)) = (&peers.reached_by, self.cluster.metadata.target())
@@ -54,8 +55,9 @@ impl Node {
         others.filter(|node| peers.gossip.liveness(*node).is_live() && !is_linked(node)).collect()
     }
 
-    /// Notes the sender of a request, if any, and ends the wait for links once none is missing. The wait never begins again,
-    /// because one member that cannot dial would then make all nodes unready.
+    /// Notes the sender of a request, if any, and ends the wait for links once none is missing. The
+    /// wait never begins again, because one member that cannot dial would then make all nodes
+    /// unready.
     pub(super) fn check_links(&mut self, sender: Option<NodeId>) {
         let Some(reached_by) = &mut self.cluster.peers.reached_by else { return };
         reached_by.extend(sender);
@@ -64,7 +66,8 @@ impl Node {
         }
     }
 
-    /// Updates the trusted time, and tells the replicas what follows from it and from the cluster metadata.
+    /// Updates the trusted time, and tells the replicas what follows from it and from the cluster
+    /// metadata.
     pub(super) fn follow_clocks(&mut self, now: Instant) {
         if let Some(layout) = self.cluster.metadata.target() {
             let noted = self.cluster.metadata.state().stability().noted.map(|noted| noted.wall);
@@ -82,7 +85,8 @@ impl Node {
         self.cluster.peers.gossip.handle(now.instant, input, &mut outputs);
 
         for output in outputs {
-            // A member that is already down when this node first hears of it is only reported as changed.
+            // A member that is already down when this node first hears of it is only reported as
+            // changed.
             if let Output::Changed(node) | Output::Down(node) | Output::Left(node) = &output
                 && !self.cluster.peers.gossip.liveness(*node).is_live()
             {

@@ -1,9 +1,9 @@
 //! Connects the cluster metadata with other nodes, with the home store and with clients.
 //!
-//! Shape: `notify_metadata` passes an input to the cluster metadata and performs the effects: requests to other
-//! nodes, writes to the home store, responses to clients.
-//! Invariant: when the durable cluster metadata changes, everything that follows from it changes at once (the
-//! rings, the digest key, the `lww` and the dropped keyspaces).
+//! Shape: `notify_metadata` passes an input to the cluster metadata and performs the effects:
+//! requests to other nodes, writes to the home store, responses to clients.
+//! Invariant: when the durable cluster metadata changes, everything that follows from it changes at
+//! once (the rings, the digest key, the `lww` and the dropped keyspaces).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +36,8 @@ pub(super) struct MetadataCalls {
     links: SortedMap<RequestId, PeerTag>,
     /// Clients' changes of keyspaces, by the ids under which the cluster metadata knows them.
     pub(super) changes: SortedMap<RequestId, ClientTag>,
-    /// Operators' other changes, each with a function that creates the response once the change is stored.
+    /// Operators' other changes, each with a function that creates the response once the change is
+    /// stored.
     pub(super) intents: SortedMap<RequestId, (ClientTag, Report)>,
     pub(super) indexes: SortedMap<RequestId, IndexClient>,
     /// The pending write to the home store: its id, and the version and bytes of the state.
@@ -204,7 +205,8 @@ impl Node {
         let has_new_rings = self.cluster.follow_layouts();
         self.follow_policy();
         self.follow_clocks(now.instant);
-        // No request may be served at a new horizon before it is known whether the stores are outdated.
+        // No request may be served at a new horizon before it is known whether the stores are
+        // outdated.
         self.run_gc(now, gc::Input::HorizonKnown, out);
 
         let mut refusals = VecDeque::new();
@@ -215,7 +217,8 @@ impl Node {
             self.coordinate(now, out, |coordinator, view, effects| {
                 coordinator.view_changed(view, effects)
             });
-            // A node that has left must be searching for its rows before it says whether it may stop.
+            // A node that has left must be searching for its rows before it says whether it may
+            // stop.
             self.run_rebalancing(now, rebalancing::Input::LayoutsChanged, out);
             self.run_decommission(now, decommission::Input::Changed, out);
             self.notify_directory(now, directory_check::Input::Changed, out);

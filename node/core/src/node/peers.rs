@@ -1,9 +1,10 @@
-//! Other nodes: checks whether they may connect, and passes their requests to the part of this node that
-//! responds to them.
+//! Other nodes: checks whether they may connect, and passes their requests to the part of this node
+//! that responds to them.
 //!
-//! Invariant: a request for data is served only if this node and the sender have the same view. Otherwise it
-//! is refused with `UnknownView`, and both nodes exchange their cluster metadata (docs/design/layouts.md#views).
-//! Requests of repair, handoff and operators, and requests to keep a hint, name no view and are served under any.
+//! Invariant: a request for data is served only if this node and the sender have the same view.
+//! Otherwise it is refused with `UnknownView`, and both nodes exchange their cluster metadata
+//! (docs/design/layouts.md#views). Requests of repair, handoff and operators, and requests to keep
+//! a hint, name no view and are served under any.
 
 use shoal_protocol::client::PROTOCOL_VERSIONS;
 use shoal_protocol::error::{RequestError, Resource};
@@ -43,8 +44,8 @@ impl Node {
         }
     }
 
-    /// Returns the request that compares the cluster metadata, and tells the other node the time and how far the stores
-    /// are synced.
+    /// Returns the request that compares the cluster metadata, and tells the other node the time
+    /// and how far the stores are synced.
     pub(super) fn compare_metadata_request(&self, fingerprint: MetadataId) -> PeerRequest {
         let ClockReport { wall, agreed, trusted } = self.cluster.peers.clocks.report();
         let held = self.cells.iter().map(|(_, replica)| replica.store().synced()).collect();
@@ -65,9 +66,10 @@ impl Node {
     /// Checks whether this node may work with the sender of a hello.
     ///
     /// # Errors
-    /// `Incompatible`: the sender belongs to another cluster, or there is no common protocol version.
-    /// `DuplicateNode`: it is another process of this node, and this process stays. `NotServing`: it is another
-    /// process of this node, and the data of this process was not confirmed yet.
+    /// `Incompatible`: the sender belongs to another cluster, or there is no common protocol
+    /// version. `DuplicateNode`: it is another process of this node, and this process stays.
+    /// `NotServing`: it is another process of this node, and the data of this process was not
+    /// confirmed yet.
     pub fn check_peer(&self, hello: &PeerHello) -> Result<(), RequestError> {
         let incompatible = |reason: String| Err(RequestError::Incompatible { reason });
         if hello.cluster != self.config.cluster {
@@ -108,7 +110,8 @@ impl Node {
 
     /// Handles a request of another node that is not for a replica.
     pub(super) fn peer_call(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, call: PeerCall) {
-        // The worker has checked it, but the work that other workers have passed may have changed the horizon since.
+        // The worker has checked it, but the work that other workers have passed may have changed
+        // the horizon since.
         let is_full = self.cells.waiting_count() >= self.config.limits.replica_requests_max;
         if !self.admits_call(cx, peer, &call, is_full) {
             return;
@@ -126,7 +129,8 @@ impl Node {
         }
     }
 
-    /// Checks whether another node's request may be served. If not, refuses it. `is_full`: too many requests wait in the cells.
+    /// Checks whether another node's request may be served. If not, refuses it. `is_full`: too many
+    /// requests wait in the cells.
     pub(super) fn admits_call(
         &self,
         cx: &mut StepContext<'_>,
@@ -155,8 +159,8 @@ impl Node {
         false
     }
 
-    /// Returns whether a request is served at this node's horizon. A view includes the horizon, and a hint is refused if its
-    /// actor has ended.
+    /// Returns whether a request is served at this node's horizon. A view includes the horizon, and
+    /// a hint is refused if its actor has ended.
     fn shares_horizon(&self, from: NodeId, call: &PeerCall) -> bool {
         let is_free = matches!(
             call.request,
@@ -238,7 +242,8 @@ impl Node {
         cx.out.push(peer.respond(response));
     }
 
-    /// Passes a request to the worker with the cell of its partition. A hint is first checked against the limits of handoff.
+    /// Passes a request to the worker with the cell of its partition. A hint is first checked
+    /// against the limits of handoff.
     pub(super) fn serve(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -273,7 +278,8 @@ impl Node {
         &self,
         IncomingRequest { from, partition, request, .. }: &IncomingRequest<Requester>,
     ) -> Result<(), Refusal> {
-        // Hints are stored in partitions of other replication classes. So this also keeps them from being scanned.
+        // Hints are stored in partitions of other replication classes. So this also keeps them from
+        // being scanned.
         if partition.class != self.class_of(request.keyspace())? {
             return Err(Refusal::Malformed);
         }
@@ -315,7 +321,8 @@ impl Node {
             None if self.cluster.metadata.state().is_dropped(keyspace) => {
                 Err(Refusal::Request(RequestError::KeyspaceGone { id: keyspace }))
             }
-            // The keyspace may have been created a moment ago, and this node has not heard of it yet.
+            // The keyspace may have been created a moment ago, and this node has not heard of it
+            // yet.
             None => Err(Refusal::UnknownView),
         }
     }

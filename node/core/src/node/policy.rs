@@ -1,7 +1,9 @@
-//! Keeps the access policy of the cluster metadata in its validated form, and makes the principals that it admits.
+//! Keeps the access policy of the cluster metadata in its validated form, and makes the principals
+//! that it admits.
 //!
-//! Shape: a principal holds the policy that gave it its rights. After a change, `Node::check_proof` refuses it, and the
-//! client is authenticated again. Source: docs/design/login.md#changes-of-the-policy.
+//! Shape: a principal holds the policy that gave it its rights. After a change, `Node::check_proof`
+//! refuses it, and the client is authenticated again. Source:
+//! docs/design/login.md#changes-of-the-policy.
 
 use core::net::IpAddr;
 use std::sync::Arc;
@@ -22,11 +24,13 @@ impl Principal {
         let rights = Rights::of_claims(policy, issuer, claims)?;
         let id = rights.user().expect("claims describe a user").id.to_string();
         let tenant = Tenant::named(&issuer_tenant(issuer), Some(&id));
-        // Sessions belong to the name, and must outlast a renamed issuer. The users of signing keys have ` of ` in theirs.
+        // Sessions belong to the name, and must outlast a renamed issuer. The users of signing keys
+        // have ` of ` in theirs.
         Ok(Self { name: format!("user {id}"), tenant, rights, ..Self::operator() })
     }
 
-    /// Returns a caller without a token, if the policy admits any. Each `network` is one subject of their tenant.
+    /// Returns a caller without a token, if the policy admits any. Each `network` is one subject of
+    /// their tenant.
     #[must_use]
     pub fn anonymous(policy: &Arc<Policy>, network: Option<IpAddr>) -> Option<Self> {
         policy.admits_anonymous().then(|| {
@@ -89,7 +93,8 @@ mod tests {
         rig.request(ClientRequest::Access(AccessRequest::SetPolicy(json.into())))
     }
 
-    /// Applies a policy whose one issuer has this name and this grant, and returns two users and an anonymous caller.
+    /// Applies a policy whose one issuer has this name and this grant, and returns two users and an
+    /// anonymous caller.
     fn callers(rig: &mut Rig, name: &str, grant: &str) -> [Principal; 3] {
         let issuer = format!(
             r#"{{"url": "https://a", "audience": "a", "weight": 7, "grants": ["{grant}"]}}"#

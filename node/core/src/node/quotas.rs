@@ -1,7 +1,8 @@
 //! Connects storage quotas with the cluster metadata, the stores and other nodes.
 //!
-//! Shape: once a second, the node continues its rounds of measurements, and its search for collections that were large
-//! before it started or their pattern was set. Without quotas it does neither.
+//! Shape: once a second, the node continues its rounds of measurements, and its search for
+//! collections that were large before it started or their pattern was set. Without quotas it does
+//! neither.
 //! Source: docs/design/quotas.md.
 
 use std::time::Duration;
@@ -85,7 +86,8 @@ impl Node {
         self.measuring.next_at = (!is_idle).then_some(now + PERIOD);
 
         let cluster = &self.cluster;
-        // During a rebalancing, only the old replicas are known to have the rows. Those of this region come first.
+        // During a rebalancing, only the old replicas are known to have the rows. Those of this
+        // region come first.
         let replicas = |partition| {
             let ring = cluster.rings.as_ref().and_then(|rings| rings.iter().last());
             let own = ring.map_or(&[][..], |ring| {
@@ -282,5 +284,6 @@ impl Node {
 
 /// Shortest time between two rounds, and between two steps of a search.
 const PERIOD: Duration = Duration::from_secs(1);
-/// A search finds the collections with this part of a limit, and so each full subtree of up to so many collections.
+/// A search finds the collections with this part of a limit, and so each full subtree of up to so
+/// many collections.
 const SEARCHED_PART: u64 = 64;

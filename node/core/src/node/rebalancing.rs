@@ -26,8 +26,8 @@ pub(super) enum ListedFor {
     Gc,
 }
 
-/// The modules that wait for each store's list of partitions. Only the first one's is being read: reads end in any order, and a
-/// list that is older than its request could lack a partition.
+/// The modules that wait for each store's list of partitions. Only the first one's is being read:
+/// reads end in any order, and a list that is older than its request could lack a partition.
 #[derive(Debug, Default)]
 pub(super) struct PendingLists(SortedMap<CellId, VecDeque<ListedFor>>);
 
@@ -113,7 +113,8 @@ impl Node {
         self.rebalancing.is_synced(&self.rebalancing_view())
     }
 
-    /// Returns whether this node has, or may have, data of partitions that it gave away and that the owners lack.
+    /// Returns whether this node has, or may have, data of partitions that it gave away and that
+    /// the owners lack.
     pub(super) fn has_leftovers(&self) -> bool {
         let is_searching = self
             .routing

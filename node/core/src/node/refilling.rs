@@ -1,7 +1,9 @@
-//! Tells the other replicas of a consistent key that this store has lost rows, before it gets a row back from them.
+//! Tells the other replicas of a consistent key that this store has lost rows, before it gets a row
+//! back from them.
 //!
-//! A lost row can contain a vote that a proposer has yet to count. Each other replica of that majority either votes before it is
-//! asked for the row, and so gives the vote back, or afterwards, and then names the loss, which makes the lost vote void.
+//! A lost row can contain a vote that a proposer has yet to count. Each other replica of that
+//! majority either votes before it is asked for the row, and so gives the vote back, or afterwards,
+//! and then names the loss, which makes the lost vote void.
 //! Source: docs/design/repair.md#damaged-rows.
 //! Invariant: a replica shows the row only when the loss is durable in its refill counts.
 
@@ -15,7 +17,8 @@ use super::work::{StepContext, refused};
 use super::{Node, PeerTag, Requester};
 
 impl Node {
-    /// Adds this store's refill count to a request of repair, if it fetches whole rows of a consistent keyspace.
+    /// Adds this store's refill count to a request of repair, if it fetches whole rows of a
+    /// consistent keyspace.
     pub(super) fn naming_loss(&self, request: PeerRequest) -> PeerRequest {
         if let PeerRequest::Replica(read) = &request
             && is_refill(read)
@@ -57,7 +60,8 @@ impl Node {
         }
     }
 
-    /// Notes the loss of another store. Fails until that is durable; repair asks again after a delay.
+    /// Notes the loss of another store. Fails until that is durable; repair asks again after a
+    /// delay.
     fn note_loss(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -96,7 +100,8 @@ const fn is_refill(read: &ReplicaRequest) -> bool {
     )
 }
 
-/// Time in which the row must be read. Guess: longer than the slowest disk that is still useful takes.
+/// Time in which the row must be read. Guess: longer than the slowest disk that is still useful
+/// takes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

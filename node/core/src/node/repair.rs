@@ -1,8 +1,8 @@
 //! Connects repair (`crate::repair`) with this node's stores and with other nodes.
 //!
-//! Shape: requests from this node's own repair are served with what its stores contain, complete or not,
-//! because repair looks for what is missing. Requests from other nodes are served only for the partitions
-//! that `Rebalancing::may_serve_anti_entropy` allows.
+//! Shape: requests from this node's own repair are served with what its stores contain, complete or
+//! not, because repair looks for what is missing. Requests from other nodes are served only for the
+//! partitions that `Rebalancing::may_serve_anti_entropy` allows.
 //! Invariants: a request of repair names no view. A loss of rows is noted durably before
 //! the rows are healed.
 
@@ -102,7 +102,8 @@ impl Node {
         cx.work.extend(effects.into_iter().map(Work::Repair));
     }
 
-    /// Tells repair its rate limit, if that has changed. The cluster's override comes before this node's settings.
+    /// Tells repair its rate limit, if that has changed. The cluster's override comes before this
+    /// node's settings.
     pub(super) fn follow_repair_rate(&mut self, now: Now, out: &mut Vec<Effect>) {
         let set = self.cluster.metadata.state().repair_rate();
         let own = self.config.limits.repair;
@@ -172,7 +173,8 @@ impl Node {
         Some(held)
     }
 
-    /// Responds to a request of an anti-entropy exchange, from another node or from this node's own repair.
+    /// Responds to a request of an anti-entropy exchange, from another node or from this node's own
+    /// repair.
     pub(super) fn on_anti_entropy_request(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -399,8 +401,8 @@ impl Node {
         }
     }
 
-    /// Notes that rows of these partitions are lost. A higher refill count makes earlier acks void, and new
-    /// actors keep the replica from continuing dots from before the loss.
+    /// Notes that rows of these partitions are lost. A higher refill count makes earlier acks void,
+    /// and new actors keep the replica from continuing dots from before the loss.
     pub(super) fn refill(&mut self, cx: &mut StepContext<'_>, partitions: &BTreeSet<Partition>) {
         self.repairs.server.lost(partitions);
         self.notify_repair(cx, RepairInput::LostRows(partitions.clone()));

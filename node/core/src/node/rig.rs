@@ -1,7 +1,7 @@
 //! A node without a host, for tests of this module.
 //!
-//! Leases and blobs are durable at once, and the stores are empty. Only reads of hints are completed; the
-//! test sees which cells were asked for other objects.
+//! Leases and blobs are durable at once, and the stores are empty. Only reads of hints are
+//! completed; the test sees which cells were asked for other objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

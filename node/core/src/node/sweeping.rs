@@ -1,4 +1,5 @@
-//! Connects the sweeps of this node's stores with the clocks, the cluster metadata, repair, handoff and the proposers.
+//! Connects the sweeps of this node's stores with the clocks, the cluster metadata, repair, handoff
+//! and the proposers.
 
 use std::collections::BTreeSet;
 

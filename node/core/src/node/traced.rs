@@ -1,6 +1,7 @@
 //! Reports the requests that this node sends to replicas, for traces.
 //!
-//! Shape: one more effect when a request is sent and when it is served, also for the node's own replica.
+//! Shape: one more effect when a request is sent and when it is served, also for the node's own
+//! replica.
 //! Invariant: there are no such effects before `Node::trace` was called.
 
 use shoal_protocol::id::{NodeId, RequestId};

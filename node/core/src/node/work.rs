@@ -1,12 +1,14 @@
 //! Carries the effects of each module to the module or the host that they are for.
 //!
-//! Shape: while the node handles one input, a queue contains the effects that were not delivered yet.
-//! Delivering one can add others, so this goes on until only effects for the host are left. Only the workers
-//! and repair use the queue; the effects of other modules are performed at once, in the file of that name.
+//! Shape: while the node handles one input, a queue contains the effects that were not delivered
+//! yet. Delivering one can add others, so this goes on until only effects for the host are left.
+//! Only the workers and repair use the queue; the effects of other modules are performed at once,
+//! in the file of that name.
 //!
-//! A function that takes a `StepContext` adds to the caller's queue. A function that takes `now` and `out` begins a
-//! `StepContext` of its own if it needs one, and has delivered everything when it returns. So one input can cause many
-//! `StepContext`s; they are not the iterations of the host's event loop.
+//! A function that takes a `StepContext` adds to the caller's queue. A function that takes `now`
+//! and `out` begins a `StepContext` of its own if it needs one, and has delivered everything when
+//! it returns. So one input can cause many `StepContext`s; they are not the iterations of the
+//! host's event loop.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -29,7 +31,8 @@ use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::ReplicaEffect;
 use crate::{gc, report};
 
-/// The context in which effects of modules are delivered. `Node::begin_step` creates it, and `Node::route` ends it.
+/// The context in which effects of modules are delivered. `Node::begin_step` creates it, and
+/// `Node::route` ends it.
 #[derive(Debug)]
 pub(super) struct StepContext<'a> {
     pub(super) now: Now,
@@ -50,7 +53,8 @@ impl StepContext<'_> {
         self.work.push_back(Work::Passed(Box::new(work)));
     }
 
-    /// Returns work that a worker has just taken to the front of the queue, because only the whole node can do it.
+    /// Returns work that a worker has just taken to the front of the queue, because only the whole
+    /// node can do it.
     pub(super) fn pass_now(&mut self, work: PassedWork) {
         self.work.push_front(Work::Passed(Box::new(work)));
     }
@@ -190,8 +194,8 @@ impl Node {
                 if !self.cells.any_serves() {
                     self.cluster.peers.alive.remove(&me);
                 }
-                // The coordinator knows nodes, not cells. So it also gives up its requests to the cells that
-                // still work. At worst, writes that succeed are reported as `unknown`.
+                // The coordinator knows nodes, not cells. So it also gives up its requests to the
+                // cells that still work. At worst, writes that succeed are reported as `unknown`.
                 self.coordinate(cx.now, cx.out, |coordinator, view, effects| {
                     coordinator.peer_down(view, me, effects);
                 });
@@ -218,8 +222,8 @@ impl Node {
                     rows = keys.len(), first = ?keys.first(),
                     "rows cannot be read; repairing them from other replicas (docs/runbooks/damaged-disk.md)"
                 );
-                // No other node has the damaged hints. What they contained is found when their targets are
-                // compared with other holders.
+                // No other node has the damaged hints. What they contained is found when their
+                // targets are compared with other holders.
                 let keys =
                     keys.into_iter().filter(|key| !is_hint_partition(key.partition())).collect();
                 self.notify_repair(cx, RepairInput::Damaged { keys });
@@ -284,5 +288,6 @@ pub(super) fn response_work(to: Requester, response: PeerResponse) -> Work {
     Work::Passed(Box::new(PassedWork::Respond { to, response }))
 }
 
-/// Most elements for which an empty queue keeps memory. Guess: as many as a busy node needs for one input.
+/// Most elements for which an empty queue keeps memory. Guess: as many as a busy node needs for one
+/// input.
 pub(super) const QUEUE_KEPT_COUNT: usize = 256;

@@ -1,11 +1,13 @@
-//! A worker: the part of a node that one event loop runs. It has a coordinator, a proposer and some of the cells.
+//! A worker: the part of a node that one event loop runs. It has a coordinator, a proposer and some
+//! of the cells.
 //!
-//! Shape: a worker handles the requests for data. It reads the rest of the node, and changes only itself, so all workers
-//! can run at the same time. Work that changes another module is *passed* to the whole node, and stays in the worker's
-//! queue until the node takes the worker back (`workers`). A cell of another worker is asked like a replica on another
-//! node.
+//! Shape: a worker handles the requests for data. It reads the rest of the node, and changes only
+//! itself, so all workers can run at the same time. Work that changes another module is *passed* to
+//! the whole node, and stays in the worker's queue until the node takes the worker back
+//! (`workers`). A cell of another worker is asked like a replica on another node.
 //! Source: docs/decisions/0052.
-//! Invariant: a worker that has passed work handles no further input until the node has done that work.
+//! Invariant: a worker that has passed work handles no further input until the node has done that
+//! work.
 
 mod batches;
 mod clients;
@@ -68,7 +70,8 @@ impl WorkerId {
         Self::of_connection(request_id.0 >> REQUEST_ID_BITS, count)
     }
 
-    /// Returns the number of this worker's first request. Half of its numbers are left for the later ones.
+    /// Returns the number of this worker's first request. Half of its numbers are left for the
+    /// later ones.
     const fn first_request_id(self, random: u64) -> u64 {
         (self.0 as u64) << REQUEST_ID_BITS | random >> (u64::BITS - REQUEST_ID_BITS + 1)
     }
@@ -127,7 +130,8 @@ impl WorkerLoad {
     }
 }
 
-/// A worker while it runs, with the node that it reads. That node has no cells or state of workers to show.
+/// A worker while it runs, with the node that it reads. That node has no cells or state of workers
+/// to show.
 pub(super) struct WorkerRun<'a> {
     node: &'a Node,
     id: WorkerId,
@@ -141,8 +145,8 @@ impl Worker {
         self.id
     }
 
-    /// Handles an input that [`Node::worker_for`] gives to this worker, or to none. `Input::Tick` concerns this worker
-    /// only. Afterwards the host must look at [`Worker::needs_node`].
+    /// Handles an input that [`Node::worker_for`] gives to this worker, or to none. `Input::Tick`
+    /// concerns this worker only. Afterwards the host must look at [`Worker::needs_node`].
     pub fn handle(&mut self, node: &Node, now: Now, input: Input, out: &mut Vec<Effect>) {
         debug_assert!(self.state.work.is_empty(), "the node has not taken this worker back");
         let mut cx = StepContext { now, work: std::mem::take(&mut self.state.work), out };
@@ -203,7 +207,8 @@ impl Worker {
 }
 
 impl WorkerState {
-    /// Creates the state of a worker. `random` must differ from that of the node's earlier processes.
+    /// Creates the state of a worker. `random` must differ from that of the node's earlier
+    /// processes.
     pub(super) fn new(
         id: WorkerId,
         random: u64,
@@ -328,7 +333,7 @@ fn next_sweep(cells: &[Replica<Requester>]) -> Option<Instant> {
 
 /// Most workers of a node.
 pub const WORKERS_COUNT_MAX: u8 = 1 << WORKER_BITS;
-/// The bits that name a worker: the lowest ones in the id of a connection, and the highest ones in the number of a
-/// request.
+/// The bits that name a worker: the lowest ones in the id of a connection, and the highest ones in
+/// the number of a request.
 const WORKER_BITS: u32 = 4;
 const REQUEST_ID_BITS: u32 = super::calls::NUMBER_BITS - WORKER_BITS;

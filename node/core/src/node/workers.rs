@@ -1,8 +1,10 @@
-//! The node's workers: which of them an input or effect belongs to, and how the node lends them to event loops.
+//! The node's workers: which of them an input or effect belongs to, and how the node lends them to
+//! event loops.
 //!
-//! Shape: while the workers are lent, each handles inputs with `Worker::handle`, and the node does not change. When one of
-//! them needs the node, the host returns all of them. Then every module sees every cell, as in a node with one worker.
-//! `Node::handle` lends a worker and takes it back for each input, so simulated histories take the same way.
+//! Shape: while the workers are lent, each handles inputs with `Worker::handle`, and the node does
+//! not change. When one of them needs the node, the host returns all of them. Then every module
+//! sees every cell, as in a node with one worker. `Node::handle` lends a worker and takes it back
+//! for each input, so simulated histories take the same way.
 //! Source: docs/decisions/0052.
 
 use std::time::Duration;
@@ -63,7 +65,8 @@ pub enum Addressed {
 }
 
 impl Node {
-    /// Returns the worker that must handle an input; `None` if any of them can. `ClientsGone` is for each of them.
+    /// Returns the worker that must handle an input; `None` if any of them can. `ClientsGone` is
+    /// for each of them.
     #[must_use]
     pub fn worker_for(&self, input: &Input) -> Option<WorkerId> {
         if self.config.workers_count == 1 {
@@ -130,8 +133,9 @@ impl Node {
         Addressed::Effect(to, effect)
     }
 
-    /// Takes all workers out of the node. Until [`Node::take_back`], the node can only check credentials and sessions,
-    /// address inputs and effects, and tell the time and its deadline. Its other functions panic.
+    /// Takes all workers out of the node. Until [`Node::take_back`], the node can only check
+    /// credentials and sessions, address inputs and effects, and tell the time and its deadline.
+    /// Its other functions panic.
     pub fn lend_workers(&mut self) -> Vec<Worker> {
         self.worker_ids().map(|id| self.lend(id)).collect()
     }
@@ -145,12 +149,14 @@ impl Node {
         self.conclude(now, out);
     }
 
-    /// Takes the processor time that the host has measured for a worker's last input, and charges it to its tenant.
+    /// Takes the processor time that the host has measured for a worker's last input, and charges
+    /// it to its tenant.
     pub fn took(&mut self, id: WorkerId, time: Duration) {
         self.workers.get_mut(id).took(self.cells.of_worker_mut(id), time);
     }
 
-    /// Returns whether a worker has waiting work, and time for it in the loop iteration that began at `now`.
+    /// Returns whether a worker has waiting work, and time for it in the loop iteration that began
+    /// at `now`.
     #[must_use]
     pub fn may_resume(&self, id: WorkerId, now: Instant) -> bool {
         self.workers.0[usize::from(id.0)].as_ref().is_some_and(|state| state.cpu.queue.may_pop(now))
@@ -213,7 +219,8 @@ impl Node {
         self.in_each_worker(now, out, |worker, cx| worker.run_coordinator(cx, &run));
     }
 
-    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the step's queue.
+    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the
+    /// step's queue.
     pub(super) fn run_cell(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -259,7 +266,8 @@ impl Node {
         WorkerId::of_request(request_id, self.config.workers_count)
     }
 
-    /// Returns the worker with the cell for a request; `None` if its keyspace is unknown, and for a batch.
+    /// Returns the worker with the cell for a request; `None` if its keyspace is unknown, and for a
+    /// batch.
     pub(super) fn worker_serving(&self, request: &ReplicaRequest) -> Option<WorkerId> {
         let has_cell = !matches!(request, ReplicaRequest::Batch { .. });
         self.partition_of(request)
@@ -268,7 +276,8 @@ impl Node {
             .map(|partition| self.worker_of(partition))
     }
 
-    /// Returns the worker with the cell of a client's request; `None` if the request stays with its connection.
+    /// Returns the worker with the cell of a client's request; `None` if the request stays with its
+    /// connection.
     fn worker_coordinating(&self, request: &ClientRequest) -> Option<WorkerId> {
         let ClientRequest::Data(request) = request else { return None };
         // Workers without a cell would be idle. The spans of a trace belong to one loop.

@@ -1,6 +1,7 @@
 //! The meaning of a write in a consistent keyspace, as a pure function of the key's state.
 //!
-//! Shape: `apply` checks the fencing token and the condition, and computes the key's next content. `ledger` stores it.
+//! Shape: `apply` checks the fencing token and the condition, and computes the key's next content.
+//! `ledger` stores it.
 //! Source: docs/design/conditional-writes.md.
 
 use shoal_protocol::conditional::{Change, Condition, Unmet, VERSIONED_BYTES_MAX, Version};

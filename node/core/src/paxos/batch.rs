@@ -1,7 +1,7 @@
 //! Applies the requests of a round to its draft, and responds to them when the round is won.
 //!
-//! Shape: a write that an intent blocks stays in the queue for `intent_wait`. A `Resolve` brings it back into the batch, so one
-//! round hands a busy key to the next transaction.
+//! Shape: a write that an intent blocks stays in the queue for `intent_wait`. A `Resolve` brings it
+//! back into the batch, so one round hands a busy key to the next transaction.
 //! Source: docs/design/transactions.md#contention.
 //! Invariant: an outcome leaves only when a majority has the state that it describes.
 
@@ -86,7 +86,8 @@ impl<T> Proposer<T> {
         Ok(())
     }
 
-    /// Responds to the batch, except to the blocked writes that still wait. Its reads see the state after all its writes.
+    /// Responds to the batch, except to the blocked writes that still wait. Its reads see the state
+    /// after all its writes.
     pub(super) fn respond_to_batch(
         &mut self,
         at: &mut Moment<'_, T>,
@@ -119,7 +120,8 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Responds to the blocked writes that have waited long enough. Their coordinators then settle the intent.
+    /// Responds to the blocked writes that have waited long enough. Their coordinators then settle
+    /// the intent.
     pub(super) fn end_waits(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
         let now = Some(at.cluster.now.instant);
         for mut waiter in queue.blocked.extract_if(.., |waiter| waiter.blocked_until <= now) {
@@ -147,7 +149,8 @@ impl<T> Waiter<T> {
         }
     }
 
-    /// Returns whether this step only leads an open transaction to its end. A refusal would keep keys blocked.
+    /// Returns whether this step only leads an open transaction to its end. A refusal would keep
+    /// keys blocked.
     pub(super) fn ends_transaction(&self) -> bool {
         use TransactionStep::{Abort, Commit, Finish, Resolve};
         matches!(self.step(), Some(Commit { .. } | Abort(_) | Resolve { .. } | Finish(_)))
@@ -158,7 +161,8 @@ impl<T> Waiter<T> {
     }
 }
 
-/// Returns the response to a read. Under the intent of a write, only the record tells whether the value is still current.
+/// Returns the response to a read. Under the intent of a write, only the record tells whether the
+/// value is still current.
 fn current(state: &Versioned) -> PeerResponse {
     let object = state.shown().encode();
     match &state.ledger.intent {

@@ -1,7 +1,7 @@
 //! Reads the rows in which sweeps have found an expired value or an open transaction.
 //!
-//! Shape: all replicas of a row find it, and the first reachable proposer reads it. A read begins whenever another has ended, so
-//! values are deleted about as fast as one client can write them.
+//! Shape: all replicas of a row find it, and the first reachable proposer reads it. A read begins
+//! whenever another has ended, so values are deleted about as fast as one client can write them.
 //! Source: docs/design/conditional-writes.md#expiry.
 //! Invariant: a key that is dropped here, or whose read fails, is found again by a later sweep.
 
@@ -54,7 +54,8 @@ impl<T> Proposer<T> {
     }
 }
 
-/// Returns whether a read can get its votes. One that fails at once causes no input, which the next reads wait for.
+/// Returns whether a read can get its votes. One that fails at once causes no input, which the next
+/// reads wait for.
 fn has_majority(cluster: ClusterView<'_>, key: &RowKey) -> bool {
     let can_vote =
         |node: &NodeId| cluster.alive.contains(node) && !cluster.replaced.contains_key(node);

@@ -1,7 +1,7 @@
 //! A cache in which one tenant cannot push out the entries of others.
 //!
-//! Shape: each entry belongs to the tenant that has put it there. A full cache drops the oldest entry of the largest
-//! subject of the credential that holds most. Units: bytes.
+//! Shape: each entry belongs to the tenant that has put it there. A full cache drops the oldest
+//! entry of the largest subject of the credential that holds most. Units: bytes.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;

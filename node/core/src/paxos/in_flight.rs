@@ -1,8 +1,8 @@
 //! The requests to replicas that have no response yet, also those of rounds that have ended.
 //!
-//! Invariant: the requests in flight to one node are limited in number and bytes. A replica that is slower than the
-//! majority is left out, and gets the states by handoff. A client with few open requests can exceed the limit by a
-//! reserve.
+//! Invariant: the requests in flight to one node are limited in number and bytes. A replica that is
+//! slower than the majority is left out, and gets the states by handoff. A client with few open
+//! requests can exceed the limit by a reserve.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,8 +47,8 @@ impl OpenVotes {
         Self { open: BTreeMap::new(), loads: BTreeMap::new(), last_id: first_id }
     }
 
-    /// Notes a client's request of `bytes` to a node, and returns its id and deadline; `None` if too many to this node
-    /// are open.
+    /// Notes a client's request of `bytes` to a node, and returns its id and deadline; `None` if
+    /// too many to this node are open.
     pub(super) fn begin(
         &mut self,
         now: Instant,
@@ -79,8 +79,8 @@ impl OpenVotes {
         Some(sent)
     }
 
-    /// Keeps a pending handoff until the response to `request_id` shows whether it is one. Returns it if the request is
-    /// not open.
+    /// Keeps a pending handoff until the response to `request_id` shows whether it is one. Returns
+    /// it if the request is not open.
     pub(super) fn keep(
         &mut self,
         request_id: Option<RequestId>,
@@ -130,9 +130,11 @@ impl OpenVotes {
     }
 }
 
-/// Most weight of the open requests to one node, in bytes: more than the largest states of all rounds have.
+/// Most weight of the open requests to one node, in bytes: more than the largest states of all
+/// rounds have.
 const LOAD_MAX: usize = 32 << 20;
-/// How long a replica may take to vote. Guess: far longer than the slowest disk that is still useful.
+/// How long a replica may take to vote. Guess: far longer than the slowest disk that is still
+/// useful.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
-//! Checks the proposer: its shares and timers match the queues, and every request is on its way to a response.
+//! Checks the proposer: its shares and timers match the queues, and every request is on its way to
+//! a response.
 
 use shoal_storage::invariants::{Violation, ensure};
 
 use super::Proposer;
 
 impl<T> Proposer<T> {
-    /// Checks the state between two inputs. This visits every request, so only tests and the simulator call it.
+    /// Checks the state between two inputs. This visits every request, so only tests and the
+    /// simulator call it.
     ///
     /// # Errors
     /// The first invariant that does not hold.

@@ -1,7 +1,7 @@
 //! Measures how long this process has known the version of each key with a lease.
 //!
-//! Shape: the first tenant that asks for a version owns the entry that all use. Each further one gets a copy, because the owner
-//! can push its entry out of the cache.
+//! Shape: the first tenant that asks for a version owns the entry that all use. Each further one
+//! gets a copy, because the owner can push its entry out of the cache.
 //! Source: docs/design/conditional-writes.md#leases.
 //! Invariant: a lost entry only makes a lease last longer.
 
@@ -71,8 +71,8 @@ impl LeaseAges {
     }
 }
 
-/// Returns the age of a version at which its lease has ended. The holder counts from before it asked for this version, so its
-/// lease ends first, even if its clock is a hundredth slower.
+/// Returns the age of a version at which its lease has ended. The holder counts from before it
+/// asked for this version, so its lease ends first, even if its clock is a hundredth slower.
 pub(super) fn ending_age(lease_ms: u32) -> Duration {
     Duration::from_micros(u64::from(lease_ms) * 1_010 + 1)
 }

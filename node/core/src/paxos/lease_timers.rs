@@ -1,9 +1,12 @@
-//! Decides when the proposer reads a lock by itself, so that a lease ends although no client asks for it.
+//! Decides when the proposer reads a lock by itself, so that a lease ends although no client asks
+//! for it.
 //!
-//! Shape: one timer for each held lock that a round or a sweep has shown. All replicas of a lock have one, and they are due in the
-//! order of the proposers. A full table keeps the timers that are due first; sweeps find the others again.
+//! Shape: one timer for each held lock that a round or a sweep has shown. All replicas of a lock
+//! have one, and they are due in the order of the proposers. A full table keeps the timers that are
+//! due first; sweeps find the others again.
 //! Source: docs/design/conditional-writes.md#leases.
-//! Invariants: a timer speaks only for the version that has started it. A lost timer only makes a lease last longer.
+//! Invariants: a timer speaks only for the version that has started it. A lost timer only makes a
+//! lease last longer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -119,7 +122,8 @@ impl LeaseTimers {
     }
 }
 
-/// Returns how many reachable replicas propose for a key before this node; `None` if this node does not hold the key any more.
+/// Returns how many reachable replicas propose for a key before this node; `None` if this node does
+/// not hold the key any more.
 pub(super) fn rank(cluster: ClusterView<'_>, key: &RowKey) -> Option<u32> {
     cluster.keyspaces.get(&key.keyspace()).filter(|info| info.spec.kind.has_votes())?;
     let mut owners = cluster.rings.owners(key.partition());
@@ -135,9 +139,11 @@ fn timer_bytes(key: &RowKey) -> usize {
 
 /// Time for one read of a lock. Guess: several rounds between continents.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time between the reads of two replicas, so that their rounds do not compete. Guess: a slow round.
+/// Time between the reads of two replicas, so that their rounds do not compete. Guess: a slow
+/// round.
 const STAGGER: Duration = Duration::from_secs(1);
-/// At most so many reads begin in each period. Guess: a small part of the rounds that a proposer can run.
+/// At most so many reads begin in each period. Guess: a small part of the rounds that a proposer
+/// can run.
 const READS_COUNT_MAX: usize = 8;
 const READS_PERIOD: Duration = Duration::from_millis(10);
 /// Memory of a timer without its key.

@@ -1,10 +1,11 @@
 //! Applies writes to the state of a key, each exactly once.
 //!
-//! Shape: each write that is made takes the next ballot of the proposer's epoch as its version. Every write, made or refused,
-//! leaves a stored result. Another attempt of it finds the stored result, and gets the same outcome.
+//! Shape: each write that is made takes the next ballot of the proposer's epoch as its version.
+//! Every write, made or refused, leaves a stored result. Another attempt of it finds the stored
+//! result, and gets the same outcome.
 //! Source: docs/design/conditional-writes.md#idempotency-keys.
-//! Invariant: a write without a stored result whose stamp is above `Ledger::dropped` has not been applied to this
-//! state.
+//! Invariant: a write without a stored result whose stamp is above `Ledger::dropped` has not been
+//! applied to this state.
 
 pub(super) mod expiry;
 mod intents;
@@ -23,7 +24,8 @@ use self::expiry::Lifetimes;
 pub(super) use self::records::{record_in, records_bytes};
 use crate::rules::Rule;
 
-/// Which stored results a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
+/// Which stored results a key keeps. Any limits are safe; with lower ones, more repeated writes end
+/// as `unknown`.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredResultLimits {
     /// So many are kept however old they are.
@@ -66,7 +68,8 @@ impl Default for StoredResultLimits {
 }
 
 impl StoredResultLimits {
-    /// Returns how many stored results may have stamps of the future. The others still cover a whole round.
+    /// Returns how many stored results may have stamps of the future. The others still cover a
+    /// whole round.
     const fn ahead_count_max(self) -> usize {
         self.count_max / 4
     }
@@ -175,8 +178,8 @@ impl Draft {
         Versioned { ballot: Ballot(self.last.0 + u64::from(is_unused)), ..self.state }
     }
 
-    /// Returns whether a stamp is refused because it lies in the future. The stored results with the lowest stamps are
-    /// dropped first, so those of the future must stay few.
+    /// Returns whether a stamp is refused because it lies in the future. The stored results with
+    /// the lowest stamps are dropped first, so those of the future must stay few.
     fn is_too_far_ahead(&self, idempotency_key: IdempotencyKey) -> bool {
         let present = self.present().next(self.wall);
         let ahead = self
@@ -192,8 +195,8 @@ impl Draft {
                 || others.count() >= self.limits.ahead_count_max())
     }
 
-    /// Returns the stamp up to which idempotency keys are not of the future. If more stored results than allowed seem
-    /// to be, this node's clock is slow, and the stored results tell the time.
+    /// Returns the stamp up to which idempotency keys are not of the future. If more stored results
+    /// than allowed seem to be, this node's clock is slow, and the stored results tell the time.
     fn present(&self) -> Stamp {
         let ledger = &self.state.ledger;
         let usual = ledger.stored_results.iter().nth_back(self.limits.ahead_count_max());
@@ -223,7 +226,8 @@ impl Draft {
     }
 }
 
-/// Lead of a stamp that still counts as the present, in ms. Guess: far more than that of a synchronized clock.
+/// Lead of a stamp that still counts as the present, in ms. Guess: far more than that of a
+/// synchronized clock.
 const PRESENT_MS: u64 = 500;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! One phase of a Paxos round: one request to the replicas of a key, and the count of their votes.
 //!
-//! Invariants: a poll needs a majority in each active layout, and belongs to one view. The vote of a store that is known to be
-//! replaced does not count (docs/decisions/0014).
+//! Invariants: a poll needs a majority in each active layout, and belongs to one view. The vote of
+//! a store that is known to be replaced does not count (docs/decisions/0014).
 
 use std::time::Duration;
 
@@ -83,7 +83,8 @@ impl Poll {
         self.wake
     }
 
-    /// Returns the next replica to ask. A read asks the nearest one alone, then as many as a majority needs.
+    /// Returns the next replica to ask. A read asks the nearest one alone, then as many as a
+    /// majority needs.
     pub(super) fn next_replica(
         &mut self,
         cluster: ClusterView<'_>,

@@ -1,9 +1,12 @@
-//! The requests that wait for one key, and the shares of tenants in the proposer's memory and rounds.
+//! The requests that wait for one key, and the shares of tenants in the proposer's memory and
+//! rounds.
 //!
-//! Shape: a round asks for votes in the name of one tenant, its *sponsor*, whose limits at the replicas can make it fail. So
-//! after a failed round, the tenants that wait get rounds of their own, one after the other, until one succeeds.
-//! Invariants: otherwise the requests for one key are decided in the order of their arrival, but for `BatchRank`. A key has one round at a time. The next free
-//! round goes to the credential that has the fewest, and there to the subject that has.
+//! Shape: a round asks for votes in the name of one tenant, its *sponsor*, whose limits at the
+//! replicas can make it fail. So after a failed round, the tenants that wait get rounds of their
+//! own, one after the other, until one succeeds.
+//! Invariants: otherwise the requests for one key are decided in the order of their arrival, but
+//! for `BatchRank`. A key has one round at a time. The next free round goes to the credential that
+//! has the fewest, and there to the subject that has.
 //! A key waits in the queues of all tenants that want it, so the
 //! long queue of one delays no other.
 
@@ -42,8 +45,9 @@ pub(super) struct KeyQueue<T> {
     pub(super) paused_until: Option<Instant>,
     /// Failed rounds in a row.
     pub(super) failures_count: u32,
-    /// The tenant in whose name the round asks for votes: its first writer, or else its first reader. The tenant stays if
-    /// its requests end early, because the round still writes the state.
+    /// The tenant in whose name the round asks for votes: its first writer, or else its first
+    /// reader. The tenant stays if its requests end early, because the round still writes the
+    /// state.
     pub(super) sponsor: Tenant,
     /// The sponsor of the last round, if that has failed.
     pub(super) failed_sponsor: Option<Tenant>,
@@ -100,8 +104,8 @@ pub(super) struct ProposerShares {
 
 #[derive(Debug, Default)]
 struct ProposerShare {
-    /// The largest value of its recent rounds, in bytes. A round carries the whole value, however small its requests
-    /// are.
+    /// The largest value of its recent rounds, in bytes. A round carries the whole value, however
+    /// small its requests are.
     value_bytes: usize,
     /// Keys that wait for a permit.
     ready: VecDeque<Place>,
@@ -213,7 +217,8 @@ impl<T> KeyQueue<T> {
         }
     }
 
-    /// Moves the blocked writes into the batch, the oldest first. Those that exceed its capacity lead the next one.
+    /// Moves the blocked writes into the batch, the oldest first. Those that exceed its capacity
+    /// lead the next one.
     pub(super) fn unblock(&mut self) {
         self.blocked.sort_by_key(Waiter::rank);
         for waiter in self.blocked.drain(..).rev() {
@@ -239,7 +244,8 @@ impl<T> KeyQueue<T> {
         }
     }
 
-    /// Returns whether the running round only repeats the failed one of another tenant. Such a round can take seconds.
+    /// Returns whether the running round only repeats the failed one of another tenant. Such a
+    /// round can take seconds.
     pub(super) fn must_yield_to(&self, tenant: Tenant) -> bool {
         self.poll.is_some()
             && self.only.is_none()
@@ -285,8 +291,8 @@ impl<T> KeyQueue<T> {
         }
     }
 
-    /// Takes the permit that the key has got in the queue of a tenant. Returns `false`, and gives the permit back,
-    /// if the key has had one from another queue meanwhile.
+    /// Takes the permit that the key has got in the queue of a tenant. Returns `false`, and gives
+    /// the permit back, if the key has had one from another queue meanwhile.
     pub(super) fn take_permit(&mut self, tenant: Tenant, shares: &mut ProposerShares) -> bool {
         self.queues.retain(|queue| *queue != tenant);
         let is_awaited = self.permit == RoundPermit::Awaited;
@@ -375,8 +381,8 @@ impl ProposerShares {
         self.forget_if_idle(tenant);
     }
 
-    /// Puts a key at the end of a tenant's queue. It counts until it gets a permit, because its requests may expire
-    /// sooner.
+    /// Puts a key at the end of a tenant's queue. It counts until it gets a permit, because its
+    /// requests may expire sooner.
     fn enqueue(&mut self, tenant: Tenant, place: Place) {
         let share = self.tenants.entry(tenant).or_default();
         share.ready.push_back(place);
@@ -410,7 +416,8 @@ impl ProposerShares {
         self.forget_if_idle(tenant);
     }
 
-    /// Notes the length of a value in a round. Returns whether all running rounds of the tenant may go on.
+    /// Notes the length of a value in a round. Returns whether all running rounds of the tenant may
+    /// go on.
     pub(super) fn note_value(&mut self, tenant: Tenant, bytes: usize) -> bool {
         let Some(share) = self.tenants.get_mut(&tenant) else { return true };
         share.value_bytes = bytes.max(share.value_bytes / 16 * 15);
@@ -451,17 +458,19 @@ impl ProposerShares {
     }
 }
 
-/// Most requests in one round. A key keeps twice as many stored results, so the writes of a failed round still find
-/// theirs.
+/// Most requests in one round. A key keeps twice as many stored results, so the writes of a failed
+/// round still find theirs.
 pub(super) const BATCH_COUNT_MAX: usize = 128;
-/// A patch counts as so many requests, because it parses the whole value, and a round is decided in one step. Guess.
+/// A patch counts as so many requests, because it parses the whole value, and a round is decided in
+/// one step. Guess.
 const PATCH_LOAD: usize = 16;
 /// Most rounds at a time.
 const ROUNDS_COUNT_MAX: usize = 256;
-/// Most bytes of values in several rounds of one tenant. Others wait behind them on links and in the WAL. Guess: a few
-/// milliseconds of both.
+/// Most bytes of values in several rounds of one tenant. Others wait behind them on links and in
+/// the WAL. Guess: a few milliseconds of both.
 const VALUES_BYTES_MAX: usize = 512 << 10;
-/// Bytes that a round hashes and parses before it takes no further request. Guess: a few milliseconds.
+/// Bytes that a round hashes and parses before it takes no further request. Guess: a few
+/// milliseconds.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Memory of a key that waits for its permit, in bytes: its queue, and the longest names.
 const QUEUE_BYTES: usize = 2 << 10;

@@ -1,10 +1,12 @@
 //! Leads the requests of one key through the phases of a Paxos round.
 //!
-//! Shape: a round with writes is `Peek`, `Prepare`, `Accept`, or only `Accept` if this proposer still has the key's epoch. A round
-//! of reads is `Read`. If that finds no majority for one state, or a lease or lifetime that has ended, it goes on with `Prepare`.
-//! A failed round backs off, and begins again; `queue` chooses its requests.
+//! Shape: a round with writes is `Peek`, `Prepare`, `Accept`, or only `Accept` if this proposer
+//! still has the key's epoch. A round of reads is `Read`. If that finds no majority for one state,
+//! or a lease or lifetime that has ended, it goes on with `Prepare`. A failed round backs off, and
+//! begins again; `queue` chooses its requests.
 //! Source: docs/design/conditional-writes.md#rounds.
-//! Invariant: an epoch is kept only after a majority has accepted a state in it, and only as long as the view stays.
+//! Invariant: an epoch is kept only after a majority has accepted a state in it, and only as long
+//! as the view stays.
 
 use std::time::Duration;
 
@@ -139,7 +141,8 @@ impl<T> Proposer<T> {
 
         let Some(poll) = queue.poll.as_mut().filter(|poll| poll.wake <= now) else { return };
         let patience = poll_patience(queue.failures_count);
-        // The time to hedge is no time limit: the vote of a far or slow replica can always come after it.
+        // The time to hedge is no time limit: the vote of a far or slow replica can always come
+        // after it.
         if poll.untried.is_empty() && poll.lasted(now) >= patience {
             return self.retry(at, queue, Duration::ZERO);
         }
@@ -175,7 +178,8 @@ impl<T> Proposer<T> {
         self.advance(at, queue);
     }
 
-    /// Goes on to the next phase if the poll is decided. Otherwise it asks the replicas that are needed.
+    /// Goes on to the next phase if the poll is decided. Otherwise it asks the replicas that are
+    /// needed.
     fn advance(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
         let cluster = at.cluster;
         if let Some(poll) = queue.poll.take_if(|poll| poll.is_won(cluster)) {
@@ -222,7 +226,8 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Asks for an epoch. A promise for a new key creates its row, so the writes that must take no space end here.
+    /// Asks for an epoch. A promise for a new key creates its row, so the writes that must take no
+    /// space end here.
     fn peeked(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
         if newest.ballot == Ballot(0) {
             for waiter in std::mem::take(&mut queue.batch) {
@@ -260,7 +265,8 @@ impl<T> Proposer<T> {
         self.begin_poll(at, queue, RoundPhase::Prepare(queue.promised), newest);
     }
 
-    /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot after `after`.
+    /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot
+    /// after `after`.
     fn propose(
         &mut self,
         at: &mut Moment<'_, T>,
@@ -377,7 +383,8 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Lets the round begin again after a random backoff, so that one of two competing proposers gets through.
+    /// Lets the round begin again after a random backoff, so that one of two competing proposers
+    /// gets through.
     fn retry(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, pause_min: Duration) {
         let now = at.cluster.now.instant;
         let Some(poll) = queue.poll.take() else { return };
@@ -399,7 +406,8 @@ impl<T> Proposer<T> {
         queue.release_permit(&mut self.shares);
     }
 
-    /// Ends the writes of the sponsor, because replicas may have refused only that tenant. Without writes, ends the batch.
+    /// Ends the writes of the sponsor, because replicas may have refused only that tenant. Without
+    /// writes, ends the batch.
     fn fail_for_space(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
         let writer = queue.writer();
         // Replicas accept the end of a transaction, unless other writes come with it.
@@ -434,20 +442,22 @@ fn value_bytes(state: &Versioned) -> usize {
     state.values_bytes() + records_bytes(&state.ledger)
 }
 
-/// Returns whether the epoch of `ballot` has ballots left for a whole batch, the end of a lease and an expiry.
+/// Returns whether the epoch of `ballot` has ballots left for a whole batch, the end of a lease and
+/// an expiry.
 const fn has_ballots_left(ballot: Ballot) -> bool {
     ballot.0 % Ballot::PER_EPOCH + BATCH_COUNT_MAX as u64 + 3 < Ballot::PER_EPOCH
 }
 
-/// Returns how long a poll waits for its votes. The time grows, so that slow disks and links get through in the end.
+/// Returns how long a poll waits for its votes. The time grows, so that slow disks and links get
+/// through in the end.
 fn poll_patience(failures_count: u32) -> Duration {
     Duration::from_millis(500 << failures_count.min(3))
 }
 
 /// How long a read waits for the nearest replicas before it asks the others. Guess: a slow sync.
 const HEDGE_AFTER: Duration = Duration::from_millis(20);
-/// Bounds of the mean backoff after a failed round. It begins with the duration of the failed poll, and doubles with
-/// each failure.
+/// Bounds of the mean backoff after a failed round. It begins with the duration of the failed poll,
+/// and doubles with each failure.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Further bytes of memory for each encoded byte of a record.

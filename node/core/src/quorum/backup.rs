@@ -1,9 +1,11 @@
-//! Requests of backups: one page of the keys that have changed in a partition, and the quorums of pinned reads.
+//! Requests of backups: one page of the keys that have changed in a partition, and the quorums of
+//! pinned reads.
 //!
-//! Shape: all replicas with a position are asked. One that does not respond, has another store or reports a gap is left
-//! out of the response, and the backup follows it no further.
+//! Shape: all replicas with a position are asked. One that does not respond, has another store or
+//! reports a gap is left out of the response, and the backup follows it no further.
 //! Source: docs/design/backups.md.
-//! Invariant: the replicas of a response are a read quorum in each active layout, or there are none.
+//! Invariant: the replicas of a response are a read quorum in each active layout, or there are
+//! none.
 
 use std::collections::BTreeSet;
 
@@ -186,7 +188,8 @@ impl ChangeListing {
         {
             return Step::Pending;
         }
-        // An outage must not look like a gap, after which the backup would read the whole partition.
+        // An outage must not look like a gap, after which the backup would read the whole
+        // partition.
         let (replied, needed) = self.tally.reach(|node| self.readable.contains(node));
         if replied < needed {
             let error = cx
@@ -210,8 +213,8 @@ impl ChangeListing {
     }
 }
 
-/// Returns the read that confirms a row. The backup of a consistent keyspace waits for the outcome of an intent, because
-/// it will not look at the key again.
+/// Returns the read that confirms a row. The backup of a consistent keyspace waits for the outcome
+/// of an intent, because it will not look at the key again.
 pub(crate) fn confirming_read(get: Get, awaits_intent: bool) -> DataRequest {
     if awaits_intent && !Rule::BackupsWaitForIntents.is_broken() {
         DataRequest::Step(Proposal { place: get.place, write: None, is_failover: false })
@@ -222,8 +225,9 @@ pub(crate) fn confirming_read(get: Get, awaits_intent: bool) -> DataRequest {
 
 /// Checks that the read of a backup shows no older state than its pinned replicas have shown.
 ///
-/// A state that only a minority has accepted can be decided later, without a new entry in their feeds. Read repair
-/// is spreading it, so the next attempt of the backup finds it decided or replaced.
+/// A state that only a minority has accepted can be decided later, without a new entry in their
+/// feeds. Read repair is spreading it, so the next attempt of the backup finds it decided or
+/// replaced.
 pub(crate) fn check_not_older(read: &Bytes, shown: &Bytes) -> Result<(), RequestError> {
     let accepted = |object: &Bytes| {
         Object::context_in(object).ok().map(|context| Standing::of(&context).accepted)

@@ -25,13 +25,17 @@ use crate::rules::Rule;
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterView<'a> {
     pub now: Now,
-    /// How far this machine's own clock is ahead of `now`. It is ahead after the machine was suspended.
+    /// How far this machine's own clock is ahead of `now`. It is ahead after the machine was
+    /// suspended.
     pub clock_ahead_ms: i64,
-    /// Whether the clocks of nodes differ, or did so lately. A stored value may then have a date later than `now`.
+    /// Whether the clocks of nodes differ, or did so lately. A stored value may then have a date
+    /// later than `now`.
     pub clocks_differ: bool,
-    /// The largest difference between the clocks of nodes, if it is large and no majority decides which one is right.
+    /// The largest difference between the clocks of nodes, if it is large and no majority decides
+    /// which one is right.
     pub clock_dispute_ms: Option<u64>,
-    /// How far the time in use is ahead of the trusted time, or behind it if negative; `None` unless that is very far.
+    /// How far the time in use is ahead of the trusted time, or behind it if negative; `None`
+    /// unless that is very far.
     pub clock_step_ms: Option<i64>,
     pub calendar: Calendar,
     /// This node's id.
@@ -50,9 +54,9 @@ pub struct ClusterView<'a> {
     pub far: &'a BTreeMap<NodeId, Distance>,
     /// Nodes in another zone than this one.
     pub in_other_zones: &'a BTreeSet<NodeId>,
-    /// The newest store generation of each holder whose store is not the one that an active layout names. These nodes
-    /// are catching up: they do not vote, they are asked last to validate or bind a write, and acks of their
-    /// earlier stores do not count.
+    /// The newest store generation of each holder whose store is not the one that an active layout
+    /// names. These nodes are catching up: they do not vote, they are asked last to validate or
+    /// bind a write, and acks of their earlier stores do not count.
     pub replaced: &'a BTreeMap<NodeId, StoreGeneration>,
     /// See `Losses::partial`.
     pub partial: &'a BTreeSet<Actor>,
@@ -76,8 +80,9 @@ impl ClusterView<'_> {
         }
     }
 
-    /// Returns whether a node cannot be read from, because it has yet to pull its data. The target layout names a store
-    /// once it has caught up under all active layouts, which can be hours before the older ones are retired.
+    /// Returns whether a node cannot be read from, because it has yet to pull its data. The target
+    /// layout names a store once it has caught up under all active layouts, which can be hours
+    /// before the older ones are retired.
     pub(crate) fn is_catching_up(&self, node: NodeId) -> bool {
         self.replaced.get(&node).is_some_and(|store| {
             !self.partial.contains(&store.incarnation)
@@ -85,7 +90,8 @@ impl ClusterView<'_> {
         })
     }
 
-    /// Returns whether a keyspace was dropped. One that is only missing from `keyspaces` may be new.
+    /// Returns whether a keyspace was dropped. One that is only missing from `keyspaces` may be
+    /// new.
     pub(crate) fn is_dropped(&self, id: KeyspaceId) -> bool {
         self.dropped.contains(&id)
     }
@@ -137,7 +143,8 @@ impl ClusterView<'_> {
             && !Rule::WritesEndWithRepair.is_broken()
     }
 
-    /// Returns the distance of the farthest node. With regions, only the owners of `partition` count.
+    /// Returns the distance of the farthest node. With regions, only the owners of `partition`
+    /// count.
     pub(crate) fn farthest(&self, partition: Partition) -> Distance {
         let counted = self
             .far
@@ -165,9 +172,10 @@ impl ClusterView<'_> {
         }
     }
 
-    /// Sorts replicas into the order in which they are asked: this node first, then the nearest ones, and those that are
-    /// suspected or catching up last. If this node is one of them, it prefers of equal ones the next after its own id, so that the
-    /// replica requests of one loop iteration share a packet. Otherwise equal ones keep their order.
+    /// Sorts replicas into the order in which they are asked: this node first, then the nearest
+    /// ones, and those that are suspected or catching up last. If this node is one of them, it
+    /// prefers of equal ones the next after its own id, so that the replica requests of one loop
+    /// iteration share a packet. Otherwise equal ones keep their order.
     /// Source: docs/design/requests.md#nearest-replicas.
     pub(crate) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
         let is_replica = replicas.contains(&self.me);

@@ -37,7 +37,8 @@ pub struct OutgoingRequest<T> {
     /// When the response becomes useless.
     pub deadline: Instant,
     pub request: ReplicaRequest,
-    /// The partition of a read or write for a primary. With it, this node's own replica need not hash the key again.
+    /// The partition of a read or write for a primary. With it, this node's own replica need not
+    /// hash the key again.
     pub partition: Option<Partition>,
     /// The client that the request is made for.
     pub tenant: Option<Tenant>,
@@ -80,7 +81,8 @@ impl OutgoingRequest<()> {
     }
 }
 
-/// `by` must deliver the changes of a partition since `lsn` to `target`. See docs/design/repair.md#hinted-handoff.
+/// `by` must deliver the changes of a partition since `lsn` to `target`. See
+/// docs/design/repair.md#hinted-handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingHandoff {
     /// The primary that missed a write.
@@ -88,7 +90,7 @@ pub struct PendingHandoff {
     pub partition: Partition,
     /// A primary that has acknowledged the write, or may have it; can be this node.
     pub by: NodeId,
-    /// Where `by` finds the write in its change feed: at this position or a later one. `None` if no replica
-    /// acknowledged the write: then both nodes run anti-entropy on the partition.
+    /// Where `by` finds the write in its change feed: at this position or a later one. `None` if no
+    /// replica acknowledged the write: then both nodes run anti-entropy on the partition.
     pub lsn: Option<Lsn>,
 }

@@ -1,12 +1,16 @@
-//! Flow control between nodes: one byte window for each link, which bounds the memory that its messages take.
+//! Flow control between nodes: one byte window for each link, which bounds the memory that its
+//! messages take.
 //!
-//! Shape: a write counts with its bytes, and a read with those of its largest response, until its response arrives. A read
-//! of an object names these bytes; if the object is larger, the replica reports its size, and the read is repeated.
-//! A replica can hold the requests of a costly tenant for seconds, so no tenant may fill the window: a subject and its
-//! credential together hold at most as much as is still free. Further requests wait here.
-//! Source: dynamic thresholds (Choudhury and Hahne, 1998); docs/design/admission.md#links. Units: bytes.
-//! Invariants: each credential may have one request of each class in flight, whatever its size. A request that waits until
-//! its deadline is dropped. One that gets no response counts until its deadline.
+//! Shape: a write counts with its bytes, and a read with those of its largest response, until its
+//! response arrives. A read of an object names these bytes; if the object is larger, the replica
+//! reports its size, and the read is repeated. A replica can hold the requests of a costly tenant
+//! for seconds, so no tenant may fill the window: a subject and its credential together hold at
+//! most as much as is still free. Further requests wait here.
+//! Source: dynamic thresholds (Choudhury and Hahne, 1998); docs/design/admission.md#links. Units:
+//! bytes.
+//! Invariants: each credential may have one request of each class in flight, whatever its size. A
+//! request that waits until its deadline is dropped. One that gets no response counts until its
+//! deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,14 +37,16 @@ pub(crate) struct Flow<T> {
     waiting: BTreeMap<RequestId, (WindowClaim, OutgoingRequest<T>)>,
     /// The bytes of the deltas and operations in `waiting`.
     delta_bytes: usize,
-    /// The last write to each key that took the bulk stream. Entries of ended requests are removed now and then.
+    /// The last write to each key that took the bulk stream. Entries of ended requests are removed
+    /// now and then.
     bulk_writes: BTreeMap<(NodeId, Place), RequestId>,
     /// When to look for expired requests; `None` if none waits.
     look_at: Option<Instant>,
     meter: Meter,
 }
 
-/// The requests of a tenant wait only for those of the same class. So its reads pass its scans and its throttled writes.
+/// The requests of a tenant wait only for those of the same class. So its reads pass its scans and
+/// its throttled writes.
 #[derive(Clone, Copy, Debug)]
 enum TrafficClass {
     Reads,
@@ -140,7 +146,8 @@ impl<T> Flow<T> {
             && (delta.len() > SMALL_BYTES as usize || queues.any(|queue| queue.size_of(tenant) > 0))
     }
 
-    /// Returns whether so many deltas wait that no more may do so without a client that waits for them. No budget counts those.
+    /// Returns whether so many deltas wait that no more may do so without a client that waits for
+    /// them. No budget counts those.
     pub(crate) const fn is_backed_up(&self) -> bool {
         self.delta_bytes > SHARE_BYTES
     }
@@ -175,8 +182,8 @@ impl<T> Flow<T> {
         self.look_at = (!self.waiting.is_empty()).then_some(now + SWEEP_EVERY);
     }
 
-    /// Returns the class of a request. A write takes the class and the stream of an open bulk write to its key, which it
-    /// would otherwise pass.
+    /// Returns the class of a request. A write takes the class and the stream of an open bulk write
+    /// to its key, which it would otherwise pass.
     fn classify(&mut self, request: &mut OutgoingRequest<T>, bytes: usize) -> TrafficClass {
         let unless_large =
             |class| if bytes > MEDIUM_BYTES as usize { TrafficClass::Large } else { class };
@@ -255,13 +262,15 @@ impl WindowClaim {
             return true;
         }
         let Held { subject, credential } = in_flight[self.class as usize].of(self.tenant);
-        // The size of a subject's first request does not count, or smaller requests of others could starve it.
+        // The size of a subject's first request does not count, or smaller requests of others could
+        // starve it.
         let more = if subject == 0 { 0 } else { self.bytes };
         credential == 0
             || (subject + more) + (credential + more) <= WINDOW_BYTES.saturating_sub(total + more)
     }
 
-    /// Counts a request as in flight. Returns the claim, and until when it lasts without a response.
+    /// Counts a request as in flight. Returns the claim, and until when it lasts without a
+    /// response.
     fn begin<T>(
         self,
         now: Instant,
@@ -283,8 +292,8 @@ impl WindowClaim {
     }
 }
 
-/// Returns the `bytes_max` for a request that is repeated because its object has `bytes`. The object may grow
-/// meanwhile.
+/// Returns the `bytes_max` for a request that is repeated because its object has `bytes`. The
+/// object may grow meanwhile.
 pub(crate) const fn bytes_max_for(bytes: u32) -> u32 {
     bytes.saturating_add(bytes / 8)
 }
@@ -332,9 +341,11 @@ fn weight(request: &ReplicaRequest) -> usize {
     }
 }
 
-/// Bytes in flight for a tenant that is alone and uses one class: a quarter of what a stream buffers for its reader.
+/// Bytes in flight for a tenant that is alone and uses one class: a quarter of what a stream
+/// buffers for its reader.
 const SHARE_BYTES: usize = 16 << 20;
-/// Bytes in flight to one node. A lone tenant counts as a subject and as a credential, so it leaves two shares free.
+/// Bytes in flight to one node. A lone tenant counts as a subject and as a credential, so it leaves
+/// two shares free.
 const WINDOW_BYTES: usize = 3 * SHARE_BYTES;
 /// Bytes of a write on a link beside its names and its content.
 const FRAME_BYTES: usize = 64;

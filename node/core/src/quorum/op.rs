@@ -1,5 +1,5 @@
-//! An operation in flight: passes every event on to the code for its kind. A new kind of request for data
-//! gets a variant here and a file of its own.
+//! An operation in flight: passes every event on to the code for its kind. A new kind of request
+//! for data gets a variant here and a file of its own.
 
 use shoal_protocol::access::Rights;
 use shoal_protocol::backup::BackupRequest;
@@ -105,7 +105,8 @@ impl Op {
         }
     }
 
-    /// Returns whether replicas may serve the operation before their data directories are confirmed.
+    /// Returns whether replicas may serve the operation before their data directories are
+    /// confirmed.
     pub(crate) fn is_relaxed(&self) -> bool {
         matches!(self, Self::Read(read) if read.is_relaxed)
             || matches!(self, Self::Write(write) if write.is_relaxed)
@@ -218,8 +219,8 @@ impl Op {
         }
     }
 
-    /// Returns the bytes of the objects that replicas have shown so far. 0 for a write, which is shown no
-    /// objects, and for a scan, which has reserved memory before it began.
+    /// Returns the bytes of the objects that replicas have shown so far. 0 for a write, which is
+    /// shown no objects, and for a scan, which has reserved memory before it began.
     pub(crate) fn held_bytes(&self) -> usize {
         match self {
             Self::Read(read) => read.held_bytes(),
@@ -230,8 +231,9 @@ impl Op {
         }
     }
 
-    /// Returns the bytes that handling `response` may have to work on. A small response can begin the merge of large
-    /// objects that other replicas have shown, or a removal that needs the whole context.
+    /// Returns the bytes that handling `response` may have to work on. A small response can begin
+    /// the merge of large objects that other replicas have shown, or a removal that needs the whole
+    /// context.
     pub(crate) fn work_bytes(&self, response: &PeerResponse) -> usize {
         let earlier_bytes = match self {
             Self::Read(read) => read.held_bytes(),

@@ -1,7 +1,9 @@
-//! Passes a read or write of a consistent keyspace to the key's proposer, and its response to the client.
+//! Passes a read or write of a consistent keyspace to the key's proposer, and its response to the
+//! client.
 //!
-//! Shape: the proposer is the first replica that can be reached. If it is lost or silent, the next one is asked as well, and the
-//! first response counts. The idempotency key of a write makes that safe.
+//! Shape: the proposer is the first replica that can be reached. If it is lost or silent, the next
+//! one is asked as well, and the first response counts. The idempotency key of a write makes that
+//! safe.
 //! Source: docs/design/conditional-writes.md#proposers.
 //! Invariant: once a proposer may have applied a write, the response is its outcome or `unknown`.
 
@@ -107,7 +109,8 @@ impl Proposing {
         })
     }
 
-    /// Creates the read for an ordinary `Get`. Its response includes every context that a client can have.
+    /// Creates the read for an ordinary `Get`. Its response includes every context that a client
+    /// can have.
     pub(crate) fn of_get(cluster: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
         validate::no_replies(get.r)?;
         Self::new(cluster, Proposal { place: get.place, write: None, is_failover: false })
@@ -166,8 +169,8 @@ impl Proposing {
             return Step::Pending;
         }
 
-        // After a proposer's own refusal no other one is asked: two proposers of one key slow each other down. But one that cannot
-        // reach a majority may be the only one that is cut off.
+        // After a proposer's own refusal no other one is asked: two proposers of one key slow each
+        // other down. But one that cannot reach a majority may be the only one that is cut off.
         if let Refusal::Request(error) = refusal {
             self.may_be_applied |= error.may_have_happened();
             if !matches!(error, RequestError::Unavailable { .. }) {

@@ -1,11 +1,13 @@
-//! Quorum read of one object, with read repair: merges the copies of R replicas, and repairs those that were behind.
+//! Quorum read of one object, with read repair: merges the copies of R replicas, and repairs those
+//! that were behind.
 //!
-//! Shape: a coordinator that is a replica reads its own copy first. It sends the digest of that copy to the
-//! others, which respond with `Same` or their object. A further replica is asked after the hedge delay, when a
-//! replica is lost, or while the merged object does not contain `min_ctx`. A replica that showed less than
-//! the merged object is sent what it lacks (read repair, Dynamo §5).
-//! Source: docs/design/requests.md#reads. Invariant: a response contains the synced state of R different
-//! replicas, or says that it does not.
+//! Shape: a coordinator that is a replica reads its own copy first. It sends the digest of that
+//! copy to the others, which respond with `Same` or their object. A further replica is asked after
+//! the hedge delay, when a replica is lost, or while the merged object does not contain `min_ctx`.
+//! A replica that showed less than the merged object is sent what it lacks (read repair, Dynamo
+//! §5).
+//! Source: docs/design/requests.md#reads. Invariant: a response contains the synced state of R
+//! different replicas, or says that it does not.
 
 mod blocking;
 pub(crate) mod hedge;
@@ -48,15 +50,18 @@ pub(crate) struct Read {
     /// Whether the read asks for one replica, or may miss acknowledged writes anyway.
     pub(super) is_relaxed: bool,
     primaries_count: usize,
-    /// Replicas that were not asked yet, in the order in which they will be. Those outside of the tally serve only `min_ctx`.
+    /// Replicas that were not asked yet, in the order in which they will be. Those outside of the
+    /// tally serve only `min_ctx`.
     candidates: Vec<NodeId>,
     /// Replicas that were asked and have not responded, each with the digest that it was sent.
     waiting: SortedMap<NodeId, Option<Digest>>,
     /// Replicas that refused because of a differing view. They are asked again.
     behind: SortedSet<NodeId>,
-    /// Replicas that have responded, each with the digest of what it holds, as far as this read knows.
+    /// Replicas that have responded, each with the digest of what it holds, as far as this read
+    /// knows.
     replies: SortedMap<NodeId, Digest>,
-    /// The digest of this node's own copy. A replica that has the same one need not send its object.
+    /// The digest of this node's own copy. A replica that has the same one need not send its
+    /// object.
     have: Option<Digest>,
     /// The bytes to ask for, once a replica has reported that its object is large.
     bytes_max: Option<u32>,
@@ -91,7 +96,8 @@ impl Read {
         if let Some(seen) = &get.min_ctx {
             validate::sealed(cluster, &get.place, seen)?;
         }
-        // The rows of an expiring keyspace end with their contexts, so no replica may have what the client has seen.
+        // The rows of an expiring keyspace end with their contexts, so no replica may have what the
+        // client has seen.
         let min_ctx = get.min_ctx.filter(|_| info.spec.ttl_max_s().is_none());
 
         let primaries = cluster.rings.owners(partition);
@@ -156,8 +162,8 @@ impl Read {
         Step::Pending
     }
 
-    /// Adds the quorums of newly active layouts. Earlier responses still count, because they were given after
-    /// the read began. After a new horizon they do not.
+    /// Adds the quorums of newly active layouts. Earlier responses still count, because they were
+    /// given after the read began. After a new horizon they do not.
     pub(crate) fn view_changed(&mut self, cx: &mut OpContext<'_>) {
         if std::mem::replace(&mut self.horizon, cx.cluster.calendar.horizon) != self.horizon {
             self.discard_replies(cx);
@@ -203,7 +209,8 @@ impl Read {
         }
         match (response, requested_with) {
             (PeerResponse::State { object, digest }, _) => {
-                // The object of this node's own replica was decoded there, and need not be checked again.
+                // The object of this node's own replica was decoded there, and need not be checked
+                // again.
                 if (from == cx.cluster.me || is_object(&object))
                     && self.merge(object, digest).is_ok()
                 {
@@ -265,8 +272,8 @@ impl Read {
         Step::Pending
     }
 
-    /// Ends the read at its deadline. `Stale`: enough replicas have responded, but they lack what the client
-    /// has seen.
+    /// Ends the read at its deadline. `Stale`: enough replicas have responded, but they lack what
+    /// the client has seen.
     pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
         if self.responded {
             return Step::Pending;
@@ -278,8 +285,8 @@ impl Read {
         self.fail(cx)
     }
 
-    /// Returns the size of the objects that replicas have shown, or of a large one that they were asked for; 0 after
-    /// the response.
+    /// Returns the size of the objects that replicas have shown, or of a large one that they were
+    /// asked for; 0 after the response.
     pub(crate) fn held_bytes(&self) -> usize {
         if self.responded {
             0
@@ -308,7 +315,8 @@ impl Read {
         cx.wake_at(cx.cluster.now.instant + VIEW_RETRY);
     }
 
-    /// Merges the object that a replica has shown. Nothing is decoded as long as all objects are equal.
+    /// Merges the object that a replica has shown. Nothing is decoded as long as all objects are
+    /// equal.
     fn merge(&mut self, shown: Bytes, digest: Digest) -> Result<(), DecodeError> {
         let Some(first) = self.replies.values().next().copied() else {
             self.merged = Merged::Same(shown);
@@ -368,7 +376,8 @@ impl Read {
                 if self.waiting.is_empty() && self.behind.is_empty() {
                     self.repair(cx);
                     let object = self.merged.encode();
-                    // If a replica has not responded, it may have the context, and a later read may find it.
+                    // If a replica has not responded, it may have the context, and a later read may
+                    // find it.
                     let all = self.replies.len() == self.primaries_count;
                     self.respond(Err(if all {
                         RequestError::ContextLost { object }
@@ -437,7 +446,8 @@ impl Read {
         Step::Respond(result)
     }
 
-    /// Returns whether the merged object has what the client has seen, except for the actors that replicas may purge.
+    /// Returns whether the merged object has what the client has seen, except for the actors that
+    /// replicas may purge.
     fn covers_min_ctx(&self) -> bool {
         self.min_ctx.as_ref().is_none_or(|seen| self.merged.covers(seen, self.horizon))
     }
@@ -467,7 +477,8 @@ impl Read {
         false
     }
 
-    /// Asks all remaining replicas, because the client may have seen a write that has not crossed yet.
+    /// Asks all remaining replicas, because the client may have seen a write that has not crossed
+    /// yet.
     fn send_to_other_regions(&mut self, cx: &mut OpContext<'_>) {
         if !Rule::ContextsCrossRegions.is_broken() {
             for node in std::mem::take(&mut self.candidates) {
@@ -514,8 +525,9 @@ impl Read {
     }
 }
 
-/// Checks the bytes that another replica has shown. Of a large object only the context is read, which this node must
-/// seal. Decoding all of it would take milliseconds, and the replica has verified its checksum.
+/// Checks the bytes that another replica has shown. Of a large object only the context is read,
+/// which this node must seal. Decoding all of it would take milliseconds, and the replica has
+/// verified its checksum.
 fn is_object(bytes: &Bytes) -> bool {
     if bytes.len() <= SMALL_BYTES as usize {
         Object::decode_shared(bytes).is_ok()
@@ -524,8 +536,9 @@ fn is_object(bytes: &Bytes) -> bool {
     }
 }
 
-/// Returns the replicas in the order in which they are asked. If this node is none of them, the order of equally good ones
-/// differs from key to key, which spreads the load. Replicas that are catching up are left out.
+/// Returns the replicas in the order in which they are asked. If this node is none of them, the
+/// order of equally good ones differs from key to key, which spreads the load. Replicas that are
+/// catching up are left out.
 fn order(cluster: ClusterView<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
     let rotation = usize::from(place.key.last().copied().unwrap_or(0)) % primaries.len().max(1);
     primaries.rotate_left(rotation);

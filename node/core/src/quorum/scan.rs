@@ -1,14 +1,17 @@
 //! One page of a scan or a query. A scan is a query without conditions.
 //!
-//! Shape: `selection` checks the request, and `plan` lists the ways to answer it. Under each plan, a `walk` merges the
-//! sorted `lists` of rows or of index entries, each from the `feeds` of R replicas. Where the digests of `ranges` are equal,
-//! one replica has found the matches. Elsewhere `copies` decides on a row from what the replicas have shown. If that does
-//! not suffice, the key gets an ordinary read (`reads`). Matching rows are sorted into `results`.
-//! The *frontier* is the position up to which the walk has come and all reads have ended. If the walk has the order of
-//! the query, the page can end there at any time. Otherwise it must reach its end within the limits of one page.
+//! Shape: `selection` checks the request, and `plan` lists the ways to answer it. Under each plan,
+//! a `walk` merges the sorted `lists` of rows or of index entries, each from the `feeds` of R
+//! replicas. Where the digests of `ranges` are equal, one replica has found the matches. Elsewhere
+//! `copies` decides on a row from what the replicas have shown. If that does not suffice, the key
+//! gets an ordinary read (`reads`). Matching rows are sorted into `results`.
+//! The *frontier* is the position up to which the walk has come and all reads have ended. If the
+//! walk has the order of the query, the page can end there at any time. Otherwise it must reach its
+//! end within the limits of one page.
 //! Source: docs/design/queries.md.
-//! Invariants: each row of a page is as fresh as a read of its key, but the page is not a snapshot; the
-//! cursor skips a row only if it is too large, and says so; a page's cursor lies beyond that of its request.
+//! Invariants: each row of a page is as fresh as a read of its key, but the page is not a snapshot;
+//! the cursor skips a row only if it is too large, and says so; a page's cursor lies beyond that of
+//! its request.
 
 mod copies;
 mod feeds;
@@ -271,7 +274,8 @@ impl ScanPages {
     }
 
     fn run(&mut self, cx: &mut OpContext<'_>, is_late: bool) -> Halt {
-        // Since it made the plan, the coordinator may have learned of an index's first addition, or of another region.
+        // Since it made the plan, the coordinator may have learned of an index's first addition, or
+        // of another region.
         if self
             .walk
             .plan
@@ -339,14 +343,15 @@ impl ScanPages {
         }
     }
 
-    /// Returns the position at which the page could end now; `None` if it has made no progress in the query's order.
+    /// Returns the position at which the page could end now; `None` if it has made no progress in
+    /// the query's order.
     fn frontier(&self) -> Option<&Position> {
         let frontier = self.reads.oldest().map_or(self.walk.passed(), |read| read.before.as_ref());
         frontier.filter(|_| self.walk.plan.is_ordered)
     }
 
-    /// Returns how many more rows the page is likely to examine. If many were passed over, more are fetched at once, so
-    /// that a small page does not take many round trips.
+    /// Returns how many more rows the page is likely to examine. If many were passed over, more are
+    /// fetched at once, so that a small page does not take many round trips.
     fn wanted_count(&self) -> usize {
         if !self.walk.plan.is_ordered {
             return EXAMINED_ROWS_MAX;
@@ -389,7 +394,8 @@ impl ScanPages {
         );
     }
 
-    /// Counts the rows that a replica has passed over, and takes the one that it has found at `position`.
+    /// Counts the rows that a replica has passed over, and takes the one that it has found at
+    /// `position`.
     fn take_run(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -507,8 +513,9 @@ impl ScanPages {
 
 /// Rows or entries that one walk passes. Deleted rows count only if the page can end among them.
 const EXAMINED_ROWS_MAX: usize = 20_000;
-/// Weight of the objects that are decoded in one loop iteration. A small row of nested maps can weigh a hundred times
-/// its bytes.
+/// Weight of the objects that are decoded in one loop iteration. A small row of nested maps can
+/// weigh a hundred times its bytes.
 const STEP_WEIGHT_MAX: usize = 4 << 20;
-/// Weight of differing copies after which a page ends. It limits the read repair that one page causes.
+/// Weight of differing copies after which a page ends. It limits the read repair that one page
+/// causes.
 const MERGED_WEIGHT_MAX: usize = STEP_WEIGHT_MAX;

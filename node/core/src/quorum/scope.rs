@@ -1,9 +1,11 @@
 //! The replica sets in which an operation needs its quorum.
 //!
-//! Shape: in each active layout, a coordinator has one *own set*: that of its region, or else the area's first one.
-//! `local` needs only that set, `global` a majority of the sets that includes it, and `each` all of them.
+//! Shape: in each active layout, a coordinator has one *own set*: that of its region, or else the
+//! area's first one. `local` needs only that set, `global` a majority of the sets that includes it,
+//! and `each` all of them.
 //! Source: docs/design/regions.md#levels-and-relays.
-//! Invariant: the own set does not depend on which nodes can be reached, so the quorums of one region intersect.
+//! Invariant: the own set does not depend on which nodes can be reached, so the quorums of one
+//! region intersect.
 
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::error::RequestError;
@@ -19,7 +21,8 @@ use crate::rules::Rule;
 pub(crate) enum Scope {
     /// The sets that a client's request needs.
     Client(Level),
-    /// Only the sets in this node's region. The first coordinator takes care of the layouts that have none.
+    /// Only the sets in this node's region. The first coordinator takes care of the layouts that
+    /// have none.
     Relay,
 }
 
@@ -38,7 +41,8 @@ impl Scope {
         }
     }
 
-    /// Returns a keyspace that may be served. A region that is leaving a confined area still takes relays.
+    /// Returns a keyspace that may be served. A region that is leaving a confined area still takes
+    /// relays.
     pub(crate) fn keyspace(
         self,
         cluster: ClusterView<'_>,
@@ -95,9 +99,10 @@ impl Scope {
         owners
     }
 
-    /// Returns a tally with the quorums of each active layout, and whether they are *weak*: smaller than the keyspace
-    /// promises. `requested` is the size that the request names, `standard` returns the promised one.
-    /// Another region that has fewer replicas than `requested` needs all of them.
+    /// Returns a tally with the quorums of each active layout, and whether they are *weak*: smaller
+    /// than the keyspace promises. `requested` is the size that the request names, `standard`
+    /// returns the promised one. Another region that has fewer replicas than `requested` needs all
+    /// of them.
     pub(crate) fn quorum(
         self,
         cluster: ClusterView<'_>,
@@ -150,7 +155,8 @@ impl Scope {
     }
 }
 
-/// Returns a tally for the own sets. If the area has no members, no replicas are within its `reach`.
+/// Returns a tally for the own sets. If the area has no members, no replicas are within its
+/// `reach`.
 pub(crate) fn local_quorum(
     cluster: ClusterView<'_>,
     partition: Partition,
@@ -161,7 +167,8 @@ pub(crate) fn local_quorum(
         .map_or_else(|_| Tally::new(Vec::new()), |(tally, _)| tally)
 }
 
-/// Returns a tally that needs a majority in each active layout. The partition is of a consistent keyspace.
+/// Returns a tally that needs a majority in each active layout. The partition is of a consistent
+/// keyspace.
 pub(crate) fn majorities(cluster: ClusterView<'_>, partition: Partition) -> Tally {
     local_quorum(cluster, partition, |numbers| numbers.w)
 }

@@ -9,8 +9,9 @@ use crate::quorum::op::Op;
 use crate::quorum::step::Step;
 use crate::quorum::{OP_BYTES, overloaded};
 
-/// Counts the bytes of a step's result in `reservation`. If there is no capacity for them, a read is refused; the
-/// second value tells whether this has happened. A read that `is_for_page` may overdraw like its scan.
+/// Counts the bytes of a step's result in `reservation`. If there is no capacity for them, a read
+/// is refused; the second value tells whether this has happened. A read that `is_for_page` may
+/// overdraw like its scan.
 pub(crate) fn reserve(
     reservation: &mut Reservation,
     op: &Op,
@@ -31,7 +32,8 @@ pub(crate) fn reserve(
         return (overloaded(), true);
     }
     match op {
-        // Never refused, because a replica may have the write. The client's next reads are refused instead.
+        // Never refused, because a replica may have the write. The client's next reads are refused
+        // instead.
         Op::Write(_) if needed > reservation.bytes() => reservation.set(needed),
         Op::Write(_) => {}
         // A watch waits for long, and gives back what its probe has needed.
@@ -39,7 +41,8 @@ pub(crate) fn reserve(
             reservation.set(OP_BYTES)
         }
         Op::Proposing(proposing) if proposing.is_write() => {}
-        // Otherwise one large row could keep a backup from passing it while another client holds the budget.
+        // Otherwise one large row could keep a backup from passing it while another client holds
+        // the budget.
         Op::Scan(_) if matches!(step, Step::Respond(_)) && reservation.overdraw_to(needed) => {
             reservation.set(needed)
         }

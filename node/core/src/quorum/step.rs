@@ -17,7 +17,8 @@ use crate::admission::Account;
 pub(crate) enum Step {
     /// There is no response yet.
     Pending,
-    /// Respond to the caller. The operation can go on afterwards, to repair replicas or to count further acks.
+    /// Respond to the caller. The operation can go on afterwards, to repair replicas or to count
+    /// further acks.
     Respond(Result<ClientResponse, RequestError>),
 }
 
@@ -27,8 +28,8 @@ pub(crate) struct OpContext<'a> {
     pub(crate) deadline: Instant,
     pub(crate) hedge: &'a Hedge,
     pub(crate) next_id: &'a mut u64,
-    /// Replica requests to send, each with whether its response is passed to the operation. The coordinator adds the
-    /// caller.
+    /// Replica requests to send, each with whether its response is passed to the operation. The
+    /// coordinator adds the caller.
     pub(crate) requests: Vec<(OutgoingRequest<()>, bool)>,
     pub(crate) exchange_metadata: Vec<NodeId>,
     pub(crate) pending_handoffs: Vec<PendingHandoff>,

@@ -1,11 +1,12 @@
-//! Quorum counting: decides from the responses whether a quorum is reached, still possible, or impossible.
+//! Quorum counting: decides from the responses whether a quorum is reached, still possible, or
+//! impossible.
 //!
-//! Shape: each operation has one `Tally`. It lists, for each active layout, the replicas and how many of them
-//! must respond. A response counts once in every layout that lists its sender. Above the level `local`, a layout
-//! also needs the quorums of some or all of its regions. Source:
+//! Shape: each operation has one `Tally`. It lists, for each active layout, the replicas and how
+//! many of them must respond. A response counts once in every layout that lists its sender. Above
+//! the level `local`, a layout also needs the quorums of some or all of its regions. Source:
 //! docs/design/layouts.md#quorum-numbers; etcd raft `quorum` for the three verdicts.
-//! Invariant: a verdict other than `Pending` changes only if a lost node responds after all or gets a fallback, if a
-//! response is revoked, or if a layout is added.
+//! Invariant: a verdict other than `Pending` changes only if a lost node responds after all or gets
+//! a fallback, if a response is revoked, or if a layout is added.
 
 use shoal_protocol::error::saturating_u8;
 use shoal_protocol::id::NodeId;
@@ -22,7 +23,8 @@ pub(crate) enum QuorumVerdict {
     Impossible,
 }
 
-/// The responses to one operation: which replicas can respond, which have responded, and which will not.
+/// The responses to one operation: which replicas can respond, which have responded, and which will
+/// not.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     layouts: Vec<Quorum>,
@@ -42,8 +44,8 @@ struct Choice {
 }
 
 impl Choice {
-    /// Returns the worst of the `needed` quorums in which most replicas satisfy `is_one`. Not generic, because each
-    /// caller would compile its own copy of the sort.
+    /// Returns the worst of the `needed` quorums in which most replicas satisfy `is_one`. Not
+    /// generic, because each caller would compile its own copy of the sort.
     fn deciding(&self, is_one: &dyn Fn(&NodeId) -> bool) -> &Quorum {
         let mut quorums: SmallVec<[&Quorum; 4]> = self.quorums.iter().collect();
         quorums.sort_by_key(|quorum| -surplus(quorum, is_one));
@@ -120,7 +122,8 @@ impl Tally {
         (saturating_u8(members.iter().filter(|node| is_one(node)).count()), *needed)
     }
 
-    /// Returns whether `node` is needed for a quorum, in addition to the nodes that satisfy `is_coming`.
+    /// Returns whether `node` is needed for a quorum, in addition to the nodes that satisfy
+    /// `is_coming`.
     pub(crate) fn lacks(&self, node: NodeId, is_coming: impl Fn(&NodeId) -> bool) -> bool {
         let open = self
             .choices

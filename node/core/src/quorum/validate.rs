@@ -1,9 +1,9 @@
 //! Checks a client's request before any replica is asked.
 //!
-//! These checks need no stored data: names, quorum sizes and access rights; that a context was sealed by this
-//! cluster for this key; that a delta belongs to the connection's session and removes only what its contexts
-//! contain; and that its date is plausible. Checks against the stored object (type and limits) are made by a
-//! replica, for `ReplicaRequest::Validate`.
+//! These checks need no stored data: names, quorum sizes and access rights; that a context was
+//! sealed by this cluster for this key; that a delta belongs to the connection's session and
+//! removes only what its contexts contain; and that its date is plausible. Checks against the
+//! stored object (type and limits) are made by a replica, for `ReplicaRequest::Validate`.
 //! Source: docs/design/requests.md#any-node-coordinates.
 
 use shoal_protocol::access::{Action, Permission, Restriction, Right, Rights, WriteRefusal};
@@ -46,15 +46,16 @@ pub(crate) fn residency(info: &KeyspaceInfo, region: &str) -> Result<(), Request
     }
 }
 
-/// Returns whether this is a step of a transaction that carries no value. A node in any region may send it, because an
-/// intent must also be settled after the area of its anchor has changed.
+/// Returns whether this is a step of a transaction that carries no value. A node in any region may
+/// send it, because an intent must also be settled after the area of its anchor has changed.
 pub(crate) fn is_settling_step(proposal: &Proposal) -> bool {
     proposal.step().is_some_and(|step| step.action().is_none())
 }
 
-/// Checks that `rights` allow access to the data that the request names, unless the gate has `granted` it.
-/// A restricted write to a keyspace that merges must still pass its trial (`Write::restrict`). A restricted patch of a consistent
-/// key gets its `parents`, for the proposer to check.
+/// Checks that `rights` allow access to the data that the request names, unless the gate has
+/// `granted` it. A restricted write to a keyspace that merges must still pass its trial
+/// (`Write::restrict`). A restricted patch of a consistent key gets its `parents`, for the proposer
+/// to check.
 pub(crate) fn permit(
     cluster: ClusterView<'_>,
     rights: &Rights,
@@ -107,7 +108,8 @@ pub(crate) fn permit(
     Ok(permission)
 }
 
-/// Returns the change that a restricted caller proposes, alone or in a transaction; `None` if no value is concerned.
+/// Returns the change that a restricted caller proposes, alone or in a transaction; `None` if no
+/// value is concerned.
 fn restricted_change(proposal: &mut Proposal) -> Result<Option<&mut Change>, WriteRefusal> {
     let (change, fence) = match proposal.write.as_deref_mut() {
         None => return Ok(None),
@@ -267,8 +269,9 @@ pub(crate) fn delta(
     Ok(delta)
 }
 
-/// Checks that this node can tell the time, if a write depends on it. `expires` tells whether a written register value
-/// has an expiry of its own; it returns `None` if the write has no such value.
+/// Checks that this node can tell the time, if a write depends on it. `expires` tells whether a
+/// written register value has an expiry of its own; it returns `None` if the write has no such
+/// value.
 pub(crate) fn time_known(
     cluster: ClusterView<'_>,
     info: &KeyspaceInfo,

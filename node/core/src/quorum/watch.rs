@@ -1,10 +1,13 @@
-//! Watches a key, a collection or a partition: responds as soon as something has changed since the client's cursor.
+//! Watches a key, a collection or a partition: responds as soon as something has changed since the
+//! client's cursor.
 //!
-//! Shape: the cursor contains a *mark* for every replica, which is a position in its change feed. All watches of a place follow
-//! one poll of the replicas (`shared`), and take their rows from its memory (`recent`). A watch that is new to that poll first
-//! *probes*: it asks the replicas for its changes without waiting. If the shared poll has these changes, the watch joins it.
-//! Otherwise it reads them by itself (`poll`), and tries again with its next request.
-//! Source: docs/design/requests.md#watches, docs/decisions/0022 and 0081; etcd's synced and unsynced watchers.
+//! Shape: the cursor contains a *mark* for every replica, which is a position in its change feed.
+//! All watches of a place follow one poll of the replicas (`shared`), and take their rows from its
+//! memory (`recent`). A watch that is new to that poll first *probes*: it asks the replicas for its
+//! changes without waiting. If the shared poll has these changes, the watch joins it. Otherwise it
+//! reads them by itself (`poll`), and tries again with its next request.
+//! Source: docs/design/requests.md#watches, docs/decisions/0022 and 0081; etcd's synced and
+//! unsynced watchers.
 //! Invariant: the marks of a cursor are all that another node needs to continue the watch.
 
 pub(crate) mod cursor;
@@ -36,7 +39,8 @@ use super::{ClusterView, OpContext, Step, validate};
 #[derive(Debug)]
 pub(crate) struct Watch {
     watched: Watched,
-    /// The keys whose rows the client gets. Polls and cursors ignore them, so that watches of all ranges share one poll.
+    /// The keys whose rows the client gets. Polls and cursors ignore them, so that watches of all
+    /// ranges share one poll.
     keys: (Bound<Bytes>, Bound<Bytes>),
     cursor: WatchCursor,
     /// The `lsns_sum` of the cursor as the client has sent it.
@@ -143,7 +147,8 @@ impl Watch {
         self.step_poll(cx, |poll, cx| poll.on_response(cx, from, id, response))
     }
 
-    /// Continues without `node`. Its mark stays where it is. Fails if the others could miss a change.
+    /// Continues without `node`. Its mark stays where it is. Fails if the others could miss a
+    /// change.
     pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.step_poll(cx, |poll, cx| poll.lost(cx, node))
     }
@@ -241,7 +246,8 @@ impl Watch {
         step
     }
 
-    /// Responds with the news of the shared poll, or waits for some. Returns `None` if that poll cannot serve the cursor.
+    /// Responds with the news of the shared poll, or waits for some. Returns `None` if that poll
+    /// cannot serve the cursor.
     fn follow(&mut self, cx: &mut OpContext<'_>) -> Option<Step> {
         let now = cx.cluster.now.instant;
         let id = self.cursor.receipt?.poll;
@@ -276,7 +282,8 @@ impl Watch {
         Step::Pending
     }
 
-    /// Removes the rows outside of the range. Returns whether all rows were so many that a limit may have cut them short.
+    /// Removes the rows outside of the range. Returns whether all rows were so many that a limit
+    /// may have cut them short.
     fn filter(&self, rows: &mut Vec<Row>) -> bool {
         let has_more = rows.len() >= BACKLOG_ROWS_MIN
             || rows.iter().map(|row| row.key.len() + row.object.len()).sum::<usize>()
@@ -296,7 +303,8 @@ impl Watch {
     }
 }
 
-/// Returns the time that is allowed for the way of a response: `TRANSIT`, or less before a near deadline.
+/// Returns the time that is allowed for the way of a response: `TRANSIT`, or less before a near
+/// deadline.
 fn transit(cx: &OpContext<'_>) -> Duration {
     (cx.deadline.since(cx.cluster.now.instant) / 10).min(TRANSIT)
 }

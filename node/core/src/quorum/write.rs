@@ -1,14 +1,15 @@
-//! Quorum write of one object: one replica validates the write, all replicas apply it, and W acks complete it.
+//! Quorum write of one object: one replica validates the write, all replicas apply it, and W acks
+//! complete it.
 //!
-//! Shape: the first replica checks the delta against its object and applies it. This is the node's own replica if it
-//! has one. Then all other replicas apply the same bytes. An operation without a session must be bound first; see
-//! `binding`.
+//! Shape: the first replica checks the delta against its object and applies it. This is the node's
+//! own replica if it has one. Then all other replicas apply the same bytes. An operation without a
+//! session must be bound first; see `binding`.
 //! A sloppy write asks a fallback to hold it for each primary that is missing for the quorum.
 //! Replicas in other regions get the write through `relays`.
-//! After its response the write waits, without its bytes, until all replicas have responded. A primary that did not
-//! acknowledge the write gets it later from one that did.
-//! Source: docs/design/requests.md#writes. Invariant: once a replica may have accepted the write, the response is
-//! success or `unknown`, never a refusal.
+//! After its response the write waits, without its bytes, until all replicas have responded. A
+//! primary that did not acknowledge the write gets it later from one that did.
+//! Source: docs/design/requests.md#writes. Invariant: once a replica may have accepted the write,
+//! the response is success or `unknown`, never a refusal.
 
 pub(crate) mod acks;
 mod binding;
@@ -71,7 +72,8 @@ pub(crate) struct Write {
     trial: Option<Box<PendingTrial>>,
     /// The replicas that can validate the write.
     validators: Validators,
-    /// Replicas that were asked to bind the operation and have not responded. They have applied nothing.
+    /// Replicas that were asked to bind the operation and have not responded. They have applied
+    /// nothing.
     binders: SortedSet<NodeId>,
     /// The owners that this node asks itself.
     primaries: Vec<NodeId>,
@@ -93,7 +95,8 @@ pub(crate) struct Write {
     may_be_stored: bool,
     /// Whether a replica refused because its disk is nearly full.
     is_full: bool,
-    /// Whether a replica has refused the delta for its content, for lack of space, or for the load of its sender.
+    /// Whether a replica has refused the delta for its content, for lack of space, or for the load
+    /// of its sender.
     is_unfit: bool,
     stage: WriteStage,
     /// Set with the response, if that must wait for a blocking read repair of this key.
@@ -165,7 +168,8 @@ impl Write {
         let mode = wanted.quorum.unwrap_or(info.spec.quorum());
         let fallbacks = Fallbacks::of(cluster, mode, partition);
 
-        // Refuse at once if the reachable nodes cannot make a quorum. A relay has its own fallbacks, and stores what it can.
+        // Refuse at once if the reachable nodes cannot make a quorum. A relay has its own
+        // fallbacks, and stores what it can.
         let is_reachable = |node: &NodeId| {
             cluster.alive.contains(node)
                 || (mode == QuorumMode::Sloppy && relays.reaches(cluster, *node))
@@ -232,7 +236,8 @@ impl Write {
         let is_validated = self.validators.at().is_none() && self.may_be_stored;
         let own = self.scope.own_owners(cx.cluster, self.partition);
         for node in cx.cluster.rings.owners(self.partition) {
-            // A node has one role in a write, because a response does not say whether it is for a hint.
+            // A node has one role in a write, because a response does not say whether it is for a
+            // hint.
             self.fallbacks.exclude(node);
             let is_direct = own.contains(&node) || self.fallbacks.primary_of(node).is_some();
             if !is_direct || self.primaries.contains(&node) || self.relays.lists(node) {
@@ -342,7 +347,8 @@ impl Write {
         step
     }
 
-    /// Responds to the client at its deadline, if that has not happened yet, and keeps waiting for acks.
+    /// Responds to the client at its deadline, if that has not happened yet, and keeps waiting for
+    /// acks.
     pub(crate) fn out_of_time(&mut self, cx: &mut OpContext<'_>) -> Step {
         if self.has_responded() {
             return Step::Pending;
@@ -455,7 +461,8 @@ impl Write {
         self.send_to_fallbacks(cx);
         match self.tally.verdict() {
             QuorumVerdict::Pending => Step::Pending,
-            // No replica has accepted the write yet. The missing responses decide whether it is refused or unknown.
+            // No replica has accepted the write yet. The missing responses decide whether it is
+            // refused or unknown.
             QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => {
                 Step::Pending
             }
@@ -504,7 +511,8 @@ impl Write {
     fn send(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
         let role = match self.fallbacks.primary_of(node) {
             Some(target) => WriteRole::StoreHint { target },
-            // While a slow replica may still bind the operation, a mint here could make it count twice.
+            // While a slow replica may still bind the operation, a mint here could make it count
+            // twice.
             None if self.is_unbound()
                 && (node != cx.cluster.me || self.validators.has_passed()) =>
             {
@@ -526,7 +534,8 @@ impl Write {
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         self.tally.check_invariants()?;
-        // The view may know of further replaced stores, but the write looks at it only with the next ack.
+        // The view may know of further replaced stores, but the write looks at it only with the
+        // next ack.
         let is_valid = |node: NodeId| self.acks.counts(node, &BTreeMap::new());
         let has_ack = |node: &NodeId| is_valid(*node) || self.fallbacks.has_hint_for(*node);
         ensure("W counts only valid acks", self.tally.counted().iter().all(has_ack))

@@ -50,7 +50,8 @@ impl CallPurpose {
     }
 }
 
-/// Names an exchange. Because of the number, responses to an earlier exchange with the same peer are ignored.
+/// Names an exchange. Because of the number, responses to an earlier exchange with the same peer
+/// are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ExchangeId {
     pub(super) peer: NodeId,

@@ -1,4 +1,5 @@
-//! The reaction to damage. Rows that cannot be read, and ranges that have lost rows, are restored from other replicas.
+//! The reaction to damage. Rows that cannot be read, and ranges that have lost rows, are restored
+//! from other replicas.
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{PeerRequest, ReplicaRequest};
@@ -48,7 +49,8 @@ impl Repair {
         out: &mut Vec<RepairEffect>,
     ) {
         if is_hint_partition(partition) {
-            // No other node has these hints. Anti-entropy gives their targets what other replicas have.
+            // No other node has these hints. Anti-entropy gives their targets what other replicas
+            // have.
             return out.push(RepairEffect::Release {
                 partition,
                 rest: Quarantine { spans: Vec::new(), ..quarantine },

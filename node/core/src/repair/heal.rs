@@ -1,12 +1,13 @@
 //! Restoring damaged rows from other replicas, and those of ranges in quarantine (`range_heal`).
 //!
-//! Shape: first the loss is counted in the partition's refill count, durably (`Refill`), because acks from
-//! before may stand for data that is gone. Then enough other holders are asked for the object, so that one of
-//! them has every acknowledged write. The merge of their responses replaces the row. Keyspaces that merge do not wait for
-//! a holder that is catching up, because that holder waits for this row.
+//! Shape: first the loss is counted in the partition's refill count, durably (`Refill`), because
+//! acks from before may stand for data that is gone. Then enough other holders are asked for the
+//! object, so that one of them has every acknowledged write. The merge of their responses replaces
+//! the row. Keyspaces that merge do not wait for a holder that is catching up, because that holder
+//! waits for this row.
 //! Source: docs/design/repair.md#damaged-rows.
-//! Invariants: no row is restored before its loss is counted, or from too few replicas. A row without other
-//! holders stays unreadable.
+//! Invariants: no row is restored before its loss is counted, or from too few replicas. A row
+//! without other holders stays unreadable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,7 +27,8 @@ use crate::rules::Rule;
 #[derive(Debug, Default)]
 pub(super) struct Heals {
     jobs: BTreeMap<RowKey, HealJob>,
-    /// These wait while the node does not hold their partition, because a store reports each quarantine once.
+    /// These wait while the node does not hold their partition, because a store reports each
+    /// quarantine once.
     ranges: BTreeMap<Partition, RangeHeal>,
     keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
     consistent: BTreeSet<KeyspaceId>,
@@ -88,7 +90,8 @@ impl<T> Sources<T> {
         self.is_counted && self.not_before <= now
     }
 
-    /// Returns whether enough holders have responded. If any are `excused`, their refusals count, and those of the damaged ones.
+    /// Returns whether enough holders have responded. If any are `excused`, their refusals count,
+    /// and those of the damaged ones.
     fn are_enough(&self, holding: &Holding, excused: Option<&BTreeSet<NodeId>>) -> bool {
         let excused_count = excused.map_or(0, |excused| {
             self.refused
@@ -130,11 +133,13 @@ impl<T> Sources<T> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holding {
     pub others: BTreeSet<NodeId>,
-    /// Those of the others that are not asked for damaged rows, because their region may lack this one's writes.
+    /// Those of the others that are not asked for damaged rows, because their region may lack this
+    /// one's writes.
     pub unasked: BTreeSet<NodeId>,
     /// How many of the others must be asked so that one of them has every acknowledged write.
     pub heal_count: usize,
-    /// Whether this node has given the partition away. The others then do not compare it with this node.
+    /// Whether this node has given the partition away. The others then do not compare it with this
+    /// node.
     pub is_leftover: bool,
 }
 
@@ -145,7 +150,8 @@ impl Holding {
             rings.each_owner(partition).filter(|node| *node != me).collect();
         let target = rings.target();
         let region = rings.region_of(me);
-        // The own replica set has all that this node has acknowledged, unless it has no other copy or is being filled.
+        // The own replica set has all that this node has acknowledged, unless it has no other copy
+        // or is being filled.
         let suffices = rings.iter().all(|ring| {
             ring.regions(partition.class).eq(target.regions(partition.class))
                 && ring.own_set(partition, region).numbers.n > 1
@@ -155,7 +161,8 @@ impl Holding {
         };
         let unasked: BTreeSet<NodeId> = others.iter().copied().filter(is_unasked).collect();
 
-        // During rebalancing it is not certain which holders are complete, so all of them are asked.
+        // During rebalancing it is not certain which holders are complete, so all of them are
+        // asked.
         let few = target.own_set(partition, region).numbers.pulls_of_others();
         let heal_count =
             if suffices && rings.older().is_empty() { few } else { others.len() - unasked.len() };
@@ -355,7 +362,8 @@ impl Heals {
         }
     }
 
-    /// Returns how many rows were found damaged, and how many of them were restored. A span in quarantine counts as one row.
+    /// Returns how many rows were found damaged, and how many of them were restored. A span in
+    /// quarantine counts as one row.
     pub(super) fn counts(&self, held: &BTreeMap<Partition, Holding>) -> (u64, u64) {
         let ranges = self.ranges.iter().filter(|(partition, _)| held.contains_key(partition));
         let spans_count: usize = ranges.map(|(_, job)| job.quarantine.spans.len()).sum();
@@ -365,11 +373,13 @@ impl Heals {
 
 /// Rows restored at a time.
 const OPEN_MAX: usize = 16;
-/// Keys that cannot be restored after which the restoration of a quarantine waits. Each stays a span of its own.
+/// Keys that cannot be restored after which the restoration of a quarantine waits. Each stays a
+/// span of its own.
 const PASSED_MAX: usize = 128;
 /// Most rows in the list. The scrub finds the others again.
 const JOBS_MAX: usize = 10_000;
-/// Delay between two rounds. Guess: a replica that is away or catching up needs at least some seconds.
+/// Delay between two rounds. Guess: a replica that is away or catching up needs at least some
+/// seconds.
 const RETRY: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
-//! Hinted handoff: delivers writes that other nodes have missed. They come from the change feed or from
-//! hints.
+//! Hinted handoff: delivers writes that other nodes have missed. They come from the change feed or
+//! from hints.
 //!
-//! Shape: each target has at most one job at a time. A job reads a page and sends every object in it. When
-//! all receivers have synced their objects, it reads the next page. After the last page, a cursor in the feed is
-//! removed; hints are deleted up to the lsn at which the job began. A job that fails or makes no progress is dropped,
-//! and a new one begins later: delivering an object twice changes nothing.
+//! Shape: each target has at most one job at a time. A job reads a page and sends every object in
+//! it. When all receivers have synced their objects, it reads the next page. After the last page, a
+//! cursor in the feed is removed; hints are deleted up to the lsn at which the job began. A job
+//! that fails or makes no progress is dropped, and a new one begins later: delivering an object
+//! twice changes nothing.
 //! Source: Dynamo §4.6; docs/design/repair.md#hinted-handoff.
-//! Invariants: all deliveries together keep to one rate. A hint is deleted only after its target, or another
-//! node that takes over the hint, has synced it. Writes that arrive while a job runs are left for the next
-//! one.
+//! Invariants: all deliveries together keep to one rate. A hint is deleted only after its target,
+//! or another node that takes over the hint, has synced it. Writes that arrive while a job runs are
+//! left for the next one.
 
 pub(crate) mod delivery;
 pub(crate) mod effect;
@@ -51,12 +52,13 @@ pub struct Handoff {
     paces: SortedMap<NodeId, Pace>,
     /// When the next job may begin for a target.
     rest: SortedMap<NodeId, Instant>,
-    /// Targets whose next job delivers hints, so that pending handoffs that never end do not hold those up.
+    /// Targets whose next job delivers hints, so that pending handoffs that never end do not hold
+    /// those up.
     hints_next: BTreeSet<NodeId>,
     /// Targets that can take their pending handoffs and hints now.
     reachable: BTreeSet<NodeId>,
-    /// Whether other nodes take over the hints for unreachable targets, because this node is being drained or
-    /// leaves.
+    /// Whether other nodes take over the hints for unreachable targets, because this node is being
+    /// drained or leaves.
     hands_on: bool,
     next_id: u64,
     wake: Option<Instant>,
@@ -116,8 +118,8 @@ impl Handoff {
         }
     }
 
-    /// Notes that `target` may have missed changes of `partition` after `after`, an lsn of this node's change
-    /// feed.
+    /// Notes that `target` may have missed changes of `partition` after `after`, an lsn of this
+    /// node's change feed.
     pub fn note_pending_handoff(
         &mut self,
         now: Instant,
@@ -129,13 +131,14 @@ impl Handoff {
         self.wake_for(now, target);
     }
 
-    /// Drops the pending handoffs for which `is_needed` is false. New holders of a partition pull it, so they need no
-    /// handoff.
+    /// Drops the pending handoffs for which `is_needed` is false. New holders of a partition pull
+    /// it, so they need no handoff.
     pub fn retain_pending_handoffs(&mut self, is_needed: impl FnMut(NodeId, Partition) -> bool) {
         self.pending_handoffs.keep(is_needed);
     }
 
-    /// Notes the bytes of a delta that was admitted as a hint. `key` is a digest of the hint's place.
+    /// Notes the bytes of a delta that was admitted as a hint. `key` is a digest of the hint's
+    /// place.
     pub fn note_hint_bytes(&mut self, key: Digest, bytes: usize) {
         self.hints.note_bytes(key, bytes);
     }
@@ -146,7 +149,8 @@ impl Handoff {
         self.hints.bytes_at_most(key)
     }
 
-    /// Counts one more hint of `bytes`, for a target and a partition, if the limits allow it. Returns whether they do.
+    /// Counts one more hint of `bytes`, for a target and a partition, if the limits allow it.
+    /// Returns whether they do.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -169,15 +173,16 @@ impl Handoff {
         self.wake_for(now, target);
     }
 
-    /// Counts a hint again if a job has taken its count before it reached the store. No later job would deliver it otherwise.
+    /// Counts a hint again if a job has taken its count before it reached the store. No later job
+    /// would deliver it otherwise.
     pub fn stored(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) {
         if !self.hints.is_waiting((target, partition)) {
             self.found(now, target, partition, bytes);
         }
     }
 
-    /// Ends the jobs of a store that was opened again, and drops the counts of its hints, which the node then
-    /// searches for again.
+    /// Ends the jobs of a store that was opened again, and drops the counts of its hints, which the
+    /// node then searches for again.
     pub fn reopened(&mut self, now: Instant, is_of_store: impl Fn(Partition) -> bool) {
         let of_store = |job: &HandoffJob| is_of_store(job.partition);
         let jobs: Vec<JobId> =
@@ -367,8 +372,8 @@ impl Handoff {
 
         job.since = now;
         if outcome == DeliveryOutcome::Taken {
-            // Only syncs are measured. A refusal comes at once, and would make the target look faster than it
-            // is.
+            // Only syncs are measured. A refusal comes at once, and would make the target look
+            // faster than it is.
             self.paces.or_default(&job.target).on_response(now.since(sent_at));
         }
 
@@ -431,8 +436,8 @@ impl Handoff {
         }
     }
 
-    /// Sends objects of a job's page, as many as the rate and the target allow. After the last one, the job
-    /// continues with the next page.
+    /// Sends objects of a job's page, as many as the rate and the target allow. After the last one,
+    /// the job continues with the next page.
     fn give(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let JobStage::Giving(delivery) = &mut job.stage else { return };
@@ -526,7 +531,8 @@ impl Handoff {
             .collect()
     }
 
-    /// Plans the next job after a successful one. New writes for the target must not delay hints that are due.
+    /// Plans the next job after a successful one. New writes for the target must not delay hints
+    /// that are due.
     fn plan_after_job(&mut self, now: Instant, target: NodeId) {
         if are_due(&self.hints, now, target) {
             self.rest.remove(&target);
@@ -563,10 +569,11 @@ impl Handoff {
 
 /// Targets served at once. Guess: each takes the memory of one page.
 const JOBS_MAX: usize = 4;
-/// Least time between noting a pending handoff and delivering it. Acks that are only late arrive in this time.
+/// Least time between noting a pending handoff and delivering it. Acks that are only late arrive in
+/// this time.
 const GATHER: Duration = Duration::from_secs(1);
-/// Delay after a failed job, before the next one for the same target. Guess: a returning member needs this
-/// long to settle.
+/// Delay after a failed job, before the next one for the same target. Guess: a returning member
+/// needs this long to settle.
 const RETRY: Duration = Duration::from_secs(2);
 /// A job without progress for this long is dropped. It is longer than any response takes.
 const STUCK: Duration = Duration::from_secs(15);

@@ -66,14 +66,14 @@ pub enum RepairInput {
     PeerUp(NodeId),
     /// A peer can no longer be reached.
     PeerDown(NodeId),
-    /// The peers that handoff is delivering to. Anti-entropy with them waits, because it would find the same
-    /// differences.
+    /// The peers that handoff is delivering to. Anti-entropy with them waits, because it would find
+    /// the same differences.
     GivenTo(BTreeSet<NodeId>),
-    /// The partitions to pull, with the nodes to pull them from; this replaces the earlier set. `Pulled`
-    /// reports each pair once. Pairs that were in the earlier set continue, or stay done.
+    /// The partitions to pull, with the nodes to pull them from; this replaces the earlier set.
+    /// `Pulled` reports each pair once. Pairs that were in the earlier set continue, or stay done.
     Wanted { pulls: BTreeSet<(Partition, NodeId)> },
-    /// Some of the writes that were kept for `peer` are lost, so these partitions need anti-entropy with it
-    /// soon.
+    /// Some of the writes that were kept for `peer` are lost, so these partitions need anti-entropy
+    /// with it soon.
     Lost { peer: NodeId, partitions: BTreeSet<Partition> },
     /// Run anti-entropy on these partitions with each peer soon.
     AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
@@ -114,7 +114,8 @@ pub enum RepairEffect {
         deadline: Instant,
         request: PeerRequest,
     },
-    /// Write rows, in order, directly into the rows file of a partition. Result: `Ingested`, or a refusal as `Response`.
+    /// Write rows, in order, directly into the rows file of a partition. Result: `Ingested`, or a
+    /// refusal as `Response`.
     Ingest {
         request_id: RequestId,
         partition: Partition,
@@ -129,19 +130,21 @@ pub enum RepairEffect {
     StoreScrubPosition(Bytes),
     /// End the quarantine of a partition, except for the spans in `rest`.
     Release { partition: Partition, rest: Quarantine },
-    /// Raise the refill counts of these partitions durably, because they lost rows. Result: `Refilled`.
+    /// Raise the refill counts of these partitions durably, because they lost rows. Result:
+    /// `Refilled`.
     Refill(BTreeSet<Partition>),
-    /// A wanted pull is done: everything that `from` had synced when the pull was first wanted is durable
-    /// here.
+    /// A wanted pull is done: everything that `from` had synced when the pull was first wanted is
+    /// durable here.
     Pulled { partition: Partition, from: NodeId },
     /// An anti-entropy exchange has ended, and the partition is equal here and at the peer.
     Equal { partition: Partition, with: NodeId },
     /// The peer has synced all rows of a partition that this node has given away.
     HandedOver { partition: Partition, with: NodeId },
-    /// Tell `by` to run anti-entropy with its neighbor `target`, which has got writes that their region had missed.
+    /// Tell `by` to run anti-entropy with its neighbor `target`, which has got writes that their
+    /// region had missed.
     PassOn { partition: Partition, by: NodeId, target: NodeId },
-    /// A wanted pull has failed because `from` could not provide the partition. It is tried again, with
-    /// growing delays.
+    /// A wanted pull has failed because `from` could not provide the partition. It is tried again,
+    /// with growing delays.
     NotPulled { partition: Partition, from: NodeId },
 }
 
@@ -150,7 +153,8 @@ pub enum RepairEffect {
 pub struct RepairMetrics {
     /// Exchanges that have ended.
     pub exchanges_count: u64,
-    /// Bytes that this node's exchanges sent and received besides objects: hashes and the bounds of ranges.
+    /// Bytes that this node's exchanges sent and received besides objects: hashes and the bounds of
+    /// ranges.
     pub overhead_bytes: u64,
     /// Rows that were received, and written without the WAL.
     pub ingested: Moved,

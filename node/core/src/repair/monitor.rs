@@ -1,7 +1,7 @@
 //! Observes the exchanges for operators, and feeds `progress` and `stalls`.
 //!
-//! Shape: while there is work, a *check* runs every `CHECK_PERIOD`. It asks for the sizes of partitions, and looks for overdue
-//! steps. So an exchange that ends sooner costs no message.
+//! Shape: while there is work, a *check* runs every `CHECK_PERIOD`. It asks for the sizes of
+//! partitions, and looks for overdue steps. So an exchange that ends sooner costs no message.
 //! Invariant: nothing here changes what is repaired, or when.
 
 use std::collections::BTreeSet;

@@ -1,7 +1,8 @@
-//! The progress of the partitions that this node receives or repairs: bytes done, bytes left and time left.
+//! The progress of the partitions that this node receives or repairs: bytes done, bytes left and
+//! time left.
 //!
-//! Shape: a `ProgressMeter` lasts until no partition is unfinished. It knows the sizes of partitions here and at their sources, and
-//! keeps samples of the last minute for the speed.
+//! Shape: a `ProgressMeter` lasts until no partition is unfinished. It knows the sizes of
+//! partitions here and at their sources, and keeps samples of the last minute for the speed.
 //! Units: uncompressed bytes of keys and objects. Source: docs/design/repair.md#progress.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +20,8 @@ pub(super) struct ProgressMeter {
     pub(super) sizes: SortedMap<NodeId, BTreeMap<Partition, u64>>,
     /// Bytes of the objects that this node's walks have moved.
     pub(super) moved_bytes: u64,
-    /// The most that each partition has lacked. It also shows what has arrived by the walks of peers.
+    /// The most that each partition has lacked. It also shows what has arrived by the walks of
+    /// peers.
     peaks: BTreeMap<Partition, u64>,
     samples: VecDeque<(Instant, RepairProgress)>,
 }
@@ -36,9 +38,11 @@ pub(super) struct OpenSource {
 pub(super) enum SourceNeed {
     /// The partition is pulled, or was never equal to any other replica.
     Transfer,
-    /// The partition is pulled from a peer to which it was equal. Their sizes differ only by what is not flushed yet.
+    /// The partition is pulled from a peer to which it was equal. Their sizes differ only by what
+    /// is not flushed yet.
     Confirmation,
-    /// The partition was only equal to another replica, which can be a new one, too. The peer counts if it has more.
+    /// The partition was only equal to another replica, which can be a new one, too. The peer
+    /// counts if it has more.
     Unchecked,
     /// Anti-entropy has found a difference, or has failed.
     Repair,
@@ -125,7 +129,8 @@ impl ProgressMeter {
     }
 }
 
-/// Caps the speed at the rate limit. Pages that were requested under a higher limit arrive in a burst.
+/// Caps the speed at the rate limit. Pages that were requested under a higher limit arrive in a
+/// burst.
 pub(super) fn within_limit(progress: RepairProgress, bytes_per_s: u64) -> RepairProgress {
     let seconds_left =
         progress.seconds_left.map(|seconds| seconds.max(progress.bytes_left.div_ceil(bytes_per_s)));

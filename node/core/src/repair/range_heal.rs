@@ -1,10 +1,11 @@
 //! Restoring ranges that are in quarantine. Rows may be missing there, and their keys are unknown.
 //!
-//! Shape: when the loss is counted, enough other holders list their keys, a page at a time. Each key is restored like a
-//! damaged row (`heal`). Pages descend, because a scan begins after a key, and a range ends before one.
+//! Shape: when the loss is counted, enough other holders list their keys, a page at a time. Each
+//! key is restored like a damaged row (`heal`). Pages descend, because a scan begins after a key,
+//! and a range ends before one.
 //! Source: docs/design/repair.md#damaged-ranges.
-//! Invariant: a key is released only when it is restored, or no list has it. Without other holders the loss is final, and only
-//! consistent keyspaces stay in quarantine.
+//! Invariant: a key is released only when it is restored, or no list has it. Without other holders
+//! the loss is final, and only consistent keyspaces stay in quarantine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -116,8 +117,8 @@ impl RangeHeal {
         }
     }
 
-    /// Adds the keys of the part that all responses cover to `pending`, and moves on. Returns them, each with the holders whose
-    /// row is damaged.
+    /// Adds the keys of the part that all responses cover to `pending`, and moves on. Returns them,
+    /// each with the holders whose row is damaged.
     pub(super) fn turn_page(&mut self) -> BTreeMap<RowKey, BTreeSet<NodeId>> {
         let mut keys = BTreeMap::<_, BTreeSet<_>>::new();
         let Some((scan, span)) = self.scan.take().zip(self.left.last_mut()) else { return keys };
@@ -160,7 +161,8 @@ impl RangeHeal {
         Some(rest)
     }
 
-    /// Returns the spans that stay in quarantine if no other node has their rows. A lock must not be granted again.
+    /// Returns the spans that stay in quarantine if no other node has their rows. A lock must not
+    /// be granted again.
     pub(super) fn unrecoverable(&self, consistent: &BTreeSet<KeyspaceId>) -> Vec<KeySpan> {
         let lost = self.quarantine.spans.iter().filter(|_| self.quarantine.has_lost_rows);
         lost.flat_map(|span| consistent.iter().filter_map(|keyspace| part_in(span, *keyspace)))

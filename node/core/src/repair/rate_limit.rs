@@ -1,7 +1,7 @@
 //! A rate limit, in bytes and in objects per second. Repair has one, and handoff has one.
 //!
-//! Shape: two leaky buckets, each with a burst of one second. What was moved is added afterwards, because its size is not
-//! known earlier.
+//! Shape: two leaky buckets, each with a burst of one second. What was moved is added afterwards,
+//! because its size is not known earlier.
 
 use shoal_protocol::time::Instant;
 

@@ -1,7 +1,9 @@
-//! Repair between regions. A peer in another region is *far*, and a holder in this one is a *neighbor*.
+//! Repair between regions. A peer in another region is *far*, and a holder in this one is a
+//! *neighbor*.
 //!
-//! Shape: missed writes cross by walks, which send only what the other side lacks. `gateways` orders them so that a row enters
-//! a region once. `lag` tracks what a region has not confirmed, and proves a sync.
+//! Shape: missed writes cross by walks, which send only what the other side lacks. `gateways`
+//! orders them so that a row enters a region once. `lag` tracks what a region has not confirmed,
+//! and proves a sync.
 //! Source: docs/design/regions.md#repair-and-lag.
 //! Invariant: in a cluster with one region, all state here is empty.
 
@@ -22,7 +24,8 @@ use crate::cluster::ring::Rings;
 pub struct RegionMap {
     /// The region of each far node.
     pub far: BTreeMap<NodeId, String>,
-    /// All holders of the partitions that have a replica set in another region. Every node has the same order.
+    /// All holders of the partitions that have a replica set in another region. Every node has the
+    /// same order.
     pub holders: BTreeMap<Partition, Vec<NodeId>>,
 }
 
@@ -54,7 +57,8 @@ impl RegionMap {
             return map;
         }
         for partition in partitions.filter(|partition| !partition.class.is_spread) {
-            // New holders come last. As gateways they would fetch from afar what their neighbors have.
+            // New holders come last. As gateways they would fetch from afar what their neighbors
+            // have.
             let mut holders = rings.owners(partition);
             holders.sort_by_key(|node| {
                 !rings.older().iter().all(|ring| ring.preference(partition).is_primary(*node))

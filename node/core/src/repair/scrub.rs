@@ -1,7 +1,8 @@
 //! Scrub: verifies every partition of this node once per period, one after the other.
 //!
-//! Shape: the partitions are spread evenly over the period, and each is read in steps. The position is stored now and then.
-//! Without a stored one the scrub begins at a random partition, so that even short-lived processes reach all of them.
+//! Shape: the partitions are spread evenly over the period, and each is read in steps. The position
+//! is stored now and then. Without a stored one the scrub begins at a random partition, so that
+//! even short-lived processes reach all of them.
 //! Source: docs/design/repair.md#scrub.
 //! Invariant: at most one step is running.
 
@@ -18,7 +19,8 @@ use super::Repair;
 #[derive(Debug)]
 pub(super) struct Scrub {
     period: Duration,
-    /// The part of the period that one partition has. Up to half of it goes to the pauses between steps.
+    /// The part of the period that one partition has. Up to half of it goes to the pauses between
+    /// steps.
     share: Duration,
     /// The partition verified last.
     last: Option<Partition>,
@@ -50,7 +52,8 @@ impl Scrub {
         }
     }
 
-    /// Starts the scrub at its stored position, or else after the partition `behind`, unless it has started already.
+    /// Starts the scrub at its stored position, or else after the partition `behind`, unless it has
+    /// started already.
     pub(super) fn begin(&mut self, now: Instant, behind: Option<Partition>) {
         if self.next_at.is_none() && behind.is_some() {
             self.last = self.last.or(behind);
@@ -69,7 +72,8 @@ impl Scrub {
         now: Instant,
         mut held: impl Iterator<Item = Partition> + Clone,
     ) -> Option<ScrubRequest> {
-        // If no result came in time, the store has failed. One that stays failed must not hold up the others.
+        // If no result came in time, the store has failed. One that stays failed must not hold up
+        // the others.
         let is_lost = self.open.take_if(|(_, until)| *until <= now).is_some();
         if let Some(step) = self.repeatable.take_if(|_| is_lost) {
             self.open = Some((step.partition, now + VERIFY_MAX));
@@ -140,8 +144,8 @@ impl Scrub {
 }
 
 impl Repair {
-    /// Lets the scrub continue at the last `RepairEffect::StoreScrubPosition`. Call it before the first input. Unreadable
-    /// bytes are ignored.
+    /// Lets the scrub continue at the last `RepairEffect::StoreScrubPosition`. Call it before the
+    /// first input. Unreadable bytes are ignored.
     pub fn resume_scrub(&mut self, stored: &[u8]) {
         self.scrub.resume(stored);
     }

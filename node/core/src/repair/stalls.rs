@@ -1,7 +1,8 @@
 //! Finds repairs that make no progress.
 //!
-//! Shape: a failure of a partition with a peer begins a `Setback`. A verdict without a failure ends it, and progress restarts
-//! its clock. Each attempt walks from the start and finds a few recent writes, so a response alone is no progress.
+//! Shape: a failure of a partition with a peer begins a `Setback`. A verdict without a failure ends
+//! it, and progress restarts its clock. Each attempt walks from the start and finds a few recent
+//! writes, so a response alone is no progress.
 //! Source: docs/design/repair.md#stalled-repair.
 //! Invariant: only a failure makes a repair stalled, never the passing of time.
 
@@ -92,7 +93,8 @@ impl Stalls {
         }
     }
 
-    /// Notes that the rows of a node have changed. A cut that waits for its flush is then only slow.
+    /// Notes that the rows of a node have changed. A cut that waits for its flush is then only
+    /// slow.
     pub(super) fn flushing(&mut self, node: NodeId) {
         let waits = |last: &FailedStep| {
             last.kind == FailedStepKind::Cut && last.node == node && last.fault == SILENT
@@ -166,7 +168,8 @@ impl Stalls {
         groups.into_values().collect()
     }
 
-    /// Returns whether walks that advance have delayed the next attempt. The cause may be long gone.
+    /// Returns whether walks that advance have delayed the next attempt. The cause may be long
+    /// gone.
     fn waits_its_turn(&self, last: &FailedStep) -> bool {
         last.kind != FailedStepKind::Omission && self.merged_at > last.at + RETRIED_WITHIN
     }
@@ -178,7 +181,8 @@ pub(super) const SILENT: &str = "does not respond in time";
 const STALL_AFTER: Duration = Duration::from_secs(90);
 /// Longer than the delay before an attempt and all its timeouts.
 const RETRIED_WITHIN: Duration = Duration::from_mins(2);
-/// An attempt that merges this many objects makes progress, wherever they are. Guess: more than are in flight at a cut.
+/// An attempt that merges this many objects makes progress, wherever they are. Guess: more than are
+/// in flight at a cut.
 const PROGRESS_COUNT_MIN: u64 = 1_000;
 
 #[cfg(test)]

@@ -1,16 +1,18 @@
 //! The actors under which this process binds operations for coordinators on other nodes.
 //!
-//! Such a coordinator gets the bound delta before anything is stored, so that it can send the delta to all
-//! replicas even if this one fails. Until the delta comes back and is applied here, the row lacks its dot and
-//! its totals. If the same actor bound another operation on this key, the second delta would contradict the
-//! first one. So the actor is *away* from the key, and another one binds the next operation.
-//! Shape: a process has `AUTHORS_COUNT` such actors, its *authors*. The first one that is not away is taken,
-//! so most keys see only one each day.
-//! Source: docs/decisions/0042. Invariants: an author binds a second operation on a key only when the first
-//! one is in the row, or will never be applied.
+//! Such a coordinator gets the bound delta before anything is stored, so that it can send the delta
+//! to all replicas even if this one fails. Until the delta comes back and is applied here, the row
+//! lacks its dot and its totals. If the same actor bound another operation on this key, the second
+//! delta would contradict the first one. So the actor is *away* from the key, and another one binds
+//! the next operation.
+//! Shape: a process has `AUTHORS_COUNT` such actors, its *authors*. The first one that is not away
+//! is taken, so most keys see only one each day.
+//! Source: docs/decisions/0042. Invariants: an author binds a second operation on a key only when
+//! the first one is in the row, or will never be applied.
 //! If a delta does not come back, its key gets other authors; the rest of the keys keep theirs,
-//! because each author stays in the context of every key that it has written to. All authors are replaced when the
-//! store fails and when rows are lost, because a row may then lack what they have bound.
+//! because each author stays in the context of every key that it has written to. All authors are
+//! replaced when the store fails and when rows are lost, because a row may then lack what they have
+//! bound.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,8 +31,8 @@ pub(super) struct Authors {
     round: u64,
     actors: [Actor; AUTHORS_COUNT],
     last_dot: u64,
-    /// For each key, the dots that were handed out and are not in the row yet, each with the time when that
-    /// happened.
+    /// For each key, the dots that were handed out and are not in the row yet, each with the time
+    /// when that happened.
     away: BTreeMap<RowKey, Vec<(Dot, Instant)>>,
     /// For each key from which a delta did not come back, how often that has happened.
     abandoned: BTreeMap<RowKey, u64>,
@@ -48,8 +50,8 @@ impl Authors {
         }
     }
 
-    /// Returns the next dot of an author that may bind an operation on `key`; `None` while all authors are
-    /// away from it. The author ends with `last_day`.
+    /// Returns the next dot of an author that may bind an operation on `key`; `None` while all
+    /// authors are away from it. The author ends with `last_day`.
     pub(super) fn next(&mut self, now: Instant, key: &RowKey, last_day: Day) -> Option<Dot> {
         let is_abandoned = |away: &Vec<(Dot, Instant)>| {
             away.iter().any(|(_, since)| *since + ABANDONED_AFTER < now)
@@ -78,8 +80,8 @@ impl Authors {
         self.away.entry(key.clone()).or_default().push((dot, now));
     }
 
-    /// Notes that `context` was merged into the row of `key`, or stays unused. Returns whether an author is back
-    /// because of that.
+    /// Notes that `context` was merged into the row of `key`, or stays unused. Returns whether an
+    /// author is back because of that.
     pub(super) fn covered(&mut self, key: &RowKey, context: &Context) -> bool {
         let Some(away) = self.away.get_mut(key) else { return false };
         let before = away.len();
@@ -92,8 +94,8 @@ impl Authors {
         is_back
     }
 
-    /// Replaces all authors, because rows may lack what they have bound. The new authors have no earlier dots or totals
-    /// that a row could lack.
+    /// Replaces all authors, because rows may lack what they have bound. The new authors have no
+    /// earlier dots or totals that a row could lack.
     pub(super) fn replace(&mut self) {
         self.round += 1;
         self.actors = actors(self.process, self.round);
@@ -106,7 +108,8 @@ fn actors(process: u64, round: u64) -> [Actor; AUTHORS_COUNT] {
     std::array::from_fn(|index| actor([process, round, 0], index))
 }
 
-/// Returns one author. `name` has the process, the round, and how often the author's key was abandoned.
+/// Returns one author. `name` has the process, the round, and how often the author's key was
+/// abandoned.
 pub(super) fn actor(name: [u64; 3], index: usize) -> Actor {
     let [process, round, times] = name;
     let hash = blake3::hash(&[process, round, times, index as u64].map(u64::to_be_bytes).concat());
@@ -115,13 +118,14 @@ pub(super) fn actor(name: [u64; 3], index: usize) -> Actor {
     ))
 }
 
-/// Operations on one key that can be on their way at once; further ones wait. The number is small because
-/// every author that has written to a key stays in the key's context.
+/// Operations on one key that can be on their way at once; further ones wait. The number is small
+/// because every author that has written to a key stays in the key's context.
 const AUTHORS_COUNT: usize = 16;
-/// A delta that has not come back after this time is lost. Guess; if the time is too short, contexts only
-/// become larger.
+/// A delta that has not come back after this time is lost. Guess; if the time is too short,
+/// contexts only become larger.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
-/// Keys from which authors are away, or were abandoned. They take about 10 MiB. Beyond that, all authors are replaced.
+/// Keys from which authors are away, or were abandoned. They take about 10 MiB. Beyond that, all
+/// authors are replaced.
 const KEYS_MAX: usize = 1 << 16;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Write backpressure: delays or refuses writes while memtables, the write-ahead log or the disk are nearly full.
+//! Write backpressure: delays or refuses writes while memtables, the write-ahead log or the disk
+//! are nearly full.
 //!
 //! Source: docs/design/admission.md#writes.
 

@@ -1,6 +1,7 @@
 //! The replica's side of a backup: names the keys in its change feed.
 //!
-//! Shape: a page counts as a scan in its tenant's share. The node adds the store generation to the response.
+//! Shape: a page counts as a scan in its tenant's share. The node adds the store generation to the
+//! response.
 //! Source: docs/design/backups.md.
 
 use shoal_protocol::backup::{FEED_KEYS_BYTES, FeedKeys, FeedQuery, PeerChanges};
@@ -49,7 +50,8 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Returns the response to the request that has waited for a page. Other pages belong to repair.
+    /// Returns the response to the request that has waited for a page. Other pages belong to
+    /// repair.
     pub(super) fn on_feed_page(&mut self, id: FeedId, page: FeedPage) -> ReplicaEffect<T> {
         let Some(KeysRequest { from, tenant, request, after }) = self.feeds.remove(&id) else {
             return ReplicaEffect::Repair(RepairEvent::Feed { id, page });

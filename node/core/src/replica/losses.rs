@@ -1,7 +1,7 @@
 //! Losses of data: notes which partitions nodes have lost and got back, and replaces damaged rows.
 //!
-//! Source: docs/design/repair.md#damaged-rows. Invariant: acks name a refill count only once it is durable
-//! here.
+//! Source: docs/design/repair.md#damaged-rows. Invariant: acks name a refill count only once it is
+//! durable here.
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::object::Object;
@@ -31,8 +31,9 @@ impl<T: Clone> Replica<T> {
         &self.refills.durable
     }
 
-    /// Notes the store generation under which a node holds a partition, if it is later than the known one. Must be
-    /// called when this node loses rows of a partition, and when another node reports that it did.
+    /// Notes the store generation under which a node holds a partition, if it is later than the
+    /// known one. Must be called when this node loses rows of a partition, and when another node
+    /// reports that it did.
     pub fn note_store_generation(
         &mut self,
         node: NodeId,
@@ -50,7 +51,8 @@ impl<T: Clone> Replica<T> {
         self.authors.replace();
     }
 
-    /// Writes a whole object over a row that cannot be read. Responds with an `Ack` once the object is synced.
+    /// Writes a whole object over a row that cannot be read. Responds with an `Ack` once the object
+    /// is synced.
     pub fn heal(
         &mut self,
         from: T,

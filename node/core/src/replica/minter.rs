@@ -1,10 +1,12 @@
 //! The actor under which this process mints dots for its own coordinator.
 //!
-//! A new delta continues what the row shows of its actor: it covers the dots since the last one, and has the new total of a
-//! counter. That is right only if the row has all that the actor has written. So each process has an actor of its own, and
-//! replaces it when rows may have lost writes. Nothing is stored, and no other node is asked.
+//! A new delta continues what the row shows of its actor: it covers the dots since the last one,
+//! and has the new total of a counter. That is right only if the row has all that the actor has
+//! written. So each process has an actor of its own, and replaces it when rows may have lost
+//! writes. Nothing is stored, and no other node is asked.
 //! Source: docs/design/data-model.md#actors.
-//! Invariant: a partition never returns to an earlier actor. The cells of a process share actors, but no key.
+//! Invariant: a partition never returns to an earlier actor. The cells of a process share actors,
+//! but no key.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,8 @@ pub(super) struct Minter {
     actor: Actor,
     last_dot: u64,
     failures_count: u64,
-    /// How often each partition has lost rows. The others keep their actor, because each new one enlarges contexts.
+    /// How often each partition has lost rows. The others keep their actor, because each new one
+    /// enlarges contexts.
     losses: BTreeMap<Partition, u64>,
 }
 

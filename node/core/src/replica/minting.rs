@@ -1,10 +1,12 @@
 //! Binds the operations of clients without a session.
 //!
-//! For this node's own coordinator the replica *mints*: it binds and applies the operation in one step, under
-//! the actor of its `minter`. For a coordinator on another node it only binds, under one of its `authors`.
-//! If the client sends a context, the operation replaces what that context covers, otherwise everything that
-//! this replica holds. A client that repeats its request makes a new operation, which counts again.
-//! Invariant: a delta leaves the node only when all that it is based on is synced (docs/design/data-model.md#actors).
+//! For this node's own coordinator the replica *mints*: it binds and applies the operation in one
+//! step, under the actor of its `minter`. For a coordinator on another node it only binds, under
+//! one of its `authors`. If the client sends a context, the operation replaces what that context
+//! covers, otherwise everything that this replica holds. A client that repeats its request makes a
+//! new operation, which counts again.
+//! Invariant: a delta leaves the node only when all that it is based on is synced
+//! (docs/design/data-model.md#actors).
 
 use std::borrow::Cow;
 
@@ -30,7 +32,8 @@ pub(super) struct Basis<'a> {
     pub(super) observed: Option<&'a Context>,
     /// The latest date that the coordinator has found at other replicas.
     pub(super) dated_after: Hlc,
-    /// Whether `observed` is from a read of the coordinator, because the client wants all content removed.
+    /// Whether `observed` is from a read of the coordinator, because the client wants all content
+    /// removed.
     pub(super) is_blind: bool,
     /// The date and the removal of an offline write. They take the place of the other fields.
     pub(super) offline: Option<&'a OfflineTerms>,
@@ -39,7 +42,8 @@ pub(super) struct Basis<'a> {
 }
 
 impl Basis<'_> {
-    /// Lets an offline put count as one of now if it meets an implausible date, which would hide it until that date.
+    /// Lets an offline put count as one of now if it meets an implausible date, which would hide it
+    /// until that date.
     fn at(self, operation: &Operation, visible: &Object, wall: WallTime) -> Self {
         let is_hidden =
             || operation.is_blind_put() && visible.hlc_before(operation).is_implausible(wall);
@@ -69,11 +73,13 @@ impl Basis<'_> {
         }
     }
 
-    /// Checks that an operation finds the part of the object that it removes, and resets no more. If this replica lacks something that the client
-    /// has seen, another one may have it. No replica need remember the actors that have ended by `horizon`.
+    /// Checks that an operation finds the part of the object that it removes, and resets no more.
+    /// If this replica lacks something that the client has seen, another one may have it. No
+    /// replica need remember the actors that have ended by `horizon`.
     fn check(&self, operation: &Operation, visible: &Object, horizon: Day) -> Result<(), Refusal> {
         let is_seen = |context: &Context| visible.context().covers_all_after(context, horizon);
-        // A delete must find the totals of counters, too. Any key that is not known as a register may have some.
+        // A delete must find the totals of counters, too. Any key that is not known as a register
+        // may have some.
         let may_count = || *operation == Operation::Delete && visible.siblings().next().is_none();
         let must_find = || {
             removes_part(operation)
@@ -90,8 +96,9 @@ impl Basis<'_> {
         if takes_more { Err(Refusal::Request(RequestError::CounterChanged)) } else { Ok(()) }
     }
 
-    /// Returns what the operation replaces; `None` for all of `visible`. A blind patch also replaces what has arrived since
-    /// the read of its coordinator, so that no change of a type can make it fail.
+    /// Returns what the operation replaces; `None` for all of `visible`. A blind patch also
+    /// replaces what has arrived since the read of its coordinator, so that no change of a type can
+    /// make it fail.
     fn seen(&self, operation: &Operation, visible: &Object) -> Option<Cow<'_, Context>> {
         let mut seen = Cow::Borrowed(self.observed?);
         if self.is_blind && (matches!(operation, Operation::Patch(_)) || operation.writes_base()) {
@@ -100,14 +107,16 @@ impl Basis<'_> {
         Some(seen)
     }
 
-    /// Returns a date, `now` or later, with which the operation wins over these writes, and over those in `visible`. No date
-    /// wins over an implausible one, so only a replica that has such a value can replace it.
+    /// Returns a date, `now` or later, with which the operation wins over these writes, and over
+    /// those in `visible`. No date wins over an implausible one, so only a replica that has such a
+    /// value can replace it.
     fn date(&self, operation: &Operation, visible: &Object, now: Hlc) -> Result<Hlc, Refusal> {
         if let Some(OfflineTerms { date, .. }) = self.offline {
             return Ok(if date.is_implausible(now.wall()) { now } else { *date });
         }
         let held = visible.hlc_before(operation);
-        // A write that this replica has missed may have prolonged a field that seems to have expired.
+        // A write that this replica has missed may have prolonged a field that seems to have
+        // expired.
         let is_doubtful = || {
             self.dated_after.is_implausible(now.wall())
                 || visible.is_restarted_by(operation, now.wall())
@@ -121,7 +130,8 @@ impl Basis<'_> {
 }
 
 impl<T: Clone> Replica<T> {
-    /// Binds an operation, and applies it if it is a mint. Any other request waits while all authors are away from the key.
+    /// Binds an operation, and applies it if it is a mint. Any other request waits while all
+    /// authors are away from the key.
     pub(super) fn bind(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -138,8 +148,8 @@ impl<T: Clone> Replica<T> {
             self.authors.next(cx.now.instant, key, last_day)
         };
         let Some(dot) = dot else {
-            // A waiting request takes capacity on its link, and the delta that brings an author back needs that link,
-            // too.
+            // A waiting request takes capacity on its link, and the delta that brings an author
+            // back needs that link, too.
             let may_wait = self.parked.has_capacity_for(cx.tenant, WAITING_COUNT_MAX)
                 && operation.bytes_count() <= WAITING_BYTES_MAX;
             return Err(if may_wait {
@@ -149,13 +159,13 @@ impl<T: Clone> Replica<T> {
             });
         };
 
-        // The response waits until the object is synced. Otherwise a reset could remove an addition that a
-        // crash takes back.
+        // The response waits until the object is synced. Otherwise a reset could remove an addition
+        // that a crash takes back.
         let lsn = visible.lsn();
         let visible = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
-        // Only the replica's own clock goes on from write to write. A date in one object may be ahead of it, and must
-        // not move the dates of other objects.
+        // Only the replica's own clock goes on from write to write. A date in one object may be
+        // ahead of it, and must not move the dates of other objects.
         self.hlc = self.hlc.next_write(cx.now.wall);
         let basis = basis.at(operation, visible, cx.now.wall);
         let hlc = basis.date(operation, visible, self.hlc)?;
@@ -195,8 +205,8 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
-    /// Returns the last day of the actors under which this replica writes at `wall`: tomorrow, so that a write from just
-    /// before midnight is still accepted.
+    /// Returns the last day of the actors under which this replica writes at `wall`: tomorrow, so
+    /// that a write from just before midnight is still accepted.
     fn last_day(&self, wall: WallTime) -> Day {
         self.calendar.day_at(wall).plus(1)
     }
@@ -224,8 +234,8 @@ fn check_additions(operation: &Operation, visible: &Object, mint: Mint) -> Resul
     })
 }
 
-/// Checks that `amount` may be added to a running `total`. All clients without a session share the total, and no
-/// reset lowers it. So its upper half is kept for small amounts.
+/// Checks that `amount` may be added to a running `total`. All clients without a session share the
+/// total, and no reset lowers it. So its upper half is kept for small amounts.
 fn check_addition(total: u64, amount: u64) -> Result<(), Refusal> {
     let max = LARGE_TOTAL_MAX.saturating_sub(total).max(SMALL_AMOUNT_MAX);
     if amount > max {
@@ -238,8 +248,8 @@ fn check_addition(total: u64, amount: u64) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns whether the operation removes a part of the object, which it must find there. (A replace or delete
-/// of the whole object removes by context alone.)
+/// Returns whether the operation removes a part of the object, which it must find there. (A replace
+/// or delete of the whole object removes by context alone.)
 fn removes_part(operation: &Operation) -> bool {
     match operation {
         Operation::MapUpdate { operation, .. } => {
@@ -266,11 +276,14 @@ fn removes_part(operation: &Operation) -> bool {
 
 /// The total up to which amounts of any size are added. Every first addition fits.
 const LARGE_TOTAL_MAX: u64 = 1 << 63;
-/// The greatest amount beyond that. It takes 2^39 writes to use up the rest: 170 days at 37,000 in a second.
+/// The greatest amount beyond that. It takes 2^39 writes to use up the rest: 170 days at 37,000 in
+/// a second.
 const SMALL_AMOUNT_MAX: u64 = 1 << 24;
-/// Most requests that wait for an author. One tenant gets half: a batch fits, and takes a small part of a link's places.
+/// Most requests that wait for an author. One tenant gets half: a batch fits, and takes a small
+/// part of a link's places.
 const WAITING_COUNT_MAX: usize = 2_048;
-/// Largest operation that waits for an author, in bytes. Flow control between nodes does not count it.
+/// Largest operation that waits for an author, in bytes. Flow control between nodes does not count
+/// it.
 const WAITING_BYTES_MAX: usize = 8 << 10;
 
 #[cfg(test)]
@@ -289,8 +302,8 @@ mod tests {
         bound(&operation, None, visible, mint).unwrap()
     }
 
-    /// This store minted dots 5 and 9 for an object and lost its row. The other replica that was asked has only the
-    /// first.
+    /// This store minted dots 5 and 9 for an object and lost its row. The other replica that was
+    /// asked has only the first.
     #[test]
     fn continuing_from_a_healed_object_would_remove_lost_content_at_other_replicas() {
         let first = add(1, 5, 0, &Object::default());

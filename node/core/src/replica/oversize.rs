@@ -1,9 +1,12 @@
-//! Finds objects that grow far beyond their limit through writes that other replicas have validated.
+//! Finds objects that grow far beyond their limit through writes that other replicas have
+//! validated.
 //!
-//! A replica merges such a write without reading its row. But if it has missed a removal, it keeps content that the
-//! validating replica no longer counts, and a writer could use that again and again.
-//! Shape: the replica reads the row for a random sample of the writes, on average once for each limit's worth of bytes.
-//! While an object is *oversized*, the replica checks each write to it, as if it were the first to get the write.
+//! A replica merges such a write without reading its row. But if it has missed a removal, it keeps
+//! content that the validating replica no longer counts, and a writer could use that again and
+//! again.
+//! Shape: the replica reads the row for a random sample of the writes, on average once for each
+//! limit's worth of bytes. While an object is *oversized*, the replica checks each write to it, as
+//! if it were the first to get the write.
 //! Source: docs/design/data-model.md#limits. Units: bytes of weight.
 
 use std::collections::BTreeSet;
@@ -37,7 +40,8 @@ impl Oversize {
         self.suspects.contains(key)
     }
 
-    /// Returns whether the object of a suspect is oversized. If not, the key is no suspect any more.
+    /// Returns whether the object of a suspect is oversized. If not, the key is no suspect any
+    /// more.
     pub(super) fn confirms(&mut self, key: &RowKey, object: &Object, limits: &Limits) -> bool {
         let is_oversized =
             object.weight() > limits.object_bytes_max.saturating_mul(OVERSIZE_FACTOR);

@@ -1,6 +1,7 @@
 //! The response to a scan: rows with their objects, or their summaries.
 //!
-//! Invariant: a page with damaged rows is refused, because without these rows it would look complete.
+//! Invariant: a page with damaged rows is refused, because without these rows it would look
+//! complete.
 
 use std::borrow::Cow;
 
@@ -23,7 +24,8 @@ pub(super) struct RunningScan<T> {
     pub(super) request: PeerScan,
 }
 
-/// Returns the page in the form that `request` asks for, and adds the work of its query to `weight`.
+/// Returns the page in the form that `request` asks for, and adds the work of its query to
+/// `weight`.
 pub(super) fn response(
     request: &PeerScan,
     page: ScanPage,
@@ -41,7 +43,8 @@ pub(super) fn response(
     }
 }
 
-/// Returns the rows with their objects. A page ends before a row that is too large for it, and such a row is only named.
+/// Returns the rows with their objects. A page ends before a row that is too large for it, and such
+/// a row is only named.
 pub(super) fn rows(mut page: ScanPage) -> PeerResponse {
     if !page.damaged.is_empty() || page.may_lack_rows {
         return PeerResponse::Refused(Refusal::NotSynced);

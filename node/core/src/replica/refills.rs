@@ -1,11 +1,11 @@
 //! Refill counts: how often each node's store lost a partition, or part of it, and got it back.
 //!
-//! Shape: (node, partition) -> the latest store generation noted. A pair without an entry was never refilled. A count
-//! belongs to one incarnation of a store and begins at 0 with the next one. Everything is stored as
-//! one blob: a version byte, then the entries in order.
+//! Shape: (node, partition) -> the latest store generation noted. A pair without an entry was never
+//! refilled. A count belongs to one incarnation of a store and begins at 0 with the next one.
+//! Everything is stored as one blob: a version byte, then the entries in order.
 //! Source: docs/design/data-model.md#actors.
-//! Invariants: other nodes see only counts that are durable here, so this node cannot go back to a lower one.
-//! Counts only grow.
+//! Invariants: other nodes see only counts that are durable here, so this node cannot go back to a
+//! lower one. Counts only grow.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -90,7 +90,8 @@ impl Refills {
         Ok(opened)
     }
 
-    /// Notes a store generation if it is later than the known one. Returns whether the counts must be written.
+    /// Notes a store generation if it is later than the known one. Returns whether the counts must
+    /// be written.
     pub(crate) fn note(
         &mut self,
         node: NodeId,
@@ -125,7 +126,8 @@ impl Refills {
         self.writing.is_some()
     }
 
-    /// Handles a finished write. If it stored the counts, they are durable now, and the result is `true`.
+    /// Handles a finished write. If it stored the counts, they are durable now, and the result is
+    /// `true`.
     pub(crate) fn persisted(&mut self, persist_id: PersistId) -> bool {
         let is_ours = self.writing.take_if(|open| *open == persist_id).is_some();
         if is_ours {

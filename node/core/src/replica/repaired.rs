@@ -1,4 +1,5 @@
-//! Takes the rows of transfers, and counts what else was merged here for repair, by cause. Writes of clients are not counted.
+//! Takes the rows of transfers, and counts what else was merged here for repair, by cause. Writes
+//! of clients are not counted.
 
 use bytes::Bytes;
 use shoal_protocol::peer::{ApplyCause, Refusal};
@@ -11,7 +12,8 @@ use super::Replica;
 pub struct Repaired {
     /// Sent because a read found this replica behind.
     pub read_repair: RepairCount,
-    /// Writes that this replica had missed, and that another node delivered from its change feed or from a hint.
+    /// Writes that this replica had missed, and that another node delivered from its change feed or
+    /// from a hint.
     pub handoff: RepairCount,
     /// Found by anti-entropy.
     pub anti_entropy: RepairCount,

@@ -1,10 +1,13 @@
-//! The requests of tenants that wait at a replica: for the processor, or for the tenant's earlier reads from the disk.
+//! The requests of tenants that wait at a replica: for the processor, or for the tenant's earlier
+//! reads from the disk.
 //!
-//! Shape: a request can be cheap when it arrives and costly later, when its row has been read. So requests pass this gate
-//! when they arrive and whenever they continue. A request waits while its tenant has too many rows, pages or unsynced
-//! responses in flight, and then for a ticket of the CPU queue.
+//! Shape: a request can be cheap when it arrives and costly later, when its row has been read. So
+//! requests pass this gate when they arrive and whenever they continue. A request waits while its
+//! tenant has too many rows, pages or unsynced responses in flight, and then for a ticket of the
+//! CPU queue.
 //! Source: docs/design/admission.md#processor.
-//! Invariant: requests of one tenant for one key stay in order, unless they are for a watch or a vote.
+//! Invariant: requests of one tenant for one key stay in order, unless they are for a watch or a
+//! vote.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -68,9 +71,11 @@ pub(super) enum Arrival {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Object(RowKey),
-    /// An object for a watch. Watches of other tenants that share the response ask again if it is late.
+    /// An object for a watch. Watches of other tenants that share the response ask again if it is
+    /// late.
     Shown(RowKey),
-    /// The state of a consistent key. The rounds of other tenants wait for the response, so it needs no quantum.
+    /// The state of a consistent key. The rounds of other tenants wait for the response, so it
+    /// needs no quantum.
     Vote(RowKey),
     Scan,
 }
@@ -155,7 +160,8 @@ impl<T> Scheduler<T> {
         first.is_some_and(|queued| queued.arrival == Arrival::Resumed)
     }
 
-    /// Returns the request if it may be served now, or if the queue is full. Otherwise it waits for `next`.
+    /// Returns the request if it may be served now, or if the queue is full. Otherwise it waits for
+    /// `next`.
     pub(super) fn admit(
         &mut self,
         gate: &mut Gate<'_>,
@@ -193,7 +199,8 @@ impl<T> Scheduler<T> {
         let index = match arrival {
             Arrival::New => requests.len(),
             Arrival::Resumed => {
-                // A request whose row was evicted comes back a second time, and is older than those that have stayed.
+                // A request whose row was evicted comes back a second time, and is older than those
+                // that have stayed.
                 let has_stayed =
                     |queued: &Queued<T>| queued.since < gate.now && queued.need == need;
                 let end = requests.partition_point(|queued| queued.arrival == arrival);
@@ -212,7 +219,8 @@ impl<T> Scheduler<T> {
         None
     }
 
-    /// Removes a request of a tenant that can go on, or asks for another ticket if the quantum has ended.
+    /// Removes a request of a tenant that can go on, or asks for another ticket if the quantum has
+    /// ended.
     pub(super) fn next(&mut self, gate: &mut Gate<'_>, tenant: Tenant) -> Option<Released<T>> {
         let queue = self.queues.get_mut(&tenant)?;
         let kind = queue.ready_kind(&self.held, gate, tenant)?;
@@ -232,7 +240,8 @@ impl<T> Scheduler<T> {
         })
     }
 
-    /// Asks for tickets for the requests that can go on. Call it after each completion of the store, and at `next_deadline`.
+    /// Asks for tickets for the requests that can go on. Call it after each completion of the
+    /// store, and at `next_deadline`.
     pub(super) fn wake(&mut self, gate: &mut Gate<'_>) {
         self.due_at = (self.count > 0).then(|| gate.now + EXPIRY_PERIOD);
         let mut after = Unbounded;
@@ -242,8 +251,9 @@ impl<T> Scheduler<T> {
         }
     }
 
-    /// Like `wake`, for the next few subjects of a credential, because another tenant may pay for this search. Call it after
-    /// each ticket, too. No subject is left out: each of these gets a ticket or waits for a completion, and both lead here again.
+    /// Like `wake`, for the next few subjects of a credential, because another tenant may pay for
+    /// this search. Call it after each ticket, too. No subject is left out: each of these gets a
+    /// ticket or waits for a completion, and both lead here again.
     pub(super) fn wake_subjects(&mut self, gate: &mut Gate<'_>, credential: u64) {
         let Some(cursor) = self.cursors.remove(&credential) else { return };
         let (first, last) = cursor.credential_range().into_inner();
@@ -371,14 +381,17 @@ pub(super) fn memory_of(request: &ReplicaRequest) -> usize {
     REQUEST_BYTES + request.written_bytes().unwrap_or_else(|| request.query_bytes())
 }
 
-/// Most memory of one queue. Requests stay here when their client leaves, and then count nowhere else. This allows
-/// more small ones than a coordinator has by default (10,000), and far fewer than make a node refuse others (50,000).
+/// Most memory of one queue. Requests stay here when their client leaves, and then count nowhere
+/// else. This allows more small ones than a coordinator has by default (10,000), and far fewer than
+/// make a node refuse others (50,000).
 pub(super) const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// Memory of a queued request without its content: the longest names twice, and its places in the queue.
+/// Memory of a queued request without its content: the longest names twice, and its places in the
+/// queue.
 pub(super) const REQUEST_BYTES: usize = 2_560;
 /// Pages that the store reads for one tenant at a time.
 const SCANS_COUNT_MAX: usize = 4;
-/// Responses for one tenant that wait for a sync. Each can be another copy of an object that changes.
+/// Responses for one tenant that wait for a sync. Each can be another copy of an object that
+/// changes.
 const UNSYNCED_BYTES_MAX: usize = QUEUE_BYTES_MAX / 2;
 /// Time between two looks for requests that have waited too long.
 pub(super) const EXPIRY_PERIOD: Duration = Duration::from_millis(100);

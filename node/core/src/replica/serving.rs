@@ -1,7 +1,7 @@
 //! Serves one request to a replica, or lets it wait.
 //!
-//! Shape: a request that lacks its quantum, a row or an author is kept as it came, and served again from its
-//! beginning.
+//! Shape: a request that lacks its quantum, a row or an author is kept as it came, and served again
+//! from its beginning.
 //! Invariant: a request has changed no object when it begins to wait.
 
 use std::mem::take;
@@ -62,7 +62,8 @@ impl From<Refusal> for Unserved {
 }
 
 impl<T> RequestContext<'_, T> {
-    /// Returns the visible object if it is in memory. Otherwise its row is read, and the request must wait.
+    /// Returns the visible object if it is in memory. Otherwise its row is read, and the request
+    /// must wait.
     pub(super) fn load<'s>(
         &self,
         store: &'s mut Store,
@@ -97,7 +98,8 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Serves the requests that waited for `key`. The first one needs no quantum, so that the row was not read in vain.
+    /// Serves the requests that waited for `key`. The first one needs no quantum, so that the row
+    /// was not read in vain.
     pub(super) fn resume_parked(
         &mut self,
         now: Now,
@@ -142,7 +144,8 @@ impl<T: Clone> Replica<T> {
         self.at_gate(now, Scheduler::wake);
     }
 
-    /// Notes that a tenant has caused work on objects of `bytes` in memory, which is several times their encoding.
+    /// Notes that a tenant has caused work on objects of `bytes` in memory, which is several times
+    /// their encoding.
     pub(super) fn charge(&mut self, tenant: Option<Tenant>, bytes: usize) {
         self.quantum.spend(tenant.unwrap_or(Tenant::BACKGROUND), bytes / 4);
     }
@@ -392,8 +395,8 @@ impl<T: Clone> Replica<T> {
         key: &RowKey,
         bytes_max: Option<u32>,
     ) -> Result<(), Unserved> {
-        // A row that was removed has no lsn any more. Its watch still needs a response that is newer than its last
-        // change.
+        // A row that was removed has no lsn any more. Its watch still needs a response that is
+        // newer than its last change.
         let place = key.place();
         let limit = self.store.watch_limit(key.partition(), &place, false);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
@@ -410,8 +413,9 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
-    /// Merges a delta into the stored object, and takes its `bytes`. The row is read only for a removal on a nearly full disk,
-    /// if the object may be oversized, or while the replica checks dates.
+    /// Merges a delta into the stored object, and takes its `bytes`. The row is read only for a
+    /// removal on a nearly full disk, if the object may be oversized, or while the replica checks
+    /// dates.
     fn join(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -425,7 +429,8 @@ impl<T: Clone> Replica<T> {
         let RequestContext { now, partition, tenant, .. } = cx;
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         let is_write = matches!(cause, ApplyCause::Write | ApplyCause::Restore);
-        // A hint without a tenant was accepted earlier, and is handed on by a node that drains or leaves.
+        // A hint without a tenant was accepted earlier, and is handed on by a node that drains or
+        // leaves.
         let is_new_hint = is_hint_partition(partition) && tenant.is_some();
         if is_new_hint && self.store.free_space() >= DiskSpace::Scarce {
             if delta.is_removal() {
@@ -494,9 +499,9 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
-    /// Returns whether the disk has free space for a repair. Repair may use the reserve, but not the space that the
-    /// store needs to go on. A little read repair is always taken: without it, a value that one read has shown can be
-    /// missing in the next.
+    /// Returns whether the disk has free space for a repair. Repair may use the reserve, but not
+    /// the space that the store needs to go on. A little read repair is always taken: without it, a
+    /// value that one read has shown can be missing in the next.
     fn takes_repair(&mut self, cause: ApplyCause, bytes: usize) -> bool {
         if self.store.free_space() < DiskSpace::None {
             return true;
@@ -509,8 +514,9 @@ impl<T: Clone> Replica<T> {
         fits
     }
 
-    /// Frees the author of an unused delta. Its dots are not stored: the other replicas would lack them, and they may
-    /// cover values that the delta was to replace. The author's next delta on the key covers the unused dot.
+    /// Frees the author of an unused delta. Its dots are not stored: the other replicas would lack
+    /// them, and they may cover values that the delta was to replace. The author's next delta on
+    /// the key covers the unused dot.
     fn free_author(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -546,10 +552,11 @@ fn too_large(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<Pee
     })
 }
 
-/// Size of a request with its object from which its work is counted. Smaller ones are limited by their number.
+/// Size of a request with its object from which its work is counted. Smaller ones are limited by
+/// their number.
 const COUNTED_BYTES: usize = 8 << 10;
 /// One in this many blind merges is sampled to estimate the cost of the next flush.
 const WEIGHED_ONE_OF: usize = 16;
-/// The read repair that a full disk takes. Guess: more than the writes that are in flight when disks fill up, and an
-/// eighth of the default ballast.
+/// The read repair that a full disk takes. Guess: more than the writes that are in flight when
+/// disks fill up, and an eighth of the default ballast.
 const FULL_DISK_REPAIR_BYTES: usize = 4 << 20;

@@ -142,7 +142,8 @@ impl Bench {
         self.replica.store_effects().filter_map(read).collect()
     }
 
-    /// Completes the reads that have begun. Each loaded row has `object`, and each page is empty. Returns the loaded keys.
+    /// Completes the reads that have begun. Each loaded row has `object`, and each page is empty.
+    /// Returns the loaded keys.
     fn complete(&mut self, object: &Object) -> Vec<RowKey> {
         let mut loaded = Vec::new();
         let at = RowsAt::default();

@@ -1,4 +1,5 @@
-//! Validates the delta of a session: the first replica of a write checks it against the stored object, for all replicas.
+//! Validates the delta of a session: the first replica of a write checks it against the stored
+//! object, for all replicas.
 //!
 //! Source: docs/design/requests.md#writes.
 
@@ -27,7 +28,8 @@ pub(super) struct WriterTerms {
 }
 
 impl<T: Clone> Replica<T> {
-    /// Checks a client's delta against the stored object. If it passes, takes its `bytes` and applies it.
+    /// Checks a client's delta against the stored object. If it passes, takes its `bytes` and
+    /// applies it.
     pub(super) fn validate(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -46,7 +48,8 @@ impl<T: Clone> Replica<T> {
             return Err(Refusal::Request(RequestError::Crowded).into());
         }
 
-        // The delta stays encoded while it waits, because a decoded one can take many times the memory.
+        // The delta stays encoded while it waits, because a decoded one can take many times the
+        // memory.
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         match checks.check_content(object, &delta, must_win) {
             Err(Refusal::Request(error)) if visitor.is_some() && error.is_crowding_by_gaps() => {
@@ -90,7 +93,8 @@ impl<T: Clone> Replica<T> {
     }
 }
 
-/// The checks that a write must pass at its first replica, whether a session or that replica has bound it.
+/// The checks that a write must pass at its first replica, whether a session or that replica has
+/// bound it.
 pub(super) struct WriteChecks<'a> {
     key: &'a RowKey,
     write: RowWrite<'a>,
@@ -103,8 +107,8 @@ pub(super) struct WriteChecks<'a> {
 }
 
 impl WriteChecks<'_> {
-    /// Checks the actor, the type and the limits of a delta. `Behind`: the delta removes additions to a counter that this
-    /// replica does not know yet, and another replica may validate it.
+    /// Checks the actor, the type and the limits of a delta. `Behind`: the delta removes additions
+    /// to a counter that this replica does not know yet, and another replica may validate it.
     pub(super) fn check_fit(&self, current: &Object, delta: &Object) -> Result<(), Refusal> {
         check_actor(delta, self.calendar)?;
         if !floors_known(current, delta, self.calendar.horizon) {
@@ -125,7 +129,8 @@ impl WriteChecks<'_> {
         if self.is_lww { check_date(current, delta, must_win, self.now.wall) } else { Ok(()) }
     }
 
-    /// Charges a delta to the disk and the quotas. This comes last, because a refused write must not count.
+    /// Charges a delta to the disk and the quotas. This comes last, because a refused write must
+    /// not count.
     pub(super) fn take_space(
         &self,
         current: &Object,
@@ -138,7 +143,8 @@ impl WriteChecks<'_> {
     }
 }
 
-/// Checks that no older value of an `lww` key hides the value of `delta`; see `Object::superseding`.
+/// Checks that no older value of an `lww` key hides the value of `delta`; see
+/// `Object::superseding`.
 pub(super) fn check_date(
     current: &Object,
     delta: &Object,
@@ -149,9 +155,11 @@ pub(super) fn check_date(
     later.map_or(Ok(()), |hlc| Err(Refusal::Request(RequestError::Superseded { hlc })))
 }
 
-/// Checks that the actor of a client's write has not ended. Other replicas may purge it as soon as its day is settled.
+/// Checks that the actor of a client's write has not ended. Other replicas may purge it as soon as
+/// its day is settled.
 pub(super) fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refusal> {
-    // The client has read from nodes that have gone on without this one. Its floor would drop writes that only this one has.
+    // The client has read from nodes that have gone on without this one. Its floor would drop
+    // writes that only this one has.
     if delta.purged_through() > calendar.closed() && !Rule::FloorsAreKnown.is_broken() {
         return Err(Refusal::Behind);
     }
@@ -163,8 +171,8 @@ pub(super) fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refu
     }
 }
 
-/// Returns whether an object has used more than three quarters of its size limit, or of the sessions that may
-/// write to it.
+/// Returns whether an object has used more than three quarters of its size limit, or of the
+/// sessions that may write to it.
 pub(super) fn is_near_limit(object: &Object, limits: &Limits) -> bool {
     let is_most = |part: usize, whole: usize| part > whole / 4 * 3;
     is_most(object.weight(), limits.object_bytes_max)

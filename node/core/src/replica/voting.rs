@@ -1,6 +1,8 @@
-//! Votes on the states of keys in consistent keyspaces: this replica is an acceptor of Paxos for each of its keys.
+//! Votes on the states of keys in consistent keyspaces: this replica is an acceptor of Paxos for
+//! each of its keys.
 //!
-//! Shape: promises and accepted states are deltas of the key's object, so a vote is an ordinary write.
+//! Shape: promises and accepted states are deltas of the key's object, so a vote is an ordinary
+//! write.
 //! Source: docs/design/conditional-writes.md#rounds.
 //! Invariant: a vote leaves only when the object that it describes is synced.
 
@@ -15,8 +17,9 @@ use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
 use crate::rules::Rule;
 
-/// Returns the vote of a replica whose object has the canonical bytes `held`, and the delta that it must store first.
-/// Each key counts as having promised the floor of the last day that is over, so that tombstone GC can settle all below it.
+/// Returns the vote of a replica whose object has the canonical bytes `held`, and the delta that it
+/// must store first. Each key counts as having promised the floor of the last day that is over, so
+/// that tombstone GC can settle all below it.
 ///
 /// # Errors
 /// `Malformed`: one of the objects does not decode.
@@ -99,7 +102,8 @@ impl<T: Clone> Replica<T> {
         {
             return Err(Refusal::Full.into());
         }
-        // While space is only scarce, other writes are limited by their senders' shares, but deletes are not.
+        // While space is only scarce, other writes are limited by their senders' shares, but
+        // deletes are not.
         let deletes = || {
             !is_new
                 && delta.has_only_ledger()

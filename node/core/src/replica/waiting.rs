@@ -1,7 +1,7 @@
 //! Requests that wait for a row or for an author, and responses that wait for a sync.
 //!
-//! Invariants: requests for the same key continue in the order in which they arrived. A response leaves once
-//! everything up to its lsn is synced.
+//! Invariants: requests for the same key continue in the order in which they arrived. A response
+//! leaves once everything up to its lsn is synced.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +13,16 @@ use shoal_storage::RowKey;
 use super::{IncomingRequest, ReplicaEffect};
 use crate::admission::Shares;
 
-/// Requests that wait until a row was read, and requests to bind an operation that wait for a free author.
+/// Requests that wait until a row was read, and requests to bind an operation that wait for a free
+/// author.
 #[derive(Debug)]
 pub(crate) struct Parked<T> {
     by_key: BTreeMap<RowKey, Vec<IncomingRequest<T>>>,
     /// The number of requests of each tenant that has any.
     counts: Shares,
     sweep_at: Option<Instant>,
-    /// The tenants that have lately waited for large rows: the bytes of the largest, and until when that counts.
+    /// The tenants that have lately waited for large rows: the bytes of the largest, and until when
+    /// that counts.
     large_rows: BTreeMap<Tenant, (usize, Instant)>,
     /// The tenant of the last request, and until when the store counts as shared with another one.
     last_tenant: Option<Tenant>,
@@ -53,7 +55,8 @@ impl<T> Parked<T> {
         requests
     }
 
-    /// Removes and returns the requests that are past their deadline, because an author may never come back.
+    /// Removes and returns the requests that are past their deadline, because an author may never
+    /// come back.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<IncomingRequest<T>> {
         if self.sweep_at.is_none_or(|at| now < at) {
             return Vec::new();
@@ -87,7 +90,8 @@ impl<T> Parked<T> {
         }
     }
 
-    /// Returns whether a tenant has as many requests here as it may have. Others wait behind their rows.
+    /// Returns whether a tenant has as many requests here as it may have. Others wait behind their
+    /// rows.
     pub(crate) fn is_full_for(&self, now: Instant, tenant: Tenant) -> bool {
         let large =
             self.large_rows.get(&tenant).filter(|(_, until)| now < self.shared_until.min(*until));
@@ -96,14 +100,15 @@ impl<T> Parked<T> {
         self.len() >= count_max && self.counts.of(tenant).has_reached(count_max)
     }
 
-    /// Returns whether a tenant has fewer requests here than places are free, of `count_max`. So it leaves places to others.
+    /// Returns whether a tenant has fewer requests here than places are free, of `count_max`. So it
+    /// leaves places to others.
     pub(crate) fn has_capacity_for(&self, tenant: Option<Tenant>, count_max: usize) -> bool {
         let own = self.counts.of(tenant);
         self.len() + own.subject.midpoint(own.credential) < count_max
     }
 
-    /// Notes that a row of `bytes` was read for a tenant. The larger its rows are, the fewer it may wait for while
-    /// others read rows, too.
+    /// Notes that a row of `bytes` was read for a tenant. The larger its rows are, the fewer it may
+    /// wait for while others read rows, too.
     pub(crate) fn note_row(&mut self, now: Instant, tenant: Tenant, bytes: usize) {
         if bytes > TENANT_BYTES_MAX / TENANT_COUNT_MAX {
             self.large_rows.retain(|_, (_, until)| now < *until);
@@ -178,17 +183,22 @@ impl<T> Unsynced<T> {
     }
 }
 
-/// Time without a sync after which a disk counts as hung. Guess: longer than the slowest sync of a useful disk.
+/// Time without a sync after which a disk counts as hung. Guess: longer than the slowest sync of a
+/// useful disk.
 const STALLED_AFTER: Duration = Duration::from_secs(20);
-/// Most responses for which an empty list keeps memory. Guess: as many as a busy store syncs at once.
+/// Most responses for which an empty list keeps memory. Guess: as many as a busy store syncs at
+/// once.
 const KEPT_COUNT: usize = 256;
-/// Interval between two searches for expired requests. Guess: short compared with the usual deadlines.
+/// Interval between two searches for expired requests. Guess: short compared with the usual
+/// deadlines.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// Most requests of one tenant that wait for rows: twice as many as a store reads at a time by default.
+/// Most requests of one tenant that wait for rows: twice as many as a store reads at a time by
+/// default.
 const TENANT_COUNT_MAX: usize = 128;
 /// Bytes of the rows that one tenant waits for while others read rows, too: two loads.
 const TENANT_BYTES_MAX: usize = 256 << 10;
 /// How long a large row counts for its tenant. Guess: far longer than reading it takes.
 const LARGE_FOR: Duration = Duration::from_secs(1);
-/// How long a store counts as shared after two tenants have waited for rows. Guess: the pause between a user's requests.
+/// How long a store counts as shared after two tenants have waited for rows. Guess: the pause
+/// between a user's requests.
 const SHARED_FOR: Duration = Duration::from_secs(10);

@@ -1,10 +1,12 @@
 //! The replica's side of a watch: reports which keys have changed after a given mark.
 //!
-//! Shape: a request waits in the store until there is a change, or until its time is over. After the response,
-//! nothing about it is kept.
-//! Bound: the waiting requests take `WAITING_BYTES_MAX`, and those of tenants that have few some more.
-//! Invariant: a mark counts only in the store that made it. A request with another store's mark is served
-//! at once with the current mark and a gap. The coordinator decides whether the client must start again.
+//! Shape: a request waits in the store until there is a change, or until its time is over. After
+//! the response, nothing about it is kept.
+//! Bound: the waiting requests take `WAITING_BYTES_MAX`, and those of tenants that have few some
+//! more.
+//! Invariant: a mark counts only in the store that made it. A request with another store's mark is
+//! served at once with the current mark and a gap. The coordinator decides whether the client must
+//! start again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +31,8 @@ pub(super) struct Watchers<T> {
     by_number: BTreeMap<u64, WatchId>,
 }
 
-/// What ends the wait of a request if nothing changes: a time, or a cancellation with its watch number.
+/// What ends the wait of a request if nothing changes: a time, or a cancellation with its watch
+/// number.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatchEnd {
     pub(super) until: Instant,
@@ -161,7 +164,8 @@ impl<T: Clone> Replica<T> {
     }
 }
 
-/// Drops the latest changes if the names of all are too long for one report. Returns the lsn up to which the rest is complete.
+/// Drops the latest changes if the names of all are too long for one report. Returns the lsn up to
+/// which the rest is complete.
 fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
     keys.sort_by_key(|(_, lsn)| *lsn);
     let mut bytes = 0;
@@ -173,8 +177,8 @@ fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
     Some(through)
 }
 
-/// Bytes of names after which a report ends. Dozens of reports must fit into a tenant's share of a link
-/// (`watch_shares` in the server).
+/// Bytes of names after which a report ends. Dozens of reports must fit into a tenant's share of a
+/// link (`watch_shares` in the server).
 const REPORT_BYTES_MAX: usize = 16 << 10;
 /// Memory of a waiting request without its names, here and in the store.
 const REQUEST_BYTES: usize = 1 << 10;

@@ -34,7 +34,8 @@ impl<T: Copy> ReportView<'_, T> {
             .filter(|(_, one)| one.bytes > self.view.own.collection_warning_bytes)
     }
 
-    /// Returns one warning for each large collection. Replicas with equal settings give the same text.
+    /// Returns one warning for each large collection. Replicas with equal settings give the same
+    /// text.
     pub(super) fn collection_warnings(&self, audience: Audience) -> impl Iterator<Item = String> {
         self.large_collections().map(move |(keyspace, one)| {
             let subject = subject("collection", keyspace, &one.collection, audience);
@@ -75,7 +76,8 @@ fn subject(noun: &str, keyspace: &KeyspaceName, name: &[u8], audience: Audience)
     match audience {
         Audience::Anyone => format!("a {noun} (the grant `read:*` shows its name)"),
         Audience::Readers => {
-            // A client has chosen the name, and must not be able to fake other lines or commands with it.
+            // A client has chosen the name, and must not be able to fake other lines or commands
+            // with it.
             let name = String::from_utf8_lossy(name).escape_debug().to_string();
             format!("{noun} `{keyspace}/{}`", name.replace('`', "\\u{60}"))
         }

@@ -1,8 +1,9 @@
 //! Explains a key: collects every holder's object, and the hints that are kept for a holder.
 //!
-//! Shape: the holders are asked as for a read. All nodes of the area are asked for hints, once for each holder. Source:
-//! docs/reference/cli.md#repair.
-//! Invariant: a holder that does not respond, or refuses to show its object, is listed with the reason.
+//! Shape: the holders are asked as for a read. All nodes of the area are asked for hints, once for
+//! each holder. Source: docs/reference/cli.md#repair.
+//! Invariant: a holder that does not respond, or refuses to show its object, is listed with the
+//! reason.
 
 use bytes::Bytes;
 use shoal_protocol::conditional::{Ballot, Standing};
@@ -17,7 +18,8 @@ use super::topic::{Respondent, Responses};
 use crate::replica::process_actor;
 
 impl OperatorView<'_> {
-    /// Returns the nodes to ask about a key: its replicas, and each node that may keep a hint for one of them.
+    /// Returns the nodes to ask about a key: its replicas, and each node that may keep a hint for
+    /// one of them.
     pub(super) fn respondents_about(&self, partition: Partition) -> Vec<Respondent> {
         let Some(rings) = self.rings else { return Vec::new() };
         let holders = rings.owners(partition);
@@ -85,8 +87,8 @@ fn held(response: Option<&PeerResponse>) -> Result<Held, String> {
     }
 }
 
-/// Returns the state of a consistent key as a read shows it, and its promise; `None` for other objects. With the
-/// sequence slot in a stored result, a writer could replace that stored result.
+/// Returns the state of a consistent key as a read shows it, and its promise; `None` for other
+/// objects. With the sequence slot in a stored result, a writer could replace that stored result.
 fn without_stored_results(object: &Bytes) -> Option<Bytes> {
     let standing = Standing::of(&Object::context_in(object).ok()?);
     if standing.accepted == Ballot(0) {

@@ -1,7 +1,9 @@
 //! Limits the keys that are explained for one tenant at a time.
 //!
-//! The requests of `explain` do not pass the coordinator's flow control, and each response can be a large object.
-//! Invariant: a key counts until all nodes have responded, even if its client has left or has a short deadline.
+//! The requests of `explain` do not pass the coordinator's flow control, and each response can be a
+//! large object.
+//! Invariant: a key counts until all nodes have responded, even if its client has left or has a
+//! short deadline.
 
 use std::collections::BTreeSet;
 
@@ -58,8 +60,8 @@ impl KeyReads {
     }
 }
 
-/// Keys of one tenant at a time; its credential has twice as many. Objects of the largest default size then
-/// fill an eighth of a connection's buffer.
+/// Keys of one tenant at a time; its credential has twice as many. Objects of the largest default
+/// size then fill an eighth of a connection's buffer.
 const KEYS_MAX: usize = 2;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Reports on layouts: each node's share, the partitions that move, and the nodes that rebalancing waits for.
+//! Reports on layouts: each node's share, the partitions that move, and the nodes that rebalancing
+//! waits for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +14,8 @@ use crate::cluster::ring::{RebalancingStep, Ring, partitions};
 use crate::decommission;
 
 impl OperatorView<'_> {
-    /// Returns this node's report on the layouts. If `sizes` is given, it includes the bytes that each node
-    /// holds and that move.
+    /// Returns this node's report on the layouts. If `sizes` is given, it includes the bytes that
+    /// each node holds and that move.
     pub(crate) fn layouts(&self, sizes: Option<&Sizes>) -> Layouts {
         let Some(rings) = self.rings else {
             return Layouts {

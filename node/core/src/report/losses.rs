@@ -1,7 +1,8 @@
 //! Tells operators of lost data: whether the cluster recovers by itself, or what it needs.
 //!
 //! Source: docs/runbooks/lost-node.md.
-//! Invariant: the warnings follow from the cluster metadata, so every node gives them, also after a restart.
+//! Invariant: the warnings follow from the cluster metadata, so every node gives them, also after a
+//! restart.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use shoal_protocol::id::{Actor, NodeId};
 use super::OperatorView;
 
 impl OperatorView<'_> {
-    /// Returns the members that may lack acknowledged writes for good, with their stores, unless that was accepted.
+    /// Returns the members that may lack acknowledged writes for good, with their stores, unless
+    /// that was accepted.
     pub(crate) fn unaccepted_losses(&self) -> BTreeMap<NodeId, Actor> {
         let losses = self.metadata.state().losses();
         let members = self.metadata.layouts().iter().flat_map(|layout| layout.members());

@@ -1,4 +1,5 @@
-//! Reports on the members of the cluster: their names, addresses and states, and the partitions that they hold.
+//! Reports on the members of the cluster: their names, addresses and states, and the partitions
+//! that they hold.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,8 @@ impl OperatorView<'_> {
     pub(crate) fn members_status(&self) -> Vec<MemberStatus> {
         let layout = self.metadata.target();
         let lists = |node: NodeId| layout.is_some_and(|layout| layout.lists(node));
-        // Gossip tells of a new store seconds before the cluster metadata does. Until the layout names it, it lacks
-        // data.
+        // Gossip tells of a new store seconds before the cluster metadata does. Until the layout
+        // names it, it lacks data.
         let is_other_store = |member: &Member| {
             let named = layout.and_then(|layout| layout.stores().get(&member.node));
             let is_other =
@@ -74,7 +75,8 @@ impl OperatorView<'_> {
         std::iter::once(me).chain(others).chain(unheard).collect()
     }
 
-    /// Returns a warning for each slow member. If most of several seem slow, the likely cause is this node.
+    /// Returns a warning for each slow member. If most of several seem slow, the likely cause is
+    /// this node.
     pub(super) fn slow_warnings(&self) -> Vec<String> {
         let others = || self.alive.iter().copied().filter(|node| *node != self.own.node);
         let mut slow: Vec<NodeId> = others().filter(|node| self.gossip.is_slow(*node)).collect();
@@ -98,7 +100,8 @@ impl OperatorView<'_> {
         members.filter(|node| *node != self.own.node && self.gossip.member(*node).is_none())
     }
 
-    /// Returns the holders of each partition of a replication class; `None` until there is a layout.
+    /// Returns the holders of each partition of a replication class; `None` until there is a
+    /// layout.
     pub(crate) fn routes(&self, class: ReplicationClass) -> Option<Routes> {
         let ring = self.rings?.target();
         let nodes = ring.layout().members();

@@ -27,7 +27,8 @@ pub struct NodeMetrics {
     pub status: Status,
     /// How long the requests took that this node coordinated, and how replicas responded.
     pub requests: CoordinatorMetrics,
-    /// The collections that clients asked for most in the recent past, with the names of their keyspaces.
+    /// The collections that clients asked for most in the recent past, with the names of their
+    /// keyspaces.
     pub hottest: Vec<(KeyspaceName, HotCollection)>,
     /// The largest collections on this node, with estimated sizes.
     pub largest: Vec<(KeyspaceName, SizedCollection)>,

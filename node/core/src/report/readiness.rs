@@ -1,8 +1,9 @@
-//! Readiness: whether this node does its part, so that an orchestrator may send it requests and stop the next node.
+//! Readiness: whether this node does its part, so that an orchestrator may send it requests and
+//! stop the next node.
 //!
 //! Source: docs/design/membership.md#readiness.
-//! Invariant: neither the loss of a peer nor a rebalancing makes a member unready. Both concern all nodes at once, and would
-//! leave a load balancer without any.
+//! Invariant: neither the loss of a peer nor a rebalancing makes a member unready. Both concern all
+//! nodes at once, and would leave a load balancer without any.
 
 use shoal_protocol::member::Presence;
 
@@ -19,7 +20,8 @@ impl<T: Copy> ReportView<'_, T> {
             self.check_confirmed()?;
         }
 
-        // A replaced store votes only once all layouts name it. One that has all that is left may wait for an operator.
+        // A replaced store votes only once all layouts name it. One that has all that is left may
+        // wait for an operator.
         let partial = &self.view.metadata.state().losses().partial;
         let replaced = self.view.replaced.get(&self.view.own.node);
         if !self.view.state.is_synced

@@ -1,6 +1,7 @@
 //! Counts the under-replicated partitions, and warns of members whose storage does not work.
 //!
-//! Shape: both follow from the layouts and the list of members alone, so nodes that reach each other agree.
+//! Shape: both follow from the layouts and the list of members alone, so nodes that reach each
+//! other agree.
 //! Source: docs/design/layouts.md#under-replicated-partitions.
 //! Invariant: a member in doubt counts as missing.
 
@@ -27,7 +28,8 @@ impl OperatorView<'_> {
         status
     }
 
-    /// Counts the partitions that lack a replica in any active layout, because requests need a quorum in each.
+    /// Counts the partitions that lack a replica in any active layout, because requests need a
+    /// quorum in each.
     fn under_replicated_count(&self, members: &[MemberStatus]) -> u64 {
         let Some(rings) = self.rings else { return 0 };
         let complete: BTreeSet<NodeId> = members
@@ -42,7 +44,8 @@ impl OperatorView<'_> {
         }
 
         let is_short = |ring: &Ring, partition: Partition| {
-            // A cluster that grows to n nodes has the further replicas only when the older layout is retired.
+            // A cluster that grows to n nodes has the further replicas only when the older layout
+            // is retired.
             rings
                 .target()
                 .sets(partition)

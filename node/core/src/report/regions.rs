@@ -1,7 +1,8 @@
 //! Reports on the other regions: round trips, lag, the progress of a sync, and warnings.
 //!
 //! Source: docs/design/regions.md#repair-and-lag.
-//! Invariant: the lag is unknown until each shared partition was compared, because a restart forgets the backlogs.
+//! Invariant: the lag is unknown until each shared partition was compared, because a restart
+//! forgets the backlogs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +14,8 @@ use shoal_protocol::time::Instant;
 use super::{Audience, ReportView};
 
 impl<T: Copy> ReportView<'_, T> {
-    /// Returns one link for each other region. `sync`: the id of a sync in which this node takes part.
+    /// Returns one link for each other region. `sync`: the id of a sync in which this node takes
+    /// part.
     pub(crate) fn region_links(&self, now: Instant, sync: Option<u64>) -> Vec<RegionLink> {
         let link = |(region, nodes): (&str, BTreeSet<NodeId>)| {
             let relays = self
@@ -100,8 +102,8 @@ impl<T: Copy> ReportView<'_, T> {
     }
 }
 
-/// Warns of each of the `others` regions that is silent. A removal needs no majority and gives up data, so it is suggested
-/// only if the silent side is the smaller one, in nodes and in regions.
+/// Warns of each of the `others` regions that is silent. A removal needs no majority and gives up
+/// data, so it is suggested only if the silent side is the smaller one, in nodes and in regions.
 fn unreachable_warnings(
     members_count: usize,
     others: &BTreeMap<&str, BTreeSet<NodeId>>,
@@ -136,7 +138,8 @@ mod tests {
 
     #[test]
     fn only_the_larger_side_of_a_split_suggests_a_removal() {
-        // The nodes in this region, in us and in ap; whether us responds; the suggested removals and the cautions.
+        // The nodes in this region, in us and in ap; whether us responds; the suggested removals
+        // and the cautions.
         for ([own, us, ap], reaches_us, expected) in [
             ([3, 3, 3], true, [1, 0]),
             ([3, 3, 3], false, [0, 2]),

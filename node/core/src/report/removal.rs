@@ -1,8 +1,9 @@
 //! Decides whether an operator may remove a node.
 //!
-//! Shape: this file checks what the cluster metadata cannot know: that the node is really down, and that enough
-//! replicas of its partitions are left.
-//! Source: docs/design/layouts.md#publishing-a-layout. Invariant: a node that can be reached is never removed.
+//! Shape: this file checks what the cluster metadata cannot know: that the node is really down, and
+//! that enough replicas of its partitions are left.
+//! Source: docs/design/layouts.md#publishing-a-layout. Invariant: a node that can be reached is
+//! never removed.
 
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
@@ -13,8 +14,8 @@ use crate::cluster::metadata::IntentCommand;
 use crate::cluster::ring::{Ring, partitions};
 
 impl OperatorView<'_> {
-    /// Returns the command that removes a node. Unless the operator accepts the loss of data, enough nodes must be
-    /// left.
+    /// Returns the command that removes a node. Unless the operator accepts the loss of data,
+    /// enough nodes must be left.
     pub(crate) fn removal(
         &self,
         node: NodeId,
@@ -46,7 +47,8 @@ impl OperatorView<'_> {
         Ok(IntentCommand::Remove(node))
     }
 
-    /// Returns the command that removes a region. Its members must all run, or all be down if the loss is accepted.
+    /// Returns the command that removes a region. Its members must all run, or all be down if the
+    /// loss is accepted.
     pub(crate) fn region_removal(
         &self,
         region: String,
@@ -113,7 +115,8 @@ impl OperatorView<'_> {
     }
 }
 
-/// Lists partitions by replication class, with ranges for neighbours: `n=3 r=majority w=majority: 0-7, 12`.
+/// Lists partitions by replication class, with ranges for neighbours:
+/// `n=3 r=majority w=majority: 0-7, 12`.
 fn names(partitions: &[Partition]) -> String {
     let of_class = |partitions: &[Partition]| {
         let runs = partitions.chunk_by(|one, next| one.index + 1 == next.index);

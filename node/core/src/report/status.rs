@@ -51,7 +51,8 @@ impl<T: Copy> ReportView<'_, T> {
         })
     }
 
-    /// Returns the members for another node, which shows them only to clients that may read every keyspace.
+    /// Returns the members for another node, which shows them only to clients that may read every
+    /// keyspace.
     pub(crate) fn members_report(&self, now: Instant) -> Vec<MemberStatus> {
         let mut members = self.view.members_status();
         members[0].progress = self.repair.progress();
@@ -247,7 +248,8 @@ impl<T: Copy> ReportView<'_, T> {
         warnings
     }
 
-    /// Returns a warning if the setting `region` differs from the layout, or if no keyspace can be stored here.
+    /// Returns a warning if the setting `region` differs from the layout, or if no keyspace can be
+    /// stored here.
     fn ignored_region(&self) -> Option<String> {
         let intent = self.view.metadata.target()?.intent();
         let set = self.view.own.region;
@@ -268,7 +270,8 @@ impl<T: Copy> ReportView<'_, T> {
         }
     }
 
-    /// Returns a warning if the setting `zone` has changed since this node joined. An operator would think it applied.
+    /// Returns a warning if the setting `zone` has changed since this node joined. An operator
+    /// would think it applied.
     fn ignored_zone(&self) -> Option<String> {
         let OwnSettings { node, name, zone, .. } = self.view.own;
         let placed = &self.view.role_of(node).filter(|role| role.zone != zone)?.zone;
@@ -302,5 +305,6 @@ pub(crate) fn formation_progress(
 const OUTDATED: &str = "the data directory has missed tombstone GC, and some of its partitions have no complete replica to catch up from: \
     start the other nodes with their newest directories; if those are lost, move this one away, start the node empty, and import \
     the output of `shoal store export` (docs/runbooks/away-node.md#an-outdated-data-directory)";
-/// Days after which the status warns of a reachable node that tombstone GC waits for. Guess: longer than most rebalancings.
+/// Days after which the status warns of a reachable node that tombstone GC waits for. Guess: longer
+/// than most rebalancings.
 const SLOW_ROUND_DAYS: u16 = 3;

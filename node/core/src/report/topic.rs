@@ -1,4 +1,5 @@
-//! The topics about which all nodes are asked: the request for each, and how the responses are combined.
+//! The topics about which all nodes are asked: the request for each, and how the responses are
+//! combined.
 //!
 //! Side by side, the nodes' lists of members show a network split that only one side has noticed.
 
@@ -182,8 +183,9 @@ impl OperatorView<'_> {
     }
 }
 
-/// Corrects a status by what the other members say of themselves. The connection to a killed process stays open for
-/// seconds, in which its node may have lost its disk. So a member that has not responded does not count as linked.
+/// Corrects a status by what the other members say of themselves. The connection to a killed
+/// process stays open for seconds, in which its node may have lost its disk. So a member that has
+/// not responded does not count as linked.
 fn confirmed(mut status: Status, responses: &Responses) -> Status {
     for member in status.members.iter_mut().filter(|member| member.endpoint.node != status.node) {
         let node = member.endpoint.node;
@@ -208,8 +210,8 @@ fn confirmed(mut status: Status, responses: &Responses) -> Status {
     status
 }
 
-/// Returns the size in bytes of each partition at the holder that has most of it. Other holders may still be
-/// pulling it.
+/// Returns the size in bytes of each partition at the holder that has most of it. Other holders may
+/// still be pulling it.
 fn largest(responses: &Responses) -> BTreeMap<Partition, u64> {
     let mut sizes = BTreeMap::new();
     for response in responses.values() {

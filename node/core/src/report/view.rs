@@ -37,7 +37,8 @@ pub(crate) struct OperatorView<'a> {
     pub(crate) rebalancing: &'a Rebalancing,
 }
 
-/// The settings that describe this node. They are not taken from gossip, which may have shortened them.
+/// The settings that describe this node. They are not taken from gossip, which may have shortened
+/// them.
 pub(crate) struct OwnSettings<'a> {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
@@ -108,9 +109,11 @@ pub(crate) struct NodeHealth<'a> {
     pub(crate) is_draining: bool,
     /// How far this node's clock is ahead of the majority's; `None` if the difference is small.
     pub(crate) clock_ahead_ms: Option<i64>,
-    /// The largest difference between the clocks of nodes, if no majority decides which one is right.
+    /// The largest difference between the clocks of nodes, if no majority decides which one is
+    /// right.
     pub(crate) clock_dispute_ms: Option<u64>,
-    /// How far the time in use is ahead of the trusted time, or behind it if negative; `None` unless that is very far.
+    /// How far the time in use is ahead of the trusted time, or behind it if negative; `None`
+    /// unless that is very far.
     pub(crate) clock_step_ms: Option<i64>,
     /// Days by which the calendar is ahead of the date; `None` if they are few.
     pub(crate) calendar_ahead_days: Option<u16>,

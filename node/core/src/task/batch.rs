@@ -1,8 +1,9 @@
 //! A batch: independent operations, whose responses the client gets together.
 //!
-//! Invariants: the response has one result for each item, in the order of the items. Its objects take at most about
-//! `RESPONSES_COUNT` times the bytes of the largest single response. Reads beyond that are refused, and the client can
-//! repeat them. From then on, reads that have not started are refused without asking a replica.
+//! Invariants: the response has one result for each item, in the order of the items. Its objects
+//! take at most about `RESPONSES_COUNT` times the bytes of the largest single response. Reads
+//! beyond that are refused, and the client can repeat them. From then on, reads that have not
+//! started are refused without asking a replica.
 
 use shoal_protocol::client::{BatchItem, ClientResponse};
 use shoal_protocol::error::RequestError;
@@ -18,7 +19,8 @@ pub(crate) struct Batch {
     results: Vec<RequestResult>,
     missing: usize,
     bytes: usize,
-    /// The error of the first read that did not fit into the response. All further reads get the same.
+    /// The error of the first read that did not fit into the response. All further reads get the
+    /// same.
     full: Option<RequestError>,
     /// The results that a group has allowed for a limited time.
     limited: Vec<(usize, Validity)>,
@@ -55,7 +57,8 @@ impl Batch {
         } else {
             self.bytes += bytes;
         }
-        // Never refused: there was capacity for each item, and the client must learn the results of its writes.
+        // Never refused: there was capacity for each item, and the client must learn the results of
+        // its writes.
         cx.reservation.set(self.bytes);
         self.results[index] = result;
         self.missing -= 1;
@@ -81,6 +84,6 @@ impl Batch {
     }
 }
 
-/// Number of largest responses for which a batch has capacity. Guess: together they fill a quarter of a frame,
-/// which takes a few milliseconds to write.
+/// Number of largest responses for which a batch has capacity. Guess: together they fill a quarter
+/// of a frame, which takes a few milliseconds to write.
 const RESPONSES_COUNT: usize = 4;

@@ -1,8 +1,9 @@
 //! Confirms the rows that a watch or the read of a backup has found in a consistent keyspace.
 //!
-//! Replicas also hold states that no majority has accepted, and perhaps never will. So backups and watches only find the keys, and
-//! each key is then read through its proposer. A scan lists its reads itself, in `quorum/scan/reads.rs`.
-//! These reads are served round robin like those of the client itself, and only a few are in flight at a time.
+//! Replicas also hold states that no majority has accepted, and perhaps never will. So backups and
+//! watches only find the keys, and each key is then read through its proposer. A scan lists its
+//! reads itself, in `quorum/scan/reads.rs`. These reads are served round robin like those of the
+//! client itself, and only a few are in flight at a time.
 //! Invariant: a client sees only values that a linearizable read has returned.
 
 use std::collections::BTreeSet;
@@ -43,7 +44,8 @@ impl Confirming {
         Self { response, keyspace, is_pinned, begun_count: 0, reading_count: 0, absent, bytes }
     }
 
-    /// Begins further reads, or responds after the last. A client with many requests gets one at a time.
+    /// Begins further reads, or responds after the last. A client with many requests gets one at a
+    /// time.
     pub(super) fn read_rows(&mut self, cx: &mut TaskContext<'_>) {
         let response = &mut self.response;
         if self.reading_count == 0 && self.begun_count == rows_of(response).len() {

@@ -22,7 +22,8 @@ pub(crate) struct TaskContext<'a> {
     pub(crate) cluster: ClusterView<'a>,
     pub(crate) id: OpId,
     pub(crate) client: &'a mut Call<()>,
-    /// The memory of the task, and later of its response. In `on_result` it is at least that of the result.
+    /// The memory of the task, and later of its response. In `on_result` it is at least that of the
+    /// result.
     pub(crate) reservation: &'a mut Reservation,
     pub(crate) limits: &'a Limits,
     /// Approximate limit for the objects in one response, in bytes.
@@ -39,7 +40,8 @@ pub(crate) struct TaskContext<'a> {
 pub(crate) enum TaskStep {
     /// Admit a request like that of a client. Its result has this index.
     Request(usize, Box<Call>),
-    /// Start an operation that was created under `view`, without admission. Its result has the index 0.
+    /// Start an operation that was created under `view`, without admission. Its result has the
+    /// index 0.
     Run { op: Op, view: ViewId, deadline: Instant },
     /// Return this result for a request that cannot start.
     Fail(usize, RequestError),
@@ -49,7 +51,8 @@ pub(crate) enum TaskStep {
     Wake { watch: OpId, bytes: usize, failure: Option<RequestError> },
     /// Set the task's timer.
     Sleep(Instant),
-    /// End the task. A response that a group has allowed may leave the node only within its `Validity`.
+    /// End the task. A response that a group has allowed may leave the node only within its
+    /// `Validity`.
     Respond(RequestResult, Option<Validity>),
     /// End a task that no client waits for.
     End,
@@ -120,7 +123,8 @@ impl<R> Call<R> {
 }
 
 impl Call<()> {
-    /// Returns the node itself as a client: it has all rights and no session, and `account` pays for its requests.
+    /// Returns the node itself as a client: it has all rights and no session, and `account` pays
+    /// for its requests.
     pub(crate) fn of_node(account: Account, deadline: Instant) -> Self {
         Self { session: Actor::session(0, 0), rights: Rights::ALL, account, deadline, request: () }
     }

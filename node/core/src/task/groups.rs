@@ -1,7 +1,8 @@
 //! Groups: checks requests for their data, and carries out the requests that manage them.
 //!
-//! Shape: a group is one key of the consistent keyspace `access`. `gate` decides requests for data by the rows in `cache`,
-//! and `gating` has its two tasks. `task` is a request about groups: a series of reads and proposals.
+//! Shape: a group is one key of the consistent keyspace `access`. `gate` decides requests for data
+//! by the rows in `cache`, and `gating` has its two tasks. `task` is a request about groups: a
+//! series of reads and proposals.
 //! Source: docs/design/login.md#groups, docs/decisions/0087.
 //! Invariant: no request about groups uses the cache.
 
@@ -47,7 +48,8 @@ fn row_read(cluster: ClusterView<'_>, key: String) -> Result<Proposal, RequestEr
     Ok(Proposal { place, write: None, is_failover: false })
 }
 
-/// Returns the value that a read of a row has found. Each error can be retried, so that no client gives a write up for it.
+/// Returns the value that a read of a row has found. Each error can be retried, so that no client
+/// gives a write up for it.
 fn value_in(result: RequestResult) -> Result<Option<Value>, RequestError> {
     let response = result.map_err(|error| if error.is_retryable() { error } else { NO_ROW })?;
     let ClientResponse::Got(got) = response else { return Err(NO_ROW) };

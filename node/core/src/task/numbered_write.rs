@@ -1,9 +1,12 @@
-//! A numbered write: the node reads the key, binds the operation in place of its client, and writes the delta.
+//! A numbered write: the node reads the key, binds the operation in place of its client, and writes
+//! the delta.
 //!
-//! Shape: the read shows the session's last number and its totals (`Numbered`). Without a read quorum, a weak or sloppy write is bound
-//! to what one replica has, or else to its client's context. A crowded key takes the operation without its session.
+//! Shape: the read shows the session's last number and its totals (`Numbered`). Without a read
+//! quorum, a weak or sloppy write is bound to what one replica has, or else to its client's
+//! context. A crowded key takes the operation without its session.
 //! Source: docs/design/requests.md#the-read-before-a-write.
-//! Invariant: every node binds a number to the same dot, so a repeated write counts once unless its key is crowded.
+//! Invariant: every node binds a number to the same dot, so a repeated write counts once unless its
+//! key is crowded.
 
 use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{
@@ -107,7 +110,8 @@ impl NumberedTask {
             Ok(ClientResponse::Got(got)) => {
                 cx.spend(got.object.len());
                 let found = Object::decode_shared(&got.object).map_err(|_| UNREADABLE)?;
-                // The delta of a repetition removes all that the object lacks, so it needs the whole object.
+                // The delta of a repetition removes all that the object lacks, so it needs the
+                // whole object.
                 if self.numbered(cx, None).is_repetition(&found) && self.footprint.take().is_some()
                 {
                     self.read(cx);
@@ -123,7 +127,8 @@ impl NumberedTask {
                 self.read(cx);
             }
             Err(error @ RequestError::Unavailable { .. }) if self.read_error.is_some() => {
-                // No replica can be read. A context shows the session's last number, but neither its totals nor what to remove.
+                // No replica can be read. A context shows the session's last number, but neither
+                // its totals nor what to remove.
                 let known = Object::of_context(self.seen(cx)?.unwrap_or_default());
                 let needs_totals =
                     self.number > 1 && !self.operate.operation.additions().is_empty();
@@ -144,15 +149,16 @@ impl NumberedTask {
         Ok(())
     }
 
-    /// Binds the operation to `found`, which has the context `read` if replicas have shown it. Returns `None` if the key has
-    /// no capacity for the session.
+    /// Binds the operation to `found`, which has the context `read` if replicas have shown it.
+    /// Returns `None` if the key has no capacity for the session.
     fn bind(
         &self,
         cx: &TaskContext<'_>,
         found: &Object,
         read: Option<EncodedContext>,
     ) -> Result<Option<Write>, RequestError> {
-        // A crowded key does not know the earlier numbers of such a session, so this check comes first.
+        // A crowded key does not know the earlier numbers of such a session, so this check comes
+        // first.
         if cx.limits.crowds_out(found, cx.client.session) {
             return Ok(None);
         }
@@ -167,7 +173,8 @@ impl NumberedTask {
                 !seen.is_empty() && (read.is_none() || !found.context().covers_all(seen))
             };
             match (found.check_target(operation, self.spec.conflict(), wall), &self.read_error) {
-                // Only a quorum proves that a document is absent. A client that has read a later state knows better.
+                // Only a quorum proves that a document is absent. A client that has read a later
+                // state knows better.
                 (Err(RequestError::NoDocument), Some(_)) if seen.as_ref().is_some_and(is_ahead) => {
                 }
                 (Err(RequestError::NoDocument), Some(error)) => return Err(error.clone()),
@@ -186,7 +193,8 @@ impl NumberedTask {
                 .collect(),
             w: *w,
             quorum: *quorum,
-            // A session that the read has shown stays exact, even if the validating replica does not know it yet.
+            // A session that the read has shown stays exact, even if the validating replica does
+            // not know it yet.
             can_fall_back: found.context().max(cx.client.session) == 0,
             is_restore: false,
             must_win: false,

@@ -1,8 +1,8 @@
 //! The keyspaces in which new transactions wait, so that a backup can end.
 //!
 //! Source: docs/design/transactions.md#backups.
-//! Invariants: a pause ends by itself within `PAUSE_MAX`, and a keyspace is paused for a quarter of the time at most.
-//! No guarantee depends on a pause, so it is neither stored nor confirmed.
+//! Invariants: a pause ends by itself within `PAUSE_MAX`, and a keyspace is paused for a quarter of
+//! the time at most. No guarantee depends on a pause, so it is neither stored nor confirmed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,7 +1,9 @@
-//! Holds the response to a write until a quorum has the merged row, so that indexes list its sums and combinations of fields.
+//! Holds the response to a write until a quorum has the merged row, so that indexes list its sums
+//! and combinations of fields.
 //!
 //! Source: docs/design/queries.md#compound-indexes-and-sums.
-//! Invariant: the write is stored, so the response is success or `unknown`. A relaxed write always succeeds.
+//! Invariant: the write is stored, so the response is success or `unknown`. A relaxed write always
+//! succeeds.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, Written};
@@ -58,5 +60,6 @@ impl ReadAfterWrite {
     }
 }
 
-/// Further reads after a failed one. A change of the view fails a read, and a new layout brings a few of them.
+/// Further reads after a failed one. A change of the view fails a read, and a new layout brings a
+/// few of them.
 const RETRIES_MAX: u32 = 3;

@@ -1,6 +1,7 @@
 //! A write that begins with a read of its key, such as a removal without a context.
 //!
-//! Shape: `Write::read_before` says whether a write needs the read, and `Write::base_on` what follows from its result.
+//! Shape: `Write::read_before` says whether a write needs the read, and `Write::base_on` what
+//! follows from its result.
 //! Source: docs/design/requests.md#the-read-before-a-write.
 
 use shoal_protocol::client::Get;
@@ -42,7 +43,8 @@ impl ReadThenWrite {
             cx.spend(result_bytes(&result) + write.payload_bytes());
         }
 
-        // Other writes can leave the read to the replica that binds them, but only the coordinator checks rights.
+        // Other writes can leave the read to the replica that binds them, but only the coordinator
+        // checks rights.
         let lacks_quorum =
             self.get.r.is_none() && matches!(result, Err(RequestError::Unavailable { .. }));
         if lacks_quorum && write.is_relaxed && is_restricted {

@@ -1,6 +1,8 @@
-//! A conditional write that its sender will not repeat. If the key refuses its stamp, the node tries the one that it is offered.
+//! A conditional write that its sender will not repeat. If the key refuses its stamp, the node
+//! tries the one that it is offered.
 //!
-//! Invariant: the write counts once, because a refused attempt has changed nothing, and there is no other attempt.
+//! Invariant: the write counts once, because a refused attempt has changed nothing, and there is no
+//! other attempt.
 
 use shoal_protocol::client::DataRequest;
 use shoal_protocol::conditional::Proposal;

@@ -1,9 +1,11 @@
-//! A request that has met the intent of a transaction: the task reads the record, resolves the intent, and repeats the request.
+//! A request that has met the intent of a transaction: the task reads the record, resolves the
+//! intent, and repeats the request.
 //!
-//! Shape: a write is repeated at once, and waits in the key's queue while the record is read. So it is there when the key becomes
-//! free. A read is repeated after the `Resolve`.
+//! Shape: a write is repeated at once, and waits in the key's queue while the record is read. So it
+//! is there when the key becomes free. A read is repeated after the `Resolve`.
 //! Source: docs/design/transactions.md#meeting-an-intent.
-//! Invariant: an intent is dropped only when its record can no longer commit it. Clocks decide only which attempt is aborted.
+//! Invariant: an intent is dropped only when its record can no longer commit it. Clocks decide only
+//! which attempt is aborted.
 
 use std::time::Duration;
 
@@ -36,8 +38,8 @@ pub(crate) struct IntentSettling {
     unavailable: Option<RequestError>,
 }
 
-/// Returns whether the intent at `place` must be applied or dropped; `None` while its attempt is pending. The record must have been
-/// read after the intent.
+/// Returns whether the intent at `place` must be applied or dropped; `None` while its attempt is
+/// pending. The record must have been read after the intent.
 pub(crate) fn verdict(
     intent: &IntentName,
     place: &Place,
@@ -45,7 +47,8 @@ pub(crate) fn verdict(
 ) -> Option<bool> {
     match record {
         Some(RecordState::Pending { attempt, .. }) if *attempt == intent.attempt => None,
-        // A late copy of a `Prepare` leaves an intent of the same attempt, but with another version.
+        // A late copy of a `Prepare` leaves an intent of the same attempt, but with another
+        // version.
         Some(RecordState::Committed { attempt, keys }) if *attempt == intent.attempt => {
             let is_listed =
                 keys.iter().any(|key| key.intent == intent.version && key.place == *place);
@@ -204,8 +207,8 @@ impl IntentSettling {
         self.blocked.proposal.write.is_some()
     }
 
-    /// Returns whether the request is a `Prepare` of an older transaction than that of the intent. If both are of the same
-    /// transaction, the pending attempt has replaced that of the request.
+    /// Returns whether the request is a `Prepare` of an older transaction than that of the intent.
+    /// If both are of the same transaction, the pending attempt has replaced that of the request.
     fn is_older(&self) -> bool {
         let BlockedRequest { proposal, by, .. } = &self.blocked;
         let (Some(TransactionStep::Prepare { arrived, .. }), Some(write)) =
@@ -223,7 +226,8 @@ impl IntentSettling {
             >= intent_patience(self.blocked.farthest).max(Duration::from_millis(timeout_ms))
     }
 
-    /// Returns whether a repetition would still be in flight at the deadline, which makes a write `unknown`.
+    /// Returns whether a repetition would still be in flight at the deadline, which makes a write
+    /// `unknown`.
     fn is_out_of_time(&self, cx: &TaskContext<'_>) -> bool {
         cx.client.deadline <= cx.cluster.now.instant + intent_wait(self.blocked.farthest) * 2
     }
@@ -231,7 +235,9 @@ impl IntentSettling {
 
 /// The index of the steps that settle an intent. Repetitions have 0.
 const STEP_INDEX: usize = 1;
-/// A busy key is never without an intent. The second one was prepared during the read, so the value under it was current then.
+/// A busy key is never without an intent. The second one was prepared during the read, so the value
+/// under it was current then.
 const READ_INTENTS_MAX: u32 = 2;
-/// A backup needs more: that not even a minority had stored the intent when the read began. That holds for the third.
+/// A backup needs more: that not even a minority had stored the intent when the read began. That
+/// holds for the third.
 const WAITING_READ_INTENTS_MAX: u32 = 3;

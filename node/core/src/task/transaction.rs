@@ -1,7 +1,8 @@
 //! Transactions: actions on several consistent keys, of which all happen or none.
 //!
-//! Shape: this file checks the request. `commit` carries out a transaction that writes, and `snapshot` one that only reads.
-//! `recovery` ends those whose coordinator has gone. All three send their requests in rounds (`round`).
+//! Shape: this file checks the request. `commit` carries out a transaction that writes, and
+//! `snapshot` one that only reads. `recovery` ends those whose coordinator has gone. All three send
+//! their requests in rounds (`round`).
 //! Source: docs/design/transactions.md#the-coordinator, docs/decisions/0128.
 //! Invariant: the coordinator stores nothing, so its task may end between any two steps.
 
@@ -103,7 +104,8 @@ impl TransactionTask {
     }
 }
 
-/// Responds if the transaction has ended. Unlike `TaskContext::respond`, it lets the last steps start.
+/// Responds if the transaction has ended. Unlike `TaskContext::respond`, it lets the last steps
+/// start.
 fn respond(cx: &mut TaskContext<'_>, end: TransactionEnd) {
     if let Some(result) = end {
         let result = result.map(ClientResponse::Transacted);
@@ -112,7 +114,8 @@ fn respond(cx: &mut TaskContext<'_>, end: TransactionEnd) {
     }
 }
 
-/// Checks that each key is in a consistent keyspace, and that the caller can have `right` on it. Returns the keyspaces.
+/// Checks that each key is in a consistent keyspace, and that the caller can have `right` on it.
+/// Returns the keyspaces.
 fn check_keys<'a>(
     cluster: ClusterView<'a>,
     rights: &Rights,
@@ -190,7 +193,8 @@ fn value_bytes(result: &ActionResult) -> usize {
     result.value.as_ref().map_or(0, |value| value.bytes.len())
 }
 
-/// Returns when a transaction stops to compete for its keys. The last tenth of its time is for recording the outcome.
+/// Returns when a transaction stops to compete for its keys. The last tenth of its time is for
+/// recording the outcome.
 fn give_up_at(cluster: ClusterView<'_>, client: &Call<()>) -> Instant {
     cluster.now.instant + client.deadline.since(cluster.now.instant) / 10 * 9
 }
@@ -203,7 +207,8 @@ fn patience(cluster: ClusterView<'_>, place: &Place) -> Duration {
     )
 }
 
-/// Returns a number that tells this task from those of all nodes and processes. The factor scatters the ids of nodes.
+/// Returns a number that tells this task from those of all nodes and processes. The factor scatters
+/// the ids of nodes.
 const fn coordinator_number(cx: &TaskContext<'_>) -> u64 {
     cx.cluster.me.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ cx.id.0
 }

@@ -1,10 +1,12 @@
-//! Keeps what HTTP requests would otherwise derive from the cluster metadata again and again: the principals of verified
-//! tokens, and keyspaces by name.
+//! Keeps what HTTP requests would otherwise derive from the cluster metadata again and again: the
+//! principals of verified tokens, and keyspaces by name.
 //!
-//! Shape: the whole node has one cache, because a proxy sends the requests of any user on any connection. HTTP tasks read
-//! it. Event loops fill it while they hold the node, and empty it when the metadata has changed.
+//! Shape: the whole node has one cache, because a proxy sends the requests of any user on any
+//! connection. HTTP tasks read it. Event loops fill it while they hold the node, and empty it when
+//! the metadata has changed.
 //! Source: docs/decisions/0082.
-//! Invariants: only successes are kept. The event loop still checks each request for expiry and revocation.
+//! Invariants: only successes are kept. The event loop still checks each request for expiry and
+//! revocation.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -43,7 +45,8 @@ struct TokenKey {
 }
 
 impl MetadataCache {
-    /// Empties the cache if the metadata has another version. A loop calls this before it releases the node.
+    /// Empties the cache if the metadata has another version. A loop calls this before it releases
+    /// the node.
     pub(crate) fn follow(&self, version: u64) {
         if self.version.load(Relaxed) != version {
             self.version.store(version, Relaxed);
@@ -61,7 +64,8 @@ impl MetadataCache {
         }
     }
 
-    /// Keeps the principal of an HTTP request that was verified just now. A full cache starts again.
+    /// Keeps the principal of an HTTP request that was verified just now. A full cache starts
+    /// again.
     pub(crate) fn keep_principal(&self, credentials: &PresentedCredentials) {
         let shown = &*credentials.shown;
         let (Some(_), Some(Ok(principal))) = (&shown.permit, shown.verdict.get()) else { return };

@@ -1,8 +1,8 @@
 //! Access tokens and ID tokens of the policy's issuers, which are OpenID Connect providers.
 //!
 //! Source: docs/design/login.md#issuers.
-//! Invariants: only the keys of the issuer that `iss` names can verify a token. Its rights come from the policy. A token
-//! that no key could make valid causes no fetch.
+//! Invariants: only the keys of the issuer that `iss` names can verify a token. Its rights come
+//! from the policy. A token that no key could make valid causes no fetch.
 
 use std::sync::Arc;
 
@@ -78,8 +78,9 @@ impl<'a> IssuerLookup<'a> {
     }
 }
 
-/// Returns the keys that can have signed a token. A `kid` is only a hint: keys can share one, or have none (RFC 7517 §4.5).
-/// If no named key has the token's algorithm, returns one that explains the refusal.
+/// Returns the keys that can have signed a token. A `kid` is only a hint: keys can share one, or
+/// have none (RFC 7517 §4.5). If no named key has the token's algorithm, returns one that explains
+/// the refusal.
 fn keys_of<'a>(token: &Jwt<'_>, keys: &'a [IssuerKey]) -> Vec<&'a PublicKey> {
     let kid = &token.header.kid;
     let others = keys.iter().filter(|one| one.kid.is_none() != kid.is_none());

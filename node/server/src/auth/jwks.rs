@@ -1,9 +1,9 @@
 //! Fetches and reads the key set of an issuer (OpenID Connect Discovery 1.0 §4; RFC 7517).
 //!
-//! Shape: `shoal_core::cluster::issuers` decides when. A fetch runs on a thread of its own, because it reads the
-//! machine's CA certificates and parses what another server has sent.
-//! Invariants: no URL comes from a token. Plain HTTP reaches only loopback, and only for an issuer that uses it itself.
-//! Redirects are not followed.
+//! Shape: `shoal_core::cluster::issuers` decides when. A fetch runs on a thread of its own, because
+//! it reads the machine's CA certificates and parses what another server has sent.
+//! Invariants: no URL comes from a token. Plain HTTP reaches only loopback, and only for an issuer
+//! that uses it itself. Redirects are not followed.
 
 use std::error::Error;
 use std::net::IpAddr;

@@ -1,7 +1,8 @@
-//! JSON Web Tokens (RFC 7519): the parts and checks that those of backends (`signed`) and of providers (`issued`) share.
+//! JSON Web Tokens (RFC 7519): the parts and checks that those of backends (`signed`) and of
+//! providers (`issued`) share.
 //!
-//! Invariants: the key's type decides the algorithm, and the header must agree (RFC 8725 §3.1). Reasons for refusals are
-//! logged, so they quote nothing that is not signed.
+//! Invariants: the key's type decides the algorithm, and the header must agree (RFC 8725 §3.1).
+//! Reasons for refusals are logged, so they quote nothing that is not signed.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -52,7 +53,8 @@ enum Algorithm {
 pub(super) struct RegisteredClaims {
     pub(super) iss: Option<String>,
     pub(super) sub: String,
-    /// Seconds since 1970, like `nbf` and `iat`. They can have a fraction (RFC 7519 §2, NumericDate).
+    /// Seconds since 1970, like `nbf` and `iat`. They can have a fraction (RFC 7519 §2,
+    /// NumericDate).
     exp: f64,
     #[serde(default)]
     nbf: f64,
@@ -191,7 +193,8 @@ fn is_there<'a, D: Deserializer<'a>>(member: D) -> Result<bool, D::Error> {
     IgnoredAny::deserialize(member).map(|_| true)
 }
 
-/// Converts a date of a token to milliseconds. Dates outside the range become the nearest possible one.
+/// Converts a date of a token to milliseconds. Dates outside the range become the nearest possible
+/// one.
 fn milliseconds(seconds: f64) -> WallTime {
     WallTime((seconds * 1_000.0) as u64)
 }
@@ -199,6 +202,6 @@ fn milliseconds(seconds: f64) -> WallTime {
 const NO_JWT: &str =
     "it is not a JSON Web Token; opaque and encrypted tokens of providers cannot be used";
 const OTHER_PURPOSE: &str = "it is neither an access token nor an ID token";
-/// Longest lifetime of a token, in ms. A single token cannot be revoked, only its signing key and thereby all
-/// of the key's tokens.
+/// Longest lifetime of a token, in ms. A single token cannot be revoked, only its signing key and
+/// thereby all of the key's tokens.
 const LIFETIME_MS_MAX: u64 = WallTime::DAY_MS;

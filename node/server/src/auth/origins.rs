@@ -1,12 +1,13 @@
 //! Decides which web pages can use a node.
 //!
-//! Browsers let any page open WebTransport and WebSocket connections to any server, and only tell the server
-//! the page's origin. So the node checks the origin. It accepts those of the setting `web_origins`, and pages
-//! that this node has served itself.
-//! Shape of an entry: `scheme://host[:port]`, in which the port can be `*`; or only `*` for every page.
-//! Invariant: a page counts as the node's own only if its host is an address, or a name that the node knows
-//! as its own. Otherwise an attacker could point a name at this node, and the attacker's page would be
-//! accepted (DNS rebinding).
+//! Browsers let any page open WebTransport and WebSocket connections to any server, and only tell
+//! the server the page's origin. So the node checks the origin. It accepts those of the setting
+//! `web_origins`, and pages that this node has served itself.
+//! Shape of an entry: `scheme://host[:port]`, in which the port can be `*`; or only `*` for every
+//! page.
+//! Invariant: a page counts as the node's own only if its host is an address, or a name that the
+//! node knows as its own. Otherwise an attacker could point a name at this node, and the attacker's
+//! page would be accepted (DNS rebinding).
 
 use std::net::IpAddr;
 
@@ -40,8 +41,9 @@ impl Origins {
         page.eq_ignore_ascii_case(requested) && self.is_own_host(host(requested))
     }
 
-    /// Whether a request without an origin can read data at `authority`. Browsers omit the origin when a page
-    /// reads from its own server, so `authority` must belong to this node or to a listed origin.
+    /// Whether a request without an origin can read data at `authority`. Browsers omit the origin
+    /// when a page reads from its own server, so `authority` must belong to this node or to a
+    /// listed origin.
     pub(crate) fn allow_unnamed(&self, authority: &str) -> bool {
         let requested = host(authority);
         let is_listed = |allowed: &String| match allowed.split_once("://") {
@@ -86,7 +88,8 @@ pub(crate) fn host(authority: &str) -> &str {
     }
 }
 
-/// Space for a scheme, the longest host name and a port. A response repeats the origin, and proxies limit its headers.
+/// Space for a scheme, the longest host name and a port. A response repeats the origin, and proxies
+/// limit its headers.
 const ORIGIN_BYTES_MAX: usize = 300;
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! The cluster secret, and the keys and ids that are derived from it.
 //!
-//! Shape: every node has the same 32 bytes, and no client has them. From them come the key of the cluster's CA
-//! (`tls`), each node's keys for stateless resets (`endpoint`), and the ids of cluster and
-//! nodes.
-//! Key = HKDF-SHA256(salt, secret, purpose); cluster id = blake3(secret, cluster name)[..8]; node id =
-//! blake3(cluster id, node name)[..8], both big-endian, names length-prefixed.
+//! Shape: every node has the same 32 bytes, and no client has them. From them come the key of the
+//! cluster's CA (`tls`), each node's keys for stateless resets (`endpoint`), and the ids of cluster
+//! and nodes.
+//! Key = HKDF-SHA256(salt, secret, purpose); cluster id = blake3(secret, cluster name)[..8]; node
+//! id = blake3(cluster id, node name)[..8], both big-endian, names length-prefixed.
 //! Source: docs/design/security.md#the-cluster-secret.
-//! Invariant: the bytes of a secret are never printed: `Debug` hides them, and there is no `Display`.
+//! Invariant: the bytes of a secret are never printed: `Debug` hides them, and there is no
+//! `Display`.
 
 use std::fmt;
 
@@ -42,7 +43,8 @@ impl ClusterSecret {
         Self(bytes)
     }
 
-    /// Reads 64 hex digits, or base64 (either alphabet, padded or not) of 32 bytes. Surrounding white space is ignored.
+    /// Reads 64 hex digits, or base64 (either alphabet, padded or not) of 32 bytes. Surrounding
+    /// white space is ignored.
     ///
     /// # Errors
     /// `SecretError` when the text is anything else.
@@ -77,8 +79,8 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
-/// One secret, or several while one replaces another. Certificates are issued from the first one, and all are
-/// trusted.
+/// One secret, or several while one replaces another. Certificates are issued from the first one,
+/// and all are trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSecrets {
     first: ClusterSecret,
@@ -92,14 +94,15 @@ impl ClusterSecrets {
         Self { first: secret, others: Vec::new() }
     }
 
-    /// Returns the publicly known secret, which a node uses if none is configured. It protects nothing, so such a
-    /// node listens on loopback only.
+    /// Returns the publicly known secret, which a node uses if none is configured. It protects
+    /// nothing, so such a node listens on loopback only.
     #[must_use]
     pub const fn public() -> Self {
         Self::one(ClusterSecret([0; SECRET_BYTES]))
     }
 
-    /// Reads one secret per line (or separated by commas); empty lines and lines beginning with `#` are skipped.
+    /// Reads one secret per line (or separated by commas); empty lines and lines beginning with `#`
+    /// are skipped.
     ///
     /// # Errors
     /// `SecretError` of the first part that is not a secret, or when there is none.
@@ -127,7 +130,8 @@ impl ClusterSecrets {
     }
 }
 
-/// Returns the id of the node with this name in a cluster. A node keeps its id when its data is deleted.
+/// Returns the id of the node with this name in a cluster. A node keeps its id when its data is
+/// deleted.
 #[must_use]
 pub fn node_id(cluster: ClusterId, node_name: &str) -> NodeId {
     NodeId(hash(&cluster.0.to_be_bytes(), node_name))

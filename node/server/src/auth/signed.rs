@@ -1,8 +1,9 @@
-//! Access tokens that an application's backend signs for its users: JSON Web Tokens (RFC 7519) with Ed25519
-//! signatures (`EdDSA`, RFC 8037).
+//! Access tokens that an application's backend signs for its users: JSON Web Tokens (RFC 7519) with
+//! Ed25519 signatures (`EdDSA`, RFC 8037).
 //!
-//! Shape: the header names the registered key by the id of its credential (`kid`). The claims `sub`, `exp`
-//! and `grants` are required, and `nbf` is respected. `aud` is checked if the node has an audience.
+//! Shape: the header names the registered key by the id of its credential (`kid`). The claims
+//! `sub`, `exp` and `grants` are required, and `nbf` is respected. `aud` is checked if the node has
+//! an audience.
 //! Invariant: a user gets no more rights than the key that signed the token.
 
 use bytes::Bytes;
@@ -20,8 +21,8 @@ struct GrantsClaim {
     grants: Vec<Grant>,
 }
 
-/// Verifies a token and returns its user, or the reason for refusing it. `audience`: a name that `aud` must
-/// contain.
+/// Verifies a token and returns its user, or the reason for refusing it. `audience`: a name that
+/// `aud` must contain.
 pub(super) fn recognize<'a>(
     token: &Jwt<'_>,
     credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,

@@ -1,8 +1,9 @@
 //! Reads layers of settings from a file and from variables, and combines them with `figment`.
 //!
-//! Shape: the variable of a setting is `SHOAL_` and its name in capitals, without the name of its table. Names and
-//! types come from `Settings`, so a new setting needs no code here. The `Env` of `figment` is not used, because it
-//! guesses the type from the text: a node called `007` would get a number for a name.
+//! Shape: the variable of a setting is `SHOAL_` and its name in capitals, without the name of its
+//! table. Names and types come from `Settings`, so a new setting needs no code here. The `Env` of
+//! `figment` is not used, because it guesses the type from the text: a node called `007` would get
+//! a number for a name.
 //! Invariant: the secret is never given to `figment`, whose errors quote values.
 
 use std::path::Path;
@@ -18,8 +19,8 @@ impl Settings {
     /// Reads a settings file.
     ///
     /// # Errors
-    /// `ConfigError::File` if the file cannot be read, `ConfigError::Toml` if it is not a valid settings
-    /// file.
+    /// `ConfigError::File` if the file cannot be read, `ConfigError::Toml` if it is not a valid
+    /// settings file.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
         let text = read(path)?;
         toml::from_str(&text)
@@ -64,8 +65,8 @@ impl Settings {
         extract(&Figment::from(Serialized::default(key, value)))
     }
 
-    /// Combines layers; later ones override earlier ones. The secret and its file count as one setting: a layer
-    /// that sets either of them hides both of the earlier layers.
+    /// Combines layers; later ones override earlier ones. The secret and its file count as one
+    /// setting: a layer that sets either of them hides both of the earlier layers.
     ///
     /// # Errors
     /// `ConfigError::Layer` if a path is not UTF-8.
@@ -92,7 +93,8 @@ impl Settings {
     }
 }
 
-/// Converts values to settings. Each other way to extract them would compile the readers of all settings again.
+/// Converts values to settings. Each other way to extract them would compile the readers of all
+/// settings again.
 fn extract(values: &Figment) -> Result<Settings, String> {
     values.extract_lossy().map_err(|error| error.kind.to_string())
 }

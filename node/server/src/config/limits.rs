@@ -1,11 +1,12 @@
 //! The limits of a node and their settings.
 //!
-//! Shape: `ServerLimits` contains the limits in use. `LimitSettings` is one layer of settings (the table
-//! `[limits]` of a file, environment variables, or flags). Each limit has the same name everywhere:
-//! `limits.requests_max`, `SHOAL_REQUESTS_MAX`, `--requests-max`.
+//! Shape: `ServerLimits` contains the limits in use. `LimitSettings` is one layer of settings (the
+//! table `[limits]` of a file, environment variables, or flags). Each limit has the same name
+//! everywhere: `limits.requests_max`, `SHOAL_REQUESTS_MAX`, `--requests-max`.
 //! Units: part of the names; bytes, milliseconds or counts.
 //! Source: docs/design/data-model.md#limits, docs/design/admission.md.
-//! Invariant: a limit is at least 1, and small enough that what it allows fits into a frame and the codec.
+//! Invariant: a limit is at least 1, and small enough that what it allows fits into a frame and the
+//! codec.
 
 use serde::{Deserialize, Serialize};
 use shoal_core::node::NodeLimits;
@@ -37,14 +38,16 @@ pub struct LinkLimits {
     pub in_flight_bytes_max: usize,
     /// Maximum bytes that wait for a slow reader. Beyond that, its connection ends.
     pub outbox_bytes_max: usize,
-    /// How long a client or node can read nothing of what waits for it, in ms, before its connection ends.
+    /// How long a client or node can read nothing of what waits for it, in ms, before its
+    /// connection ends.
     pub stalled_ms_max: usize,
 }
 
 impl ServerLimits {
-    /// Returns the defaults for a process that can use `memory_bytes`, with its data on a filesystem of `disk_bytes`. `None` stands
-    /// for an unknown size. Objects and pages together take 5/16 of a small memory and 3/32 of a large one. The rest is for
-    /// the kernel's page cache, and for other nodes on the same machine (docs/operations/tuning.md#memory).
+    /// Returns the defaults for a process that can use `memory_bytes`, with its data on a
+    /// filesystem of `disk_bytes`. `None` stands for an unknown size. Objects and pages together
+    /// take 5/16 of a small memory and 3/32 of a large one. The rest is for the kernel's page
+    /// cache, and for other nodes on the same machine (docs/operations/tuning.md#memory).
     #[must_use]
     pub fn for_machine(memory_bytes: Option<u64>, disk_bytes: Option<u64>) -> Self {
         let mut limits = memory_bytes.map_or_else(Self::default, Self::for_memory);
@@ -91,8 +94,9 @@ impl ServerLimits {
 }
 
 impl Default for LinkLimits {
-    /// Guesses. A client that sends without waiting has a few hundred open requests, and the largest responses
-    /// (64 MiB between nodes) must fit. A reader that takes nothing for half a minute has stopped.
+    /// Guesses. A client that sends without waiting has a few hundred open requests, and the
+    /// largest responses (64 MiB between nodes) must fit. A reader that takes nothing for half a
+    /// minute has stopped.
     fn default() -> Self {
         Self {
             in_flight_count_max: 4_096,
@@ -113,8 +117,8 @@ pub struct LoadLimits {
 }
 
 impl Default for LoadLimits {
-    /// Guesses. The bytes equal those for clients, so that a node with many clients still responds to requests that
-    /// other nodes coordinate.
+    /// Guesses. The bytes equal those for clients, so that a node with many clients still responds
+    /// to requests that other nodes coordinate.
     fn default() -> Self {
         Self { replica_request_bytes_max: 256 << 20, connections_max: 10_000 }
     }
@@ -127,16 +131,16 @@ pub struct DiskLimits {
     pub page_cache_bytes: usize,
     /// Length of one WAL file. It is rounded up to whole blocks.
     pub wal_segment_bytes: usize,
-    /// Free disk space below which clients' writes fail with `disk_full`. An eighth of it is occupied by the
-    /// ballast file.
+    /// Free disk space below which clients' writes fail with `disk_full`. An eighth of it is
+    /// occupied by the ballast file.
     pub reserve_bytes: usize,
     /// Space beyond which a rows file is split. Each commit writes a map of all pages of its file.
     pub rows_file_bytes_max: usize,
 }
 
 impl Default for DiskLimits {
-    /// Guesses. A WAL file contains some hundred thousand small writes, and the reserve is enough to finish a
-    /// flush and a repair.
+    /// Guesses. A WAL file contains some hundred thousand small writes, and the reserve is enough
+    /// to finish a flush and a repair.
     fn default() -> Self {
         Self {
             page_cache_bytes: 64 << 20,
@@ -147,8 +151,8 @@ impl Default for DiskLimits {
     }
 }
 
-/// Declares the settings for limits. Each has a name, the field of `ServerLimits` that it sets, a unit and a
-/// largest value.
+/// Declares the settings for limits. Each has a name, the field of `ServerLimits` that it sets, a
+/// unit and a largest value.
 macro_rules! limits {
     ($($(#[doc = $doc:literal])+ $name:ident: $($field:ident).+, $unit:literal, $max:expr;)+) => {
         /// One layer of limits. A lower layer provides those that this one does not set.
@@ -192,23 +196,25 @@ macro_rules! limits {
 }
 
 limits! {
-    /// Maximum open requests of clients. Items of a batch count one by one; further requests fail with
-    /// `overloaded`.
+    /// Maximum open requests of clients. Items of a batch count one by one; further requests fail
+    /// with `overloaded`.
     requests_max: node.requests_max, "COUNT", usize::MAX;
-    /// Memory for clients: their requests, and responses until they are read. One client can use all of it
-    /// while no other needs any. Beyond it, scans wait and other requests fail with `overloaded`.
+    /// Memory for clients: their requests, and responses until they are read. One client can use
+    /// all of it while no other needs any. Beyond it, scans wait and other requests fail with
+    /// `overloaded`.
     client_bytes_max: node.client_bytes_max, "BYTES", usize::MAX / 2;
     /// Maximum requests of other nodes that wait for this node's replica.
     replica_requests_max: node.replica_requests_max, "COUNT", usize::MAX;
     /// Maximum bytes of other nodes' open requests.
     replica_request_bytes_max: load.replica_request_bytes_max, "BYTES", usize::MAX;
-    /// Maximum connections of clients of each kind: QUIC, HTTP and WebSockets. Beyond that, the client with the most
-    /// connections loses one.
+    /// Maximum connections of clients of each kind: QUIC, HTTP and WebSockets. Beyond that, the
+    /// client with the most connections loses one.
     connections_max: load.connections_max, "COUNT", usize::MAX;
-    /// Maximum open requests of one client connection; a node gets four times as many. Further ones fail with
-    /// `overloaded`.
+    /// Maximum open requests of one client connection; a node gets four times as many. Further ones
+    /// fail with `overloaded`.
     link_requests_max: link.in_flight_count_max, "COUNT", usize::MAX;
-    /// Maximum bytes of the open requests of one client connection. Further ones fail with `overloaded`.
+    /// Maximum bytes of the open requests of one client connection. Further ones fail with
+    /// `overloaded`.
     link_request_bytes_max: link.in_flight_bytes_max, "BYTES", usize::MAX;
     /// Maximum bytes that wait for one slow reader. Beyond that, its connection ends.
     link_outbox_bytes_max: link.outbox_bytes_max, "BYTES", usize::MAX;
@@ -216,10 +222,11 @@ limits! {
     link_stalled_ms_max: link.stalled_ms_max, "MS", DAY_MS;
     /// Memory for objects: those that are not in the rows file yet, and the cache.
     memory_bytes_max: node.storage.bytes, "BYTES", usize::MAX;
-    /// Largest size of the write-ahead log. From half of it on, its objects are moved to the rows file; beyond that,
-    /// writes get backpressure.
+    /// Largest size of the write-ahead log. From half of it on, its objects are moved to the rows
+    /// file; beyond that, writes get backpressure.
     wal_bytes_max: node.storage.wal_bytes, "BYTES", usize::MAX;
-    /// Maximum bytes of hints for one unreachable node. Beyond that, this node accepts no more hints for it.
+    /// Maximum bytes of hints for one unreachable node. Beyond that, this node accepts no more
+    /// hints for it.
     hint_bytes_per_node_max: node.handoff.hint_bytes_per_target_max, "BYTES", usize::MAX;
     /// Maximum bytes of hints for all unreachable nodes.
     hint_bytes_max: node.handoff.hint_bytes_max, "BYTES", usize::MAX;
@@ -231,7 +238,8 @@ limits! {
     page_cache_bytes_max: disk.page_cache_bytes, "BYTES", usize::MAX;
     /// Free disk space below which clients' writes fail with `disk_full`.
     disk_reserve_bytes: disk.reserve_bytes, "BYTES", usize::MAX;
-    /// Size of a collection from which `shoal status` warns of it. By default a quarter of the disk, at most 32 GiB.
+    /// Size of a collection from which `shoal status` warns of it. By default a quarter of the
+    /// disk, at most 32 GiB.
     collection_warning_bytes: node.collection_warning_bytes, "BYTES", usize::MAX;
     /// Size beyond which a rows file is split between its partitions.
     rows_file_bytes_max: disk.rows_file_bytes_max, "BYTES", usize::MAX;
@@ -255,19 +263,22 @@ limits! {
     repair_bytes_per_s: node.repair.bytes_per_s, "BYTES", 1 << 40;
     /// Objects per second for anti-entropy and transfers. `shoal repair rate` overrides it.
     repair_objects_per_s: node.repair.objects_per_s, "COUNT", 1 << 40;
-    /// Length of a day for the removal of tombstones, and for sessions. Only tests should make it shorter.
+    /// Length of a day for the removal of tombstones, and for sessions. Only tests should make it
+    /// shorter.
     day_ms: node.tombstone_gc.day_ms, "MS", 365 * DAY_MS;
     /// Maximum gaps in an object's context, which are earlier operations that have not arrived yet.
     gaps_max: node.objects.gaps_max, "COUNT", usize::MAX;
 }
 
-/// Largest default of the memory for objects, of that for pages, and of the WAL. It allows memtables of 1 GiB, and bounds the
-/// replay at a start.
+/// Largest default of the memory for objects, of that for pages, and of the WAL. It allows
+/// memtables of 1 GiB, and bounds the replay at a start.
 const GROWN_BYTES_MAX: usize = 2 << 30;
-/// Memory of the machine for each connection that is allowed, in bytes. The limit holds for each of three kinds, and
-/// the buffers of a WebSocket alone can take a quarter of this. They count in no share.
+/// Memory of the machine for each connection that is allowed, in bytes. The limit holds for each of
+/// three kinds, and the buffers of a WebSocket alone can take a quarter of this. They count in no
+/// share.
 const MEMORY_PER_CONNECTION: u64 = 2 << 20;
-/// A day in ms: the largest `link_stalled_ms_max`, and a seventh of the largest `anti_entropy_period_ms`.
+/// A day in ms: the largest `link_stalled_ms_max`, and a seventh of the largest
+/// `anti_entropy_period_ms`.
 const DAY_MS: usize = 24 * 60 * 60 * 1_000;
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use crate::config::ConfigError;
 #[command(next_help_heading = "Traces")]
 #[serde(default, deny_unknown_fields)]
 pub struct TraceSettings {
-    /// Collector of OpenTelemetry traces that accepts OTLP over HTTP: `http://host:4318`. Without one, nothing is
-    /// recorded.
+    /// Collector of OpenTelemetry traces that accepts OTLP over HTTP: `http://host:4318`. Without
+    /// one, nothing is recorded.
     #[arg(long, value_name = "URL")]
     pub otlp_endpoint: Option<String>,
     /// Of the requests that do not belong to a trace already, record one in this many [default: 1].

@@ -9,8 +9,8 @@ use super::links::GOODBYE_WITHIN;
 use super::outbox::LinkEnd;
 use crate::tls::PeerIdentity;
 
-/// Closes a connection after its conversation has ended. After a goodbye, the other end gets some time to
-/// read it and close first. The same holds if this end is about to give up its port.
+/// Closes a connection after its conversation has ended. After a goodbye, the other end gets some
+/// time to read it and close first. The same holds if this end is about to give up its port.
 pub(crate) async fn close(connection: &Connection, end: &LinkEnd) {
     if matches!(end, LinkEnd::GoodbyeSaid | LinkEnd::OtherLoop) {
         let _ = timeout(GOODBYE_WITHIN, connection.closed()).await;

@@ -1,10 +1,11 @@
-//! The connections of an event loop, except those for gossip, and the delivery of responses and requests to them.
+//! The connections of an event loop, except those for gossip, and the delivery of responses and
+//! requests to them.
 //!
-//! Shape: there is an outbox for each client connection, each incoming link of a node and each dialed peer. A
-//! message to a connection that has ended is dropped; the node learns of the end by `ClientsGone` or
-//! `PeerDown`.
-//! Invariant: a request no longer counts as open once its response is queued, even if the response cannot be
-//! sent.
+//! Shape: there is an outbox for each client connection, each incoming link of a node and each
+//! dialed peer. A message to a connection that has ended is dropped; the node learns of the end by
+//! `ClientsGone` or `PeerDown`.
+//! Invariant: a request no longer counts as open once its response is queued, even if the response
+//! cannot be sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -31,15 +32,16 @@ use super::outbox::{FrameTooLarge, Outbox};
 pub(crate) struct Connections {
     worker: WorkerId,
     clients: BTreeMap<ConnectionId, Rc<Outbox>>,
-    /// Clients that have disconnected. Their open requests count in their shares until the node has ended them.
+    /// Clients that have disconnected. Their open requests count in their shares until the node has
+    /// ended them.
     ended: BTreeMap<ConnectionId, Rc<Outbox>>,
     links: BTreeMap<LinkId, IncomingLink>,
     peers: BTreeMap<NodeId, OutgoingLink>,
     /// HTTP requests that wait for a response. Each has a connection id of its own.
     http_requests: BTreeMap<ConnectionId, oneshot::Sender<HttpResult>>,
     http_requests_count: u64,
-    /// The requests for changes that `call` has refused lately. Their watches may have ended before they learn this,
-    /// and the cancellations must not fill the link instead.
+    /// The requests for changes that `call` has refused lately. Their watches may have ended before
+    /// they learn this, and the cancellations must not fill the link instead.
     unsent_watches: BTreeSet<u64>,
 }
 
@@ -81,7 +83,8 @@ impl Connections {
         }
     }
 
-    /// Closes all connections to earlier processes of a node. They are dead even if no error has shown it yet.
+    /// Closes all connections to earlier processes of a node. They are dead even if no error has
+    /// shown it yet.
     pub(crate) fn supersede(&self, from: NodeId, boot_nonce: u64) {
         let earlier = self
             .links
@@ -121,7 +124,8 @@ impl Connections {
         self.peers.remove(&node).is_some()
     }
 
-    /// Adds an HTTP request that waits for a response. Returns the ids under which the node will respond to it.
+    /// Adds an HTTP request that waits for a response. Returns the ids under which the node will
+    /// respond to it.
     pub(crate) fn expect(
         &mut self,
         waiting: oneshot::Sender<HttpResult>,
@@ -224,7 +228,8 @@ impl Connections {
             None
         };
         if let Some(WatchRequest::Cancel { watch_number, .. }) = watch {
-            // There is at most one cancellation for each request that was sent, so these need no limit.
+            // There is at most one cancellation for each request that was sent, so these need no
+            // limit.
             if self.unsent_watches.contains(watch_number) {
                 return Ok(());
             }
@@ -253,7 +258,8 @@ impl Connections {
         Ok(())
     }
 
-    /// Drops the refused requests. Call it once the node knows of these refusals, and all its effects are performed.
+    /// Drops the refused requests. Call it once the node knows of these refusals, and all its
+    /// effects are performed.
     pub(crate) fn forget_unsent(&mut self) {
         self.unsent_watches.clear();
     }
@@ -329,7 +335,8 @@ mod tests {
     const HOG: Option<Tenant> = Some(Tenant::of(1));
     const OTHER: Option<Tenant> = Some(Tenant::of(2));
 
-    /// Returns connections with one outbox in both directions. Nothing leaves that outbox until `drain` is called.
+    /// Returns connections with one outbox in both directions. Nothing leaves that outbox until
+    /// `drain` is called.
     fn connected() -> (Connections, Rc<Outbox>) {
         let load = Arc::new(Load::new(LoadLimits::default()));
         let limits = LinkLimits { outbox_bytes_max: 4 << 20, ..LinkLimits::default() };

@@ -1,7 +1,7 @@
 //! Decodes the requests of native clients and browsers, and checks their size.
 //!
-//! Invariant: the node's thread decodes only simple requests. The others are decoded on another thread, where clients
-//! are served round robin.
+//! Invariant: the node's thread decodes only simple requests. The others are decoded on another
+//! thread, where clients are served round robin.
 
 use bytes::Bytes;
 use shoal_protocol::causality::EncodedContext;
@@ -49,7 +49,8 @@ fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError>
         ClientRequest::Data(DataRequest::Backup(request)) => request.check_replicas_count(),
         ClientRequest::Data(DataRequest::Find(find)) => Ok(find.query.check()?),
         ClientRequest::Data(_) => Ok(()),
-        // These requests must be small: they are not queued by client, and the audit log quotes them.
+        // These requests must be small: they are not queued by client, and the audit log quotes
+        // them.
         ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
             if bytes <= COMMAND_BYTES_MAX as usize {
                 Ok(())

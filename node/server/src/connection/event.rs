@@ -1,8 +1,8 @@
 //! The messages from connection tasks to the event loop.
 //!
-//! Shape: all tasks share one bounded channel, which keeps the order of each sender's messages. While it is
-//! full, the tasks stop reading, and flow control then slows the other ends down. A hello carries a one-shot
-//! channel for the response, because the task must wait for it.
+//! Shape: all tasks share one bounded channel, which keeps the order of each sender's messages.
+//! While it is full, the tasks stop reading, and flow control then slows the other ends down. A
+//! hello carries a one-shot channel for the response, because the task must wait for it.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -33,8 +33,8 @@ use crate::limits::time_shares::TimeShares;
 use crate::telemetry::request_times::RequestTimes;
 use crate::telemetry::tracer::RequestName;
 
-/// The response to an HTTP request. The `Reservation` counts the response in the client's share of the memory until the
-/// client has read it.
+/// The response to an HTTP request. The `Reservation` counts the response in the client's share of
+/// the memory until the client has read it.
 pub(crate) type HttpResult = (Result<ClientResponse, RequestError>, Option<Reservation>);
 
 /// A message to the event loop.
@@ -45,7 +45,8 @@ pub(crate) enum Event {
     Drain,
     /// The quota of connections has refused a client after its hello.
     ClientThrottled(Arc<Principal>, RequestError),
-    /// A client has sent its hello, with these credentials. If the response is `Ok`, requests follow.
+    /// A client has sent its hello, with these credentials. If the response is `Ok`, requests
+    /// follow.
     ClientHello {
         connection: ConnectionId,
         hello: ClientHello,
@@ -69,8 +70,8 @@ pub(crate) enum Event {
         credentials: PresentedCredentials,
         reply_to: oneshot::Sender<Result<SessionGrant, RequestError>>,
     },
-    /// Check that an HTTP caller has `right` on every keyspace; `None` only checks that the caller is
-    /// authenticated. The response is the account of its principal.
+    /// Check that an HTTP caller has `right` on every keyspace; `None` only checks that the caller
+    /// is authenticated. The response is the account of its principal.
     Authorize {
         credentials: PresentedCredentials,
         right: Option<Right>,
@@ -80,8 +81,8 @@ pub(crate) enum Event {
     Status { reply_to: oneshot::Sender<Status> },
     /// An HTTP client requests the node's metrics.
     Metrics { reply_to: oneshot::Sender<NodeMetrics> },
-    /// A node has dialed this one and sent its hello. If the response is `Ok`, with this node's own hello,
-    /// requests follow.
+    /// A node has dialed this one and sent its hello. If the response is `Ok`, with this node's own
+    /// hello, requests follow.
     PeerHello {
         link: LinkId,
         source: IpAddr,
@@ -107,8 +108,8 @@ pub(crate) enum Event {
     OwnHello { reply_to: oneshot::Sender<PeerHello> },
     /// A node has responded at a seed's address.
     Found { hello: PeerHello, seed: String, verdict: oneshot::Sender<Result<(), RequestError>> },
-    /// A dialed peer has responded and is the expected node. If the response is `Ok`, requests can be sent to
-    /// it.
+    /// A dialed peer has responded and is the expected node. If the response is `Ok`, requests can
+    /// be sent to it.
     PeerUp {
         hello: PeerHello,
         outbox: Rc<Outbox>,
@@ -118,8 +119,8 @@ pub(crate) enum Event {
     PeerDown { node: NodeId },
 }
 
-/// The sending end of the event loop's channel, with what connection tasks share. Clones use the same
-/// channel.
+/// The sending end of the event loop's channel, with what connection tasks share. Clones use the
+/// same channel.
 #[derive(Clone)]
 pub(crate) struct EventSender {
     events: mpsc::Sender<Event>,
@@ -191,7 +192,8 @@ impl EventSender {
         LastEvent { events: self.events.clone(), event: Some(event) }
     }
 
-    /// Waits for a place in the channel. Requests use this, because `send` would copy each of them several times.
+    /// Waits for a place in the channel. Requests use this, because `send` would copy each of them
+    /// several times.
     ///
     /// # Errors
     /// `Stopping` if the event loop has ended.
@@ -213,7 +215,8 @@ impl EventSender {
     }
 }
 
-/// Sends an event when it is dropped. So the event loop also hears of a task that was ended from outside.
+/// Sends an event when it is dropped. So the event loop also hears of a task that was ended from
+/// outside.
 pub(crate) struct LastEvent {
     events: mpsc::Sender<Event>,
     event: Option<Event>,
@@ -230,6 +233,6 @@ impl Drop for LastEvent {
     }
 }
 
-/// Most messages that wait for the event loop. Guess: several batches, so that the loop need not wait until a
-/// sender wakes up.
+/// Most messages that wait for the event loop. Guess: several batches, so that the loop need not
+/// wait until a sender wakes up.
 const EVENTS_COUNT_MAX: usize = 4_096;

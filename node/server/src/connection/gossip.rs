@@ -1,13 +1,14 @@
 //! Connections for gossip: packets travel as datagrams, larger messages on a stream.
 //!
-//! Shape: each end sends a hello on the only stream, as between peers. Then both ends send datagrams and
-//! `Gossip` frames at any time. The node that first has something to send opens the connection. It ends after
-//! a silence of `IDLE_GOSSIP`, or together with this node's link to the other one, so that no node waits for
-//! packets lost on a broken path. Requests use other connections and cannot delay the response to a probe.
+//! Shape: each end sends a hello on the only stream, as between peers. Then both ends send
+//! datagrams and `Gossip` frames at any time. The node that first has something to send opens the
+//! connection. It ends after a silence of `IDLE_GOSSIP`, or together with this node's link to the
+//! other one, so that no node waits for packets lost on a broken path. Requests use other
+//! connections and cannot delay the response to a probe.
 //! Source: docs/design/membership.md#gossip.
-//! Invariants: the other end has shown the certificate of the node that it claims to be. Sending never waits:
-//! while a connection is being opened, up to `WAITING_COUNT_MAX` messages for it are kept, and others are
-//! dropped.
+//! Invariants: the other end has shown the certificate of the node that it claims to be. Sending
+//! never waits: while a connection is being opened, up to `WAITING_COUNT_MAX` messages for it are
+//! kept, and others are dropped.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -79,8 +80,8 @@ impl GossipLinks {
         if is_opening { Sent::Gone } else { Sent::Unconnected }
     }
 
-    /// Adds a connection: responds to the hello if the other end has opened it, and sends the messages that
-    /// waited. Returns the largest datagram size.
+    /// Adds a connection: responds to the hello if the other end has opened it, and sends the
+    /// messages that waited. Returns the largest datagram size.
     pub(crate) fn add(&mut self, node: NodeId, own: &PeerHello, link: Rc<GossipLink>) -> usize {
         if link.is_incoming {
             // A hello is far smaller than the limit of a frame.
@@ -105,7 +106,8 @@ impl GossipLinks {
         }
     }
 
-    /// Drops the messages for a node to which no connection could be opened. The next message tries again.
+    /// Drops the messages for a node to which no connection could be opened. The next message tries
+    /// again.
     pub(crate) fn give_up(&mut self, node: NodeId) {
         self.waiting.remove(&node);
     }
@@ -126,7 +128,8 @@ impl GossipLinks {
 impl GossipLink {
     fn send(&self, parcel: Parcel) -> Sent {
         match parcel {
-            // A lost datagram needs no handling, but the node is told below how long datagrams can be.
+            // A lost datagram needs no handling, but the node is told below how long datagrams can
+            // be.
             Parcel::Packet(bytes) => drop(self.connection.send_datagram(bytes)),
             Parcel::Message(bytes) => {
                 drop(self.outbox.queue(FrameKind::Gossip, RequestId(0), &bytes))
@@ -140,7 +143,8 @@ impl GossipLink {
         }
     }
 
-    /// Returns the largest datagram size. It grows and shrinks with the largest packet that the path allows.
+    /// Returns the largest datagram size. It grows and shrinks with the largest packet that the
+    /// path allows.
     fn datagram_bytes_max(&self) -> usize {
         self.connection.max_datagram_size().unwrap_or(0)
     }
@@ -206,8 +210,8 @@ pub(crate) async fn take_over(incoming: Box<IncomingGossip>, sender: EventSender
     close(&connection, &end).await;
 }
 
-/// Exchanges the hellos and returns that of the other end. If the other end has opened the connection, the
-/// event loop sends this node's hello (`GossipLinks::add`).
+/// Exchanges the hellos and returns that of the other end. If the other end has opened the
+/// connection, the event loop sends this node's hello (`GossipLinks::add`).
 async fn exchange_hellos(
     frames: &mut Frames<impl AsyncRead + Unpin>,
     outbox: &Outbox,
@@ -258,5 +262,6 @@ async fn receive_messages(
     }
 }
 
-/// Most messages that wait for one connection. Guess: some probes and acks. New ones replace the oldest.
+/// Most messages that wait for one connection. Guess: some probes and acks. New ones replace the
+/// oldest.
 const WAITING_COUNT_MAX: usize = 16;

@@ -1,10 +1,13 @@
-//! The conversations on long-lived streams: a hello from each end, then frames of many requests mixed.
+//! The conversations on long-lived streams: a hello from each end, then frames of many requests
+//! mixed.
 //!
-//! Shape: there is one function for each role: serving a client, serving a peer, and calling a peer. The first is
-//! generic over the stream, so QUIC, WebTransport and WebSockets share it. Peers use further `streams`.
+//! Shape: there is one function for each role: serving a client, serving a peer, and calling a
+//! peer. The first is generic over the stream, so QUIC, WebTransport and WebSockets share it. Peers
+//! use further `streams`.
 //! Source: docs/design/wire.md#frames.
-//! Invariants: a frame is read only if its announced length is allowed. Malformed frames end the connection
-//! with a goodbye that contains the reason. A malformed body in a complete frame only fails its own request.
+//! Invariants: a frame is read only if its announced length is allowed. Malformed frames end the
+//! connection with a goodbye that contains the reason. A malformed body in a complete frame only
+//! fails its own request.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -43,8 +46,8 @@ use crate::limits::time_shares::{Stepped, step};
 use crate::quic::packets::{Contained, contain};
 use crate::tls::PeerIdentity;
 
-/// Serves a client until its stream ends. `is_private`: the connection is encrypted, or the data does not
-/// leave this machine.
+/// Serves a client until its stream ends. `is_private`: the connection is encrypted, or the data
+/// does not leave this machine.
 pub(crate) async fn serve_client<R, W>(
     reader: R,
     writer: W,
@@ -224,7 +227,8 @@ where
         let Err(end) = conversation.await;
         if let LinkEnd::Refused(error) = &end {
             outbox.end_with(error);
-            // The writer normally ends this earlier. The sleep matters only if the other end does not read.
+            // The writer normally ends this earlier. The sleep matters only if the other end does
+            // not read.
             tokio::time::sleep(GOODBYE_WITHIN).await;
         }
         Err::<Infallible, _>(end)
@@ -300,7 +304,8 @@ async fn take_peer_call(
         Err(_) => return refuse(Refusal::Malformed),
     };
 
-    // Watches wait for long and have a limit of their own, so they leave the places of the link to reads and writes.
+    // Watches wait for long and have a limit of their own, so they leave the places of the link to
+    // reads and writes.
     let watch = if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request {
         Some(request)
     } else {
@@ -382,8 +387,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
-    /// Returns the next frame. A large one waits until its client's share has enough memory, and must then
-    /// arrive in time.
+    /// Returns the next frame. A large one waits until its client's share has enough memory, and
+    /// must then arrive in time.
     async fn next_within(&mut self, outbox: &Outbox) -> Result<Frame, LinkEnd> {
         loop {
             if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
@@ -406,7 +411,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                 // The request is counted again when it is admitted.
                 let (frame, _reservation) =
                     take_large(&account, bytes, &received, read).await.map_err(LinkEnd::Refused)?;
-                // The next frames would keep the memory of this one, for as long as the connection is not read.
+                // The next frames would keep the memory of this one, for as long as the connection
+                // is not read.
                 if bytes as usize > READ_BYTES {
                     *self.frames.buffer() = self.frames.buffer()[..].into();
                 }
@@ -438,8 +444,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     }
 }
 
-/// Checks the kind of a frame. A goodbye ends the conversation, and so does any other unexpected frame, for
-/// which this node sends a goodbye.
+/// Checks the kind of a frame. A goodbye ends the conversation, and so does any other unexpected
+/// frame, for which this node sends a goodbye.
 pub(crate) fn expect(frame: &Frame, kind: FrameKind) -> Result<(), LinkEnd> {
     if frame.kind == kind {
         Ok(())
@@ -497,16 +503,18 @@ fn bad(reason: impl ToString) -> LinkEnd {
 pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 /// How long a goodbye can take to reach the other end.
 pub(crate) const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
-/// After this many misses for each loop, a link stays where it is. Chance alone gets there for one link in 10 million.
+/// After this many misses for each loop, a link stays where it is. Chance alone gets there for one
+/// link in 10 million.
 const MISSES_PER_LOOP_MAX: u32 = 16;
 /// Largest hello of a client, in bytes. It contains a name and one access token.
 const CLIENT_HELLO_BYTES_MAX: u32 = 64 << 10;
-/// Largest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has fewer than
-/// 10,000.
+/// Largest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has
+/// fewer than 10,000.
 pub(crate) const PEER_HELLO_BYTES_MAX: u32 = 64 << 10;
 /// Buffer space reserved before each read, in bytes. Guess: a few full packets.
 const READ_BYTES: usize = 64 << 10;
-/// Largest request for the status, in bytes. While the node is at a limit, larger requests are not decoded.
+/// Largest request for the status, in bytes. While the node is at a limit, larger requests are not
+/// decoded.
 const STATUS_BYTES_MAX: usize = 64;
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
-//! Admission control for requests that are being received: all requests of other nodes, and large ones of clients.
+//! Admission control for requests that are being received: all requests of other nodes, and large
+//! ones of clients.
 //!
-//! Shape: the requests of all other nodes share one limit in bytes, in which each tenant has a share. A large
-//! request of a client is read only when the share of its tenant (`shoal_core::admission`) has capacity for all of it,
-//! because many half-read requests would wait for each other.
+//! Shape: the requests of all other nodes share one limit in bytes, in which each tenant has a
+//! share. A large request of a client is read only when the share of its tenant
+//! (`shoal_core::admission`) has capacity for all of it, because many half-read requests would wait
+//! for each other.
 //! Source: docs/design/admission.md.
-//! Invariant: a request is refused only while others are open. So a request above the limit is delayed, but never
-//! impossible.
+//! Invariant: a request is refused only while others are open. So a request above the limit is
+//! delayed, but never impossible.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -76,11 +78,12 @@ pub(crate) const fn is_large(bytes: u32) -> bool {
     bytes > LARGE_BYTES
 }
 
-/// Waits until the account has capacity for a large request, then reads it. Returns what was read, and the reserved
-/// capacity. `read` must keep `received_bytes` current.
+/// Waits until the account has capacity for a large request, then reads it. Returns what was read,
+/// and the reserved capacity. `read` must keep `received_bytes` current.
 ///
 /// # Errors
-/// `BadRequest` if the request was not complete in time, or has fallen behind the pace that this needs.
+/// `BadRequest` if the request was not complete in time, or has fallen behind the pace that this
+/// needs.
 pub(crate) async fn take_large<T>(
     account: &Account,
     bytes: u32,
@@ -123,15 +126,17 @@ pub(crate) fn too_slow() -> RequestError {
     }
 }
 
-/// Requests of up to this many bytes are read without waiting for capacity. A client can begin one on each of its
-/// connections and never finish it.
+/// Requests of up to this many bytes are read without waiting for capacity. A client can begin one
+/// on each of its connections and never finish it.
 const LARGE_BYTES: u32 = 16 << 10;
-/// Longest time from the first bytes of a large request to its last. Guess: the largest request, 16 MiB, takes
-/// this long at 1 Mbit/s. A request may lag behind an even pace by a tenth of this time.
+/// Longest time from the first bytes of a large request to its last. Guess: the largest request, 16
+/// MiB, takes this long at 1 Mbit/s. A request may lag behind an even pace by a tenth of this time.
 pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(150);
-/// Delay before a waiting request looks for capacity again, because nothing tells it when there is some.
+/// Delay before a waiting request looks for capacity again, because nothing tells it when there is
+/// some.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
-/// The delay doubles up to this. With short delays, some thousand waiting requests kept a node busy.
+/// The delay doubles up to this. With short delays, some thousand waiting requests kept a node
+/// busy.
 const LOOK_AGAIN_AFTER_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

@@ -1,15 +1,18 @@
-//! The outbox of a connection: data that waits to be written, and a list of the requests that have no response yet.
+//! The outbox of a connection: data that waits to be written, and a list of the requests that have
+//! no response yet.
 //!
-//! Shape: frames are appended to a buffer. A writing task takes the whole buffer each time it wakes up, so
-//! everything that the event loop queues in one batch leaves in one write. A link between nodes has an outbox for each
-//! stream. There, frames that find a full buffer wait in a `LinkQueue`.
+//! Shape: frames are appended to a buffer. A writing task takes the whole buffer each time it wakes
+//! up, so everything that the event loop queues in one batch leaves in one write. A link between
+//! nodes has an outbox for each stream. There, frames that find a full buffer wait in a
+//! `LinkQueue`.
 //! Source: docs/design/wire.md#frames.
-//! Invariants: `LinkLimits` limits the waiting data and the open requests, and so does the share of a client's
-//! tenant (`shoal_core::admission`). A client that reads too slowly, or not at all, loses its connection. Requests
-//! beyond a limit are refused before any work is done for them. A refusal takes memory, too, so a client without
-//! capacity must read its responses before more of its requests are read. Nodes request no more from each other than
-//! they can read, so more data can wait for a node (`PEER_OUTBOXES`). An outbox is used by one thread only, so it
-//! needs no lock.
+//! Invariants: `LinkLimits` limits the waiting data and the open requests, and so does the share of
+//! a client's tenant (`shoal_core::admission`). A client that reads too slowly, or not at all,
+//! loses its connection. Requests beyond a limit are refused before any work is done for them. A
+//! refusal takes memory, too, so a client without capacity must read its responses before more of
+//! its requests are read. Nodes request no more from each other than they can read, so more data
+//! can wait for a node (`PEER_OUTBOXES`). An outbox is used by one thread only, so it needs no
+//! lock.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -52,8 +55,8 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Inner {
-    /// Full buffers, which are written before `buffer`. A new buffer is begun when one is large, because growing
-    /// it would copy it.
+    /// Full buffers, which are written before `buffer`. A new buffer is begun when one is large,
+    /// because growing it would copy it.
     full: VecDeque<BytesMut>,
     /// The buffer to which frames are appended.
     buffer: BytesMut,
@@ -239,7 +242,8 @@ impl Outbox {
             RemoteKind::Client => {
                 count < count_max && (bytes_after <= self.limits.in_flight_bytes_max || count == 0)
             }
-            // A node sends the requests of many tenants. A request stays open here even if its client has left.
+            // A node sends the requests of many tenants. A request stays open here even if its
+            // client has left.
             RemoteKind::Peer => {
                 let places = count_max.saturating_mul(PEER_PLACES);
                 count < places || self.load.count(tenant).admits(places, count, 1)
@@ -263,13 +267,14 @@ impl Outbox {
         Admission::Admitted
     }
 
-    /// Accepts a request for which the share has no capacity, unless another such request is open. `settle` must be
-    /// called with its id later.
+    /// Accepts a request for which the share has no capacity, unless another such request is open.
+    /// `settle` must be called with its id later.
     pub(crate) fn admit_beyond_share(&self, request: RequestId) -> bool {
         *self.inner.borrow_mut().beyond_share.get_or_insert(request) == request
     }
 
-    /// Notes for which tenant a node asks for changes. `settle` must be called with the request's id later.
+    /// Notes for which tenant a node asks for changes. `settle` must be called with the request's
+    /// id later.
     pub(crate) fn add_watcher(&self, request: RequestId, tenant: Option<Tenant>) {
         self.inner.borrow_mut().watchers.insert(request, tenant);
     }
@@ -288,7 +293,8 @@ impl Outbox {
         }
     }
 
-    /// Counts `more` bytes for an open request of a client. Returns whether its share has capacity for them.
+    /// Counts `more` bytes for an open request of a client. Returns whether its share has capacity
+    /// for them.
     pub(crate) fn enlarge(&self, request: RequestId, more: usize) -> bool {
         if more == 0 {
             return true;
@@ -306,7 +312,8 @@ impl Outbox {
         has_capacity
     }
 
-    /// Removes a served request from the open ones. Returns the tenant for which a node has sent it.
+    /// Removes a served request from the open ones. Returns the tenant for which a node has sent
+    /// it.
     pub(crate) fn settle(&self, request: RequestId) -> Option<Tenant> {
         let mut inner = self.inner.borrow_mut();
         inner.beyond_share.take_if(|open| *open == request);
@@ -327,8 +334,8 @@ impl Outbox {
         self.inner.borrow().in_flight.len()
     }
 
-    /// Reserves space for a frame of about this size. Without it, a large frame would be copied several times
-    /// while the buffer grows.
+    /// Reserves space for a frame of about this size. Without it, a large frame would be copied
+    /// several times while the buffer grows.
     pub(crate) fn reserve(&self, bytes: usize) {
         let mut inner = self.inner.borrow_mut();
         if inner.state == OutboxState::Open && inner.waiting_bytes <= self.limits.outbox_bytes_max {
@@ -336,7 +343,8 @@ impl Outbox {
         }
     }
 
-    /// Queues a frame. Drops it if the connection is ending, because the other end would not read it.
+    /// Queues a frame. Drops it if the connection is ending, because the other end would not read
+    /// it.
     ///
     /// # Errors
     /// `FrameTooLarge`. Nothing was queued.
@@ -349,7 +357,8 @@ impl Outbox {
         self.queue_for(None, kind, request, body)
     }
 
-    /// Like `queue`. On a link between nodes, the frame counts for this tenant, and can pass those of others.
+    /// Like `queue`. On a link between nodes, the frame counts for this tenant, and can pass those
+    /// of others.
     pub(crate) fn queue_for<T: Serialize>(
         &self,
         tenant: Option<Tenant>,
@@ -392,7 +401,8 @@ impl Outbox {
             inner.buffer.truncate(start);
             inner.backlog.push(tenant, frame, bytes as usize);
         }
-        // Only the data counts in the client's share. So capacity that was reserved in vain must not wait with it.
+        // Only the data counts in the client's share. So capacity that was reserved in vain must
+        // not wait with it.
         if self.side == RemoteKind::Client
             && inner.buffer.capacity() > 2 * inner.buffer.len() + CLIENT_SPARE_BYTES_MAX
         {
@@ -471,7 +481,8 @@ impl Outbox {
         }
     }
 
-    /// Exchanges the empty `chunk` for the oldest data. Returns whether the connection ends after it.
+    /// Exchanges the empty `chunk` for the oldest data. Returns whether the connection ends after
+    /// it.
     fn swap(&self, chunk: &mut BytesMut) -> bool {
         let mut inner = self.inner.borrow_mut();
         if let Some(full) = inner.full.pop_front() {
@@ -516,16 +527,16 @@ impl Drop for Outbox {
     }
 }
 
-/// How many times as much data can wait for a node as for a client. This limit is reached only if the other node
-/// has stopped reading.
+/// How many times as much data can wait for a node as for a client. This limit is reached only if
+/// the other node has stopped reading.
 const PEER_OUTBOXES: usize = 4;
-/// How many times as many requests a node can have open as a client. Tenants with few requests have a reserve
-/// beyond that.
+/// How many times as many requests a node can have open as a client. Tenants with few requests have
+/// a reserve beyond that.
 const PEER_PLACES: usize = 4;
 /// Bytes that a stream of a link takes in the order of their arrival: one batch of packets.
 const LINK_BUFFER_BYTES: usize = 64 << 10;
-/// A buffer with more bytes than this is released after use. Otherwise many connections would each keep a buffer
-/// for their largest response.
+/// A buffer with more bytes than this is released after use. Otherwise many connections would each
+/// keep a buffer for their largest response.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 /// The same for a client, of which a node has thousands.
 const CLIENT_SPARE_BYTES_MAX: usize = 16 << 10;

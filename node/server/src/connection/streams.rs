@@ -1,7 +1,8 @@
 //! The three streams of a link between nodes.
 //!
-//! Shape: short messages take the two-way stream of the hellos. After the hellos, each end opens a one-way stream for bulk
-//! and one for watches. Only the sender chooses a stream; the receiver treats all frames alike.
+//! Shape: short messages take the two-way stream of the hellos. After the hellos, each end opens a
+//! one-way stream for bulk and one for watches. Only the sender chooses a stream; the receiver
+//! treats all frames alike.
 //! Source: docs/design/wire.md#streams.
 
 use std::convert::Infallible;
@@ -18,8 +19,8 @@ use super::links::{Frames, run};
 use super::outbox::{LinkEnd, Outbox};
 use crate::quic::packets::{Contained, contain};
 
-/// Passes the frames of all streams to `take`, and writes the one-way streams, until the link ends. The caller writes the
-/// short stream.
+/// Passes the frames of all streams to `take`, and writes the one-way streams, until the link ends.
+/// The caller writes the short stream.
 pub(super) async fn run_streams(
     connection: &Connection,
     short: Frames<Contained<RecvStream>>,

@@ -1,11 +1,12 @@
 //! The JSON API: the operations of native clients for programs that speak HTTP.
 //!
-//! Paths: `/v1/data/KEYSPACE/COLLECTION/KEY` is an object (`/v1/data/KEYSPACE/KEY` with layout `key`),
-//! `/v1/data/KEYSPACE/COLLECTION/` is a collection, and `/v1/keyspaces` are the keyspaces. Objects are
-//! returned as records, the same as `shoal export` prints, or as documents. `/v1/query` finds them by their fields.
-//! Contexts travel in the header `Shoal-Context`, large ones in the record only. A write with a
-//! `Shoal-Session` counts once, however often it is sent.
-//! Source: docs/reference/http.md, modelled on Riak's API. `openapi.json` describes each route of `table`.
+//! Paths: `/v1/data/KEYSPACE/COLLECTION/KEY` is an object (`/v1/data/KEYSPACE/KEY` with layout
+//! `key`), `/v1/data/KEYSPACE/COLLECTION/` is a collection, and `/v1/keyspaces` are the keyspaces.
+//! Objects are returned as records, the same as `shoal export` prints, or as documents. `/v1/query`
+//! finds them by their fields. Contexts travel in the header `Shoal-Context`, large ones in the
+//! record only. A write with a `Shoal-Session` counts once, however often it is sent.
+//! Source: docs/reference/http.md, modelled on Riak's API. `openapi.json` describes each route of
+//! `table`.
 //! Invariant: every error is a `Problem` with a code from docs/reference/errors.md.
 
 mod accept;
@@ -65,15 +66,16 @@ use parameters::{DeleteParameters, ReadParameters, Representation, WriteParamete
 use sessions::WriteNumber;
 use target::{AddressedObject, FoundRecord, MadeWrite, SentWrite};
 
-/// Returns all routes of the API. Each handler must take an `HttpCaller`, which fails if `take_body` has failed.
+/// Returns all routes of the API. Each handler must take an `HttpCaller`, which fails if
+/// `take_body` has failed.
 pub(super) fn routes() -> Router<Arc<Site>> {
     table()
         .into_iter()
         .fold(Router::new(), |routes, (_, path, response)| routes.route(path, response))
 }
 
-/// Refuses a method that a path does not support. The router sets the header `Allow`, except for collections,
-/// because these share a route with keys.
+/// Refuses a method that a path does not support. The router sets the header `Allow`, except for
+/// collections, because these share a route with keys.
 pub(super) async fn refuse_method(uri: Uri) -> Response {
     let mut response = Problem::no_method().into_response();
     if is_collection(&uri) {
@@ -93,8 +95,8 @@ pub(super) fn writes_collection(request: &Parts) -> bool {
         && request.uri.path() != DATA
 }
 
-/// Checks the headers of a request to the API, and reads its body. A large one is read only if its caller is authenticated
-/// and has enough memory left in its share. Other paths take no body.
+/// Checks the headers of a request to the API, and reads its body. A large one is read only if its
+/// caller is authenticated and has enough memory left in its share. Other paths take no body.
 pub(super) async fn take_body(
     caller: &HttpCaller,
     request: &Parts,
@@ -118,7 +120,8 @@ pub(super) async fn take_body(
     let too_large =
         RequestError::Limit { limit: "frame".into(), actual: announced.max(max + 1), max };
     if announced > max {
-        // A client that waits for permission to send the body (`Expect: 100-continue`) then does not send it.
+        // A client that waits for permission to send the body (`Expect: 100-continue`) then does
+        // not send it.
         return Err(too_large.into());
     }
 
@@ -134,8 +137,8 @@ pub(super) async fn take_body(
         None => upload::collect(Body::new(body), bytes_max, |_| true).await,
     };
 
-    // If the client has disconnected, it reads no response. So the only error that matters here is a body that
-    // is too large.
+    // If the client has disconnected, it reads no response. So the only error that matters here is
+    // a body that is too large.
     Ok(body.ok_or(too_large)?)
 }
 
@@ -317,8 +320,8 @@ fn sent_write(
 
 /// Returns the address in a path. Its parts are still percent-encoded.
 ///
-/// The address may be encoded once more as a whole, so that a browser does not resolve a part `.` or `..`. Only then
-/// does it have no slash between its parts.
+/// The address may be encoded once more as a whole, so that a browser does not resolve a part `.`
+/// or `..`. Only then does it have no slash between its parts.
 fn path(uri: &Uri) -> Cow<'_, str> {
     let path = uri.path();
     let path = [DATA, QUERY, "/v1/explain/"]

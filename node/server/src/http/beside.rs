@@ -1,15 +1,16 @@
-//! Runs long work, such as writing a large object as JSON, on another thread. On the node's own thread, that work
-//! would delay every other request.
+//! Runs long work, such as writing a large object as JSON, on another thread. On the node's own
+//! thread, that work would delay every other request.
 //!
-//! Short work stays on the node's thread, but clients are served round robin at it, too: one change can wake thousands
-//! of event streams of one client.
+//! Short work stays on the node's thread, but clients are served round robin at it, too: one change
+//! can wake thousands of event streams of one client.
 //! Invariant: work keeps its slot until it ends, even if its client has disconnected.
 
 use super::caller::HttpCaller;
 use super::problem::Problem;
 
 impl HttpCaller {
-    /// Performs `work`. If it processes many `bytes`, it runs on another thread, when the caller gets a slot.
+    /// Performs `work`. If it processes many `bytes`, it runs on another thread, when the caller
+    /// gets a slot.
     pub(super) async fn beside<T: Send + 'static>(
         &self,
         bytes: usize,

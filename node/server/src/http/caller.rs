@@ -1,8 +1,9 @@
 //! An HTTP caller: its credentials, and the functions that send its requests to the node.
 //!
-//! Shape: the token comes from the header `Authorization: Bearer TOKEN`. Each request to the node carries it,
-//! and the event loop checks it. All requests that belong to the same HTTP request share one `PresentedCredentials`, so
-//! the token is verified once, or not at all if the node has it in its cache.
+//! Shape: the token comes from the header `Authorization: Bearer TOKEN`. Each request to the node
+//! carries it, and the event loop checks it. All requests that belong to the same HTTP request
+//! share one `PresentedCredentials`, so the token is verified once, or not at all if the node has
+//! it in its cache.
 
 use std::sync::Arc;
 
@@ -80,8 +81,8 @@ impl HttpCaller {
         self.credentials.principal()
     }
 
-    /// Returns a caller for what the node does on this one's behalf, and at its cost; `None` if it is not authenticated yet.
-    /// The client must not choose these requests.
+    /// Returns a caller for what the node does on this one's behalf, and at its cost; `None` if it
+    /// is not authenticated yet. The client must not choose these requests.
     pub(super) fn with_all_rights(&self) -> Option<Self> {
         let credentials = PresentedCredentials::of(Principal {
             rights: Rights::ALL,
@@ -100,8 +101,8 @@ impl HttpCaller {
         self.credentials.holder()
     }
 
-    /// Returns whether an earlier request has shown that the caller has `right` on every keyspace. Unlike `authorize`,
-    /// this writes no refusal to the audit log.
+    /// Returns whether an earlier request has shown that the caller has `right` on every keyspace.
+    /// Unlike `authorize`, this writes no refusal to the audit log.
     pub(super) fn has(&self, right: Right) -> bool {
         self.credentials
             .principal()
@@ -167,7 +168,8 @@ impl HttpCaller {
         if is_report && result.is_ok() {
             self.held.add_report(&self.authorize(None).await?);
         }
-        // HTTP has 401 for what a token might allow. Besides, the refused read may be the first step of a write.
+        // HTTP has 401 for what a token might allow. Besides, the refused read may be the first
+        // step of a write.
         if matches!(result, Err(RequestError::Forbidden { .. }))
             && self.credentials.principal().is_some_and(|principal| principal.rights.is_anonymous())
         {
@@ -176,8 +178,8 @@ impl HttpCaller {
         Ok(result)
     }
 
-    /// Checks that the caller has `right` on every keyspace, and returns its account. `None` only checks that
-    /// the caller is authenticated. With `Read`, the response counts as a report.
+    /// Checks that the caller has `right` on every keyspace, and returns its account. `None` only
+    /// checks that the caller is authenticated. With `Read`, the response counts as a report.
     pub(super) async fn authorize(&self, right: Option<Right>) -> Result<Account, Problem> {
         let (reply_to, receiver) = oneshot::channel();
         self.site
@@ -234,7 +236,8 @@ fn may_write(request: &ClientRequest) -> bool {
     }
 }
 
-/// Returns the token of a request. A header of another form is an invalid token, so its caller is not anonymous.
+/// Returns the token of a request. A header of another form is an invalid token, so its caller is
+/// not anonymous.
 fn bearer_token(headers: &HeaderMap) -> Option<String> {
     let parts = headers.get(AUTHORIZATION)?.to_str().unwrap_or_default().split_once(' ');
     let bearer = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));

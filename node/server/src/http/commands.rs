@@ -1,8 +1,9 @@
-//! The channel from HTTP handlers (routes) to the node. axum requires handlers to be `Send`, and `EventSender` is
-//! not, so one task (`http::receive`) passes their commands on.
+//! The channel from HTTP handlers (routes) to the node. axum requires handlers to be `Send`, and
+//! `EventSender` is not, so one task (`http::receive`) passes their commands on.
 //!
-//! Invariant: clients are served round robin in the channel, because one of them can send many requests at the same
-//! time. Each item of a batch counts as a request. No place in the channel waits for a client.
+//! Invariant: clients are served round robin in the channel, because one of them can send many
+//! requests at the same time. Each item of a batch counts as a request. No place in the channel
+//! waits for a client.
 
 use axum::extract::ws::WebSocket;
 use futures_util::FutureExt;
@@ -63,8 +64,8 @@ impl CommandSender {
         (Self { slots: FairSlots::new(COUNT_MAX), sender }, receiver)
     }
 
-    /// Sends a command when the round robin reaches the client. If the node is stopping, the command is dropped, so
-    /// that no response arrives.
+    /// Sends a command when the round robin reaches the client. If the node is stopping, the
+    /// command is dropped, so that no response arrives.
     pub(super) async fn send(&self, client: ClientKey, command: RouteCommand) {
         let Self { slots, sender } = self.clone();
         let mut sending = Box::pin(async move {
@@ -72,8 +73,8 @@ impl CommandSender {
             let _ = sender.send((slot, command)).await;
         });
         if (&mut sending).now_or_never().is_none() {
-            // A stream is not polled while its client reads nothing, so a task of its own must take the slot. The set ends
-            // the task when it is dropped.
+            // A stream is not polled while its client reads nothing, so a task of its own must take
+            // the slot. The set ends the task when it is dropped.
             JoinSet::from_iter([sending]).join_next().await;
         }
     }

@@ -1,8 +1,8 @@
 //! Serves one HTTP connection, and lets the client know when it will end.
 //!
-//! Shape: each response says how long the connection may be idle. After `OPEN_WITHIN`, a response says that it is
-//! the last one. Otherwise a client could send a request while the connection is being closed, and would not know
-//! whether the request was handled.
+//! Shape: each response says how long the connection may be idle. After `OPEN_WITHIN`, a response
+//! says that it is the last one. Otherwise a client could send a request while the connection is
+//! being closed, and would not know whether the request was handled.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -41,7 +41,8 @@ pub(super) async fn serve<F: Future<Output = Response>>(
 
 /// Adds the header that says how long the connection stays open after this response.
 fn announce(mut response: Response, age: Duration) -> Response {
-    // In a response that changes the protocol, `Connection` names the new protocol. A stopping node has set it, too.
+    // In a response that changes the protocol, `Connection` names the new protocol. A stopping node
+    // has set it, too.
     if !response.headers().contains_key(CONNECTION) {
         let (name, value) =
             if age < OPEN_WITHIN { (KEEP_ALIVE, IDLE_WITHIN) } else { (CONNECTION, "close") };
@@ -59,8 +60,8 @@ const IDLE_WITHIN: &str = "timeout=9";
 const HEADERS_BYTES_MAX: usize = 16 << 10;
 /// How long a connection accepts new requests. Clients open another one by themselves.
 const OPEN_WITHIN: Duration = Duration::from_secs(60);
-/// How long the last request and its response may take after that. A slow reader needs this time for the files of
-/// the browser client.
+/// How long the last request and its response may take after that. A slow reader needs this time
+/// for the files of the browser client.
 const FINISH_WITHIN: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

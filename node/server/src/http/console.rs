@@ -1,5 +1,6 @@
-//! The console: a page that shows the state of the cluster, and shows and edits its data and groups. It uses the
-//! JSON API, so it can do what its token allows and no more. Its files are part of the program.
+//! The console: a page that shows the state of the cluster, and shows and edits its data and
+//! groups. It uses the JSON API, so it can do what its token allows and no more. Its files are part
+//! of the program.
 
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ pub(super) fn routes() -> Router<Arc<Site>> {
     })
 }
 
-/// Returns a file with a security policy. The page shows data of clients, so scripts in that data must not run,
-/// and nothing is loaded from other servers.
+/// Returns a file with a security policy. The page shows data of clients, so scripts in that data
+/// must not run, and nothing is loaded from other servers.
 fn file(name: &str, text: &'static str) -> impl IntoResponse + use<> {
     let policy = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
     (
@@ -40,7 +41,8 @@ macro_rules! texts {
     ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("console/", $name)))),*] };
 }
 
-/// The files by name. The runbooks are links to those in `docs`, so that they can be read without the internet.
+/// The files by name. The runbooks are links to those in `docs`, so that they can be read without
+/// the internet.
 const FILES: &[(&str, &str)] = texts![
     "access.js",
     "api.js",

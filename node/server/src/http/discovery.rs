@@ -1,11 +1,11 @@
 //! `/shoal.json`: the document from which a page learns how to reach the cluster.
 //!
-//! Shape: docs/formats/web.md. The responding node comes first, and its first URL has the address to which the
-//! request was sent: names that work within the cluster may be unknown to the browser. The hashes are for
-//! `serverCertificateHashes`, and are valid for every node.
-//! A page that was loaded over HTTPS can open only `wss://`, so a document requested over HTTPS contains no
-//! `ws://`. A proxy that speaks TLS for the node forwards WebSockets but not WebTransport, so its address is not
-//! among the URLs for WebTransport.
+//! Shape: docs/formats/web.md. The responding node comes first, and its first URL has the address
+//! to which the request was sent: names that work within the cluster may be unknown to the browser.
+//! The hashes are for `serverCertificateHashes`, and are valid for every node.
+//! A page that was loaded over HTTPS can open only `wss://`, so a document requested over HTTPS
+//! contains no `ws://`. A proxy that speaks TLS for the node forwards WebSockets but not
+//! WebTransport, so its address is not among the URLs for WebTransport.
 
 use serde::Serialize;
 use shoal_protocol::client::Status;

@@ -1,7 +1,7 @@
 //! The texts of the latest events, so that a change is written as JSON once for all its streams.
 //!
-//! Shape: the watches of a shared poll get the same buffer, so its address finds the text. All texts are dropped when they are too
-//! many, and when the second changes, because values expire.
+//! Shape: the watches of a shared poll get the same buffer, so its address finds the text. All
+//! texts are dropped when they are too many, and when the second changes, because values expire.
 //! Invariant: a stream gets a text only for a row that it has read itself.
 
 use std::collections::BTreeMap;

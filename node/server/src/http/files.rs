@@ -1,10 +1,11 @@
 //! Serves the files of the browser client.
 //!
-//! Shape: the program contains the client, its npm package and the demo (`scripts/prebuilt-web`). The files below a
-//! directory are added to those or replace them. They are read once at start, and served from memory. So no request
-//! reaches the disk, or a file outside of the directory. Bounds: `FILES_COUNT_MAX` entries, `FILES_BYTES_MAX` in
-//! total.
-//! The node compresses nothing: `NAME.br` and `NAME.gz` are sent for `NAME` to the clients that accept them.
+//! Shape: the program contains the client, its npm package and the demo (`scripts/prebuilt-web`).
+//! The files below a directory are added to those or replace them. They are read once at start, and
+//! served from memory. So no request reaches the disk, or a file outside of the directory. Bounds:
+//! `FILES_COUNT_MAX` entries, `FILES_BYTES_MAX` in total.
+//! The node compresses nothing: `NAME.br` and `NAME.gz` are sent for `NAME` to the clients that
+//! accept them.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -121,8 +122,8 @@ impl Files {
             (CONTENT_TYPE, content_type(path)),
             (VARY, "accept-encoding"),
             (ETAG, &*file.tag),
-            // The browser keeps the file, but asks each time whether it has changed: a new version of the node
-            // has new files with the same names.
+            // The browser keeps the file, but asks each time whether it has changed: a new version
+            // of the node has new files with the same names.
             (CACHE_CONTROL, "no-cache"),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         ];
@@ -183,9 +184,11 @@ pub(super) fn content_type(name: &str) -> &'static str {
 
 /// The files that `scripts/prebuilt-web` writes. All are compressed.
 const BUILT_IN: &[(&str, &[u8])] = include!("../../web/files.in");
-/// Encodings with the endings of their files, the smallest first. Over plain HTTP, browsers accept only gzip.
+/// Encodings with the endings of their files, the smallest first. Over plain HTTP, browsers accept
+/// only gzip.
 const ENCODINGS: [(&str, &str); 2] = [("br", ".br"), ("gzip", ".gz")];
-/// Most entries below the directory. The client has some dozens, and an application's page some more.
+/// Most entries below the directory. The client has some dozens, and an application's page some
+/// more.
 const FILES_COUNT_MAX: usize = 1_000;
 /// Most bytes of all files together, because they stay in memory.
 const FILES_BYTES_MAX: usize = 64 << 20;

@@ -1,7 +1,7 @@
 //! Finds the address of a client behind trusted proxies, in the header `X-Forwarded-For`.
 //!
-//! Shape: each proxy appends the address from which it got the request. The client can write any text before these
-//! entries, so the list is read from its end.
+//! Shape: each proxy appends the address from which it got the request. The client can write any
+//! text before these entries, so the list is read from its end.
 //! Invariant: an entry counts only if a trusted proxy has written it.
 
 use std::net::{IpAddr, SocketAddr};
@@ -10,8 +10,9 @@ use axum::http::HeaderMap;
 
 use crate::auth::AccessConfig;
 
-/// Returns the client of a request that has come from a trusted proxy: the last address that is not a proxy's, or the
-/// first one if all are. Returns `None` if the header is missing or that entry is invalid.
+/// Returns the client of a request that has come from a trusted proxy: the last address that is not
+/// a proxy's, or the first one if all are. Returns `None` if the header is missing or that entry is
+/// invalid.
 pub(super) fn client(headers: &HeaderMap, access: &AccessConfig) -> Option<IpAddr> {
     let lines = headers.get_all(HEADER).into_iter().rev();
     let entries = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));

@@ -17,8 +17,9 @@ use super::metrics::NodeCollector;
 use super::problem::Problem;
 use super::routes::{HttpConnection, Site};
 
-/// Returns 200 while the node is ready (docs/design/membership.md#readiness) and is not cut off, otherwise 503 and the reason.
-/// `?exclude=peers` leaves out the second condition, because such a node still serves requests that need one replica.
+/// Returns 200 while the node is ready (docs/design/membership.md#readiness) and is not cut off,
+/// otherwise 503 and the reason. `?exclude=peers` leaves out the second condition, because such a
+/// node still serves requests that need one replica.
 pub(super) async fn ready(
     State(site): State<Arc<Site>>,
     Extension(link): Extension<HttpConnection>,
@@ -38,8 +39,8 @@ pub(super) async fn ready(
     }
 }
 
-/// Checks that the node reaches at least half of the layout's nodes in its region. Of two sides of a split, one thus stays
-/// ready, and so does a whole region that is cut off.
+/// Checks that the node reaches at least half of the layout's nodes in its region. Of two sides of
+/// a split, one thus stays ready, and so does a whole region that is cut off.
 pub(super) fn check_peers(status: &Status) -> Result<(), String> {
     let own = status
         .members

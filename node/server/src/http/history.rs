@@ -1,8 +1,9 @@
-//! The last hour of this node, for the charts of the console: requests, their durations, and the disk.
+//! The last hour of this node, for the charts of the console: requests, their durations, and the
+//! disk.
 //!
-//! Shape: one sample every `SAMPLE_EVERY`, in memory only, so a restart begins with none. Requests are the reads and
-//! writes of single keys that this node has coordinated. Units: a duration is the upper bound of its bucket in
-//! `quorum_duration_seconds`, in milliseconds.
+//! Shape: one sample every `SAMPLE_EVERY`, in memory only, so a restart begins with none. Requests
+//! are the reads and writes of single keys that this node has coordinated. Units: a duration is the
+//! upper bound of its bucket in `quorum_duration_seconds`, in milliseconds.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,10 @@
-//! The first phase of a graceful stop: the node is not ready, but serves while HTTP clients move to other nodes.
+//! The first phase of a graceful stop: the node is not ready, but serves while HTTP clients move to
+//! other nodes.
 //!
-//! Native clients and browsers need no such phase, because they repeat a refused request at another node.
-//! Source: Site Reliability Engineering (2016), chapter 20, lame duck state; docs/design/membership.md#graceful-shutdown.
+//! Native clients and browsers need no such phase, because they repeat a refused request at another
+//! node.
+//! Source: Site Reliability Engineering (2016), chapter 20, lame duck state;
+//! docs/design/membership.md#graceful-shutdown.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -13,8 +16,8 @@ use tokio::time::{sleep, timeout};
 pub(crate) struct LameDuck {
     delay: Duration,
     has_begun: AtomicBool,
-    /// Each HTTP write shares this lock from its headers to its response. The event loop knows nothing of a write whose body
-    /// is still arriving.
+    /// Each HTTP write shares this lock from its headers to its response. The event loop knows
+    /// nothing of a write whose body is still arriving.
     writes: RwLock<()>,
 }
 

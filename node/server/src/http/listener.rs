@@ -1,8 +1,9 @@
 //! Accepts TCP connections while the process has files to spare for them.
 //!
-//! The limits of connections do not ensure that: a connection that has lost its permit stays open until its task runs,
-//! perhaps in another event loop.
-//! Invariant: each accepted socket has a permit of `files` until it is closed, also after it has become a WebSocket.
+//! The limits of connections do not ensure that: a connection that has lost its permit stays open
+//! until its task runs, perhaps in another event loop.
+//! Invariant: each accepted socket has a permit of `files` until it is closed, also after it has
+//! become a WebSocket.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;

@@ -23,8 +23,8 @@ impl RequestMemory {
         }
     }
 
-    /// Whether a further scan would find no capacity in the client's share. It would then wait for memory that this
-    /// request holds itself.
+    /// Whether a further scan would find no capacity in the client's share. It would then wait for
+    /// memory that this request holds itself.
     pub(super) fn is_full(&self) -> bool {
         let reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         reservations
@@ -56,12 +56,12 @@ impl RequestMemory {
         }
     }
 
-    /// Returns `text`, which counts in the client's share until the connection has sent all of it. Releases the
-    /// memory that was needed to create it.
+    /// Returns `text`, which counts in the client's share until the connection has sent all of it.
+    /// Releases the memory that was needed to create it.
     ///
     /// # Errors
-    /// `Overloaded` if the share has no capacity for `text`, even with an overdraft. JSON can be several times as long
-    /// as the data in it.
+    /// `Overloaded` if the share has no capacity for `text`, even with an overdraft. JSON can be
+    /// several times as long as the data in it.
     pub(super) fn keep(&self, text: Bytes) -> Result<Bytes, RequestError> {
         let mut reservations =
             std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));

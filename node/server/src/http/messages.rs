@@ -1,10 +1,11 @@
 //! Presents a WebSocket as a stream of bytes.
 //!
-//! Shape: the stream consists of the binary messages of each direction, one after another. Frames can begin
-//! and end anywhere in the messages, so the code that serves native clients serves WebSockets, too. Text
-//! messages are an error.
-//! Invariants: at most one message waits to be read, and one to be written. The stream fails if nothing
-//! arrives for two beats, not even the response to a ping. No message is larger than `MESSAGE_BYTES_MAX`.
+//! Shape: the stream consists of the binary messages of each direction, one after another. Frames
+//! can begin and end anywhere in the messages, so the code that serves native clients serves
+//! WebSockets, too. Text messages are an error.
+//! Invariants: at most one message waits to be read, and one to be written. The stream fails if
+//! nothing arrives for two beats, not even the response to a ping. No message is larger than
+//! `MESSAGE_BYTES_MAX`.
 
 use std::io;
 use std::pin::Pin;
@@ -54,7 +55,8 @@ impl Messages {
     /// Returns the bytes of the next message; `None` at the end of the stream.
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
         loop {
-            // One read of the socket can bring thousands of empty messages. Other tasks must run between them.
+            // One read of the socket can bring thousands of empty messages. Other tasks must run
+            // between them.
             ready!(poll_step());
             let message = ready!(Pin::new(&mut self.socket).poll_next(cx));
             self.is_heard = true;
@@ -93,8 +95,8 @@ impl Messages {
         }
     }
 
-    /// Goes on with a ping. It can wait for a slow reader or for the connection's turn, and on an idle connection no other
-    /// write would flush it.
+    /// Goes on with a ping. It can wait for a slow reader or for the connection's turn, and on an
+    /// idle connection no other write would flush it.
     fn poll_ping(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), axum::Error>> {
         if self.ping == PingStage::Due {
             ready!(Pin::new(&mut self.socket).poll_ready(cx))?;
@@ -149,8 +151,8 @@ impl AsyncWrite for Messages {
         Pin::new(&mut self.socket).poll_flush(cx).map_err(io::Error::other)
     }
 
-    /// Sends a close message and waits for the other end's. If a socket is closed earlier, data that was sent
-    /// can be lost.
+    /// Sends a close message and waits for the other end's. If a socket is closed earlier, data
+    /// that was sent can be lost.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.socket).poll_close(cx)).map_err(io::Error::other)?;
         while ready!(self.poll_message(cx))?.is_some() {}
@@ -158,10 +160,10 @@ impl AsyncWrite for Messages {
     }
 }
 
-/// Largest message in either direction, in bytes. Guess. A whole message is kept in memory before any of it
-/// is read, also before the client is authenticated. And a reader counts as stalled if it does not take the
-/// next message in time.
+/// Largest message in either direction, in bytes. Guess. A whole message is kept in memory before
+/// any of it is read, also before the client is authenticated. And a reader counts as stalled if it
+/// does not take the next message in time.
 pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 10;
-/// Interval of pings. Proxies close a connection after a minute of silence. QUIC connections have keep-alives
-/// instead.
+/// Interval of pings. Proxies close a connection after a minute of silence. QUIC connections have
+/// keep-alives instead.
 const BEAT: Duration = Duration::from_secs(15);

@@ -1,9 +1,10 @@
 //! Exports the node's statistics as Prometheus metrics.
 //!
-//! Shape: each metric of the status becomes a gauge of the same name, unless `FAMILIES` describes it
-//! otherwise. Values have base units, which are part of the names.
-//! Invariants: labels contain only names of this program, nodes and credentials, never data, because metrics are kept
-//! for long and read by people without access to the data. Every metric is in docs/reference/metrics.md.
+//! Shape: each metric of the status becomes a gauge of the same name, unless `FAMILIES` describes
+//! it otherwise. Values have base units, which are part of the names.
+//! Invariants: labels contain only names of this program, nodes and credentials, never data,
+//! because metrics are kept for long and read by people without access to the data. Every metric is
+//! in docs/reference/metrics.md.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,6 +1,8 @@
-//! What every HTTP request passes around its handler: its id, the check of its origin, and the accounting of its body.
+//! What every HTTP request passes around its handler: its id, the check of its origin, and the
+//! accounting of its body.
 //!
-//! Shape: one function in front of the router. Layers inside of the router would be cloned and boxed for each request.
+//! Shape: one function in front of the router. Layers inside of the router would be cloned and
+//! boxed for each request.
 //! Invariant: every request passes `check_origin` before its handler.
 
 use std::sync::Arc;
@@ -95,7 +97,8 @@ impl Middleware {
         response
     }
 
-    /// Runs the handler of a request. Its response counts in the caller's share until the client has read it.
+    /// Runs the handler of a request. Its response counts in the caller's share until the client
+    /// has read it.
     async fn route(
         &self,
         caller: HttpCaller,
@@ -109,7 +112,8 @@ impl Middleware {
         let is_api_read = request.method.is_safe() && request.uri.path().starts_with("/v1/");
         let body = api::take_body(&caller, &request, body).await;
         let mut request = Request::from_parts(request, Body::empty());
-        // A handler gets a refusal in place of its caller. So an unknown path or method is reported first.
+        // A handler gets a refusal in place of its caller. So an unknown path or method is reported
+        // first.
         let admitted: Result<HttpCaller, Problem> = body.map(|body| {
             if !body.is_empty() {
                 *request.body_mut() = body.into();
@@ -137,7 +141,8 @@ impl Middleware {
 
 /// Refuses the requests of pages that are not allowed to use this node.
 fn check_origin(site: &Site, request: &Parts) -> Result<(), Problem> {
-    // Every page can load the client, which then reports the refusal. A failed import would give no reason.
+    // Every page can load the client, which then reports the refusal. A failed import would give no
+    // reason.
     if request.uri.path().strip_prefix("/shoal/").is_some_and(Files::is_built_in) {
         return Ok(());
     }

@@ -57,8 +57,8 @@ impl Problem {
         Self::new(StatusCode::BAD_REQUEST, "bad_request", reason.to_string())
     }
 
-    /// Creates the error for an absent key. `weak`: fewer replicas were asked than the keyspace requires, so
-    /// another one may have it.
+    /// Creates the error for an absent key. `weak`: fewer replicas were asked than the keyspace
+    /// requires, so another one may have it.
     pub(super) fn not_found(weak: bool) -> Self {
         Self {
             weak,
@@ -81,8 +81,8 @@ impl Problem {
         Self { detail: detail.into(), ..Self::context_required() }
     }
 
-    /// Creates the error for a page that is not allowed to use this node, or for a request to a name that is not
-    /// the node's.
+    /// Creates the error for a page that is not allowed to use this node, or for a request to a
+    /// name that is not the node's.
     pub(super) fn origin(reason: String) -> Self {
         Self::new(StatusCode::FORBIDDEN, "forbidden", reason)
     }
@@ -152,7 +152,8 @@ impl Problem {
     }
 }
 
-/// Leaves out the middle of a long text. An error can quote a whole body, at several times its length.
+/// Leaves out the middle of a long text. An error can quote a whole body, at several times its
+/// length.
 fn shortened(text: String) -> String {
     if text.len() <= DETAIL_BYTES_MAX {
         return text;

@@ -1,9 +1,9 @@
-//! Request ids: the name of an HTTP request in logs. It comes from the header `X-Request-Id`, as a proxy or
-//! client has set it, or the node creates one.
+//! Request ids: the name of an HTTP request in logs. It comes from the header `X-Request-Id`, as a
+//! proxy or client has set it, or the node creates one.
 //!
 //! Shape: the response contains the id, and so do the log lines that the request causes.
-//! Invariant: an id consists of at most `BYTES_MAX` visible characters without spaces, so that a client
-//! cannot insert lines into the log.
+//! Invariant: an id consists of at most `BYTES_MAX` visible characters without spaces, so that a
+//! client cannot insert lines into the log.
 
 use std::cell::RefCell;
 

@@ -130,7 +130,8 @@ async fn upgrade(
     socket
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(0)
-        // Without this limit, responses to pings would pile up for a client that does not read them.
+        // Without this limit, responses to pings would pile up for a client that does not read
+        // them.
         .max_write_buffer_size(2 * MESSAGE_BYTES_MAX)
         .max_message_size(MESSAGE_BYTES_MAX)
         .max_frame_size(MESSAGE_BYTES_MAX)

@@ -1,6 +1,7 @@
 //! Accepts HTTPS and plain HTTP on one port.
 //!
-//! Shape: a TLS connection begins with the byte of a handshake record, and no HTTP method begins with that byte.
+//! Shape: a TLS connection begins with the byte of a handshake record, and no HTTP method begins
+//! with that byte.
 //! Invariant: a connection ends if its first request cannot begin within `HANDSHAKE_WITHIN`.
 
 use std::io::{self, IoSlice};
@@ -34,8 +35,9 @@ pub(super) trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> HttpStream for S {}
 
-/// A TLS stream that takes a write only when the earlier ones have left. rustls responds to a key update at each
-/// attempt to write, even if its queue is full. So a client that reads nothing could make that queue grow without end.
+/// A TLS stream that takes a write only when the earlier ones have left. rustls responds to a key
+/// update at each attempt to write, even if its queue is full. So a client that reads nothing could
+/// make that queue grow without end.
 struct FlushedFirst<S>(S);
 
 impl Secure {
@@ -58,7 +60,8 @@ impl Secure {
         Ok(Self(TlsAcceptor::from(Arc::new(tls))))
     }
 
-    /// Finishes the TLS handshake of a connection that begins with one, and notes that the connection is encrypted.
+    /// Finishes the TLS handshake of a connection that begins with one, and notes that the
+    /// connection is encrypted.
     pub(super) async fn open(
         &self,
         stream: CountedStream,
@@ -66,7 +69,8 @@ impl Secure {
     ) -> io::Result<(Box<dyn HttpStream>, HttpConnection)> {
         let opened = timeout(HANDSHAKE_WITHIN, async {
             let mut first = [0];
-            // If the client has closed the connection without sending a byte, the code for HTTP handles that.
+            // If the client has closed the connection without sending a byte, the code for HTTP
+            // handles that.
             stream.socket.peek(&mut first).await?;
             // Below TLS and WebSockets, so that records and frames without content are steps, too.
             let stream = Stepped(stream);
@@ -124,7 +128,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for FlushedFirst<S> {
     }
 }
 
-/// Shows the certificate of QUIC to a client that asks for its name, so that the pin of a `shoal://` URL also verifies HTTPS.
+/// Shows the certificate of QUIC to a client that asks for its name, so that the pin of a
+/// `shoal://` URL also verifies HTTPS.
 #[derive(Debug)]
 struct ByServerName {
     https: Arc<dyn ResolvesServerCert>,
@@ -141,8 +146,8 @@ impl ResolvesServerCert for ByServerName {
     }
 }
 
-/// Returns the source of certificates for a node with this configuration. Must be called on the node's thread,
-/// where a task then watches the files.
+/// Returns the source of certificates for a node with this configuration. Must be called on the
+/// node's thread, where a task then watches the files.
 ///
 /// # Errors
 /// `TlsError::File` if the configured files do not contain a certificate with its key.
@@ -165,8 +170,8 @@ fn certificates(
 
 /// The first byte of a TLS connection (`ContentType`, RFC 8446 §5.1).
 const HANDSHAKE_RECORD: u8 = 0x16;
-/// Longest time from the start of the connection to the end of the handshake, or without TLS to the first byte of
-/// a request.
+/// Longest time from the start of the connection to the end of the handshake, or without TLS to the
+/// first byte of a request.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

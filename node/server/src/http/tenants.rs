@@ -1,6 +1,7 @@
 //! What each credential uses of this node, as JSON and as Prometheus metrics.
 //!
-//! Invariant: labels name credentials, which only operators create, and never subjects. So clients cannot add series.
+//! Invariant: labels name credentials, which only operators create, and never subjects. So clients
+//! cannot add series.
 
 use std::fmt;
 
@@ -55,7 +56,8 @@ pub(super) fn encode(
         let name = format!("tenant_{name}");
         let mut family = encoder.encode_descriptor(&name, help, None, Counter)?;
         for (credential, one) in labelled() {
-            // Most causes never occur. The first one is always there, so that a sum is 0 and not absent.
+            // Most causes never occur. The first one is always there, so that a sum is 0 and not
+            // absent.
             for (_, (cause, count)) in counts(one)
                 .into_iter()
                 .enumerate()

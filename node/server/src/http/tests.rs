@@ -1,5 +1,5 @@
-//! Tests of the HTTP server on real sockets. Clients and server share one thread with a paused clock, so the order of
-//! their work does not depend on the machine.
+//! Tests of the HTTP server on real sockets. Clients and server share one thread with a paused
+//! clock, so the order of their work does not depend on the machine.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

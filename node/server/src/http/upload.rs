@@ -1,5 +1,6 @@
-//! The body of a request. It is read to its end even if the request was refused: some clients write the whole
-//! body before they read anything. They then find the response instead of a broken connection.
+//! The body of a request. It is read to its end even if the request was refused: some clients write
+//! the whole body before they read anything. They then find the response instead of a broken
+//! connection.
 //!
 //! Bounds: `REST_BYTES_MAX`, and the time limit of the connection.
 
@@ -35,10 +36,11 @@ pub(super) fn receive(request: Request<Incoming>) -> Request<Upload> {
     request.map(|body| Upload { body: Some(body), is_held_back })
 }
 
-/// Reads a whole body. Returns `None` if it is larger than `bytes_max`, if `admits` refuses its length so far, or if the
-/// connection fails.
+/// Reads a whole body. Returns `None` if it is larger than `bytes_max`, if `admits` refuses its
+/// length so far, or if the connection fails.
 ///
-/// Each piece is copied and dropped at once. It is a slice of a read buffer, so a piece of one byte keeps kilobytes.
+/// Each piece is copied and dropped at once. It is a slice of a read buffer, so a piece of one byte
+/// keeps kilobytes.
 pub(super) async fn collect(
     body: Body,
     bytes_max: usize,
@@ -55,10 +57,12 @@ pub(super) async fn collect(
     Some(whole.into_boxed_slice().into())
 }
 
-/// Like `collect`, and counts the body for `account`. One of an unknown length counts as far as it has arrived.
+/// Like `collect`, and counts the body for `account`. One of an unknown length counts as far as it
+/// has arrived.
 ///
 /// # Errors
-/// As for `take_large`. `Overloaded` if a body of an unknown length outgrows the share: half-read ones must not wait for each other.
+/// As for `take_large`. `Overloaded` if a body of an unknown length outgrows the share: half-read
+/// ones must not wait for each other.
 pub(super) async fn collect_large(
     body: Body,
     bytes_max: usize,
@@ -134,7 +138,8 @@ async fn discard(mut rest: Incoming) {
     }
 }
 
-/// Most bytes read of a refused body. After that, the connection breaks. Guess: a large picture, or a short film.
+/// Most bytes read of a refused body. After that, the connection breaks. Guess: a large picture, or
+/// a short film.
 const REST_BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! WebTransport: browsers on the UDP port.
 //!
-//! Shape: this file implements as much of HTTP/3 as one session needs. Both ends send their settings, and the
-//! browser sends one CONNECT request. If its path and origin are allowed, the session's first stream carries
-//! the same frames as a native client's.
+//! Shape: this file implements as much of HTTP/3 as one session needs. Both ends send their
+//! settings, and the browser sends one CONNECT request. If its path and origin are allowed, the
+//! session's first stream carries the same frames as a native client's.
 //! Source: RFC 9114, RFC 9220, draft-ietf-webtrans-http3.
-//! Invariants: a connection has one session with one stream. Other streams are not read. The
-//! page is told that the session ends, with the same codes as a native client, before the connection is
+//! Invariants: a connection has one session with one stream. Other streams are not read. The page
+//! is told that the session ends, with the same codes as a native client, before the connection is
 //! closed.
 
 use std::convert::Infallible;
@@ -74,8 +74,8 @@ impl Session {
             return Err(io::Error::other(format!("{} responded with {status}", connect.url)));
         }
         let (send, mut receive) = accept_stream(connection).await?;
-        // The stream begins with its kind and the session's id, which are skipped because there is only one
-        // session.
+        // The stream begins with its kind and the session's id, which are skipped because there is
+        // only one session.
         for _ in 0..2 {
             web_transport_proto::VarInt::read(&mut receive).await.map_err(io::Error::other)?;
         }
@@ -114,8 +114,8 @@ impl Session {
                 let _ = timeout(GOODBYE_WITHIN, send_capsule(&mut self.response, &capsule)).await;
             }
             LinkEnd::GoodbyeSaid => {
-                // The other end closes the connection after it has read the goodbye. Ending the session now
-                // could overtake the goodbye.
+                // The other end closes the connection after it has read the goodbye. Ending the
+                // session now could overtake the goodbye.
                 let _ = timeout(GOODBYE_WITHIN, connection.closed()).await;
             }
             LinkEnd::Closed
@@ -175,8 +175,8 @@ fn status_for(connect: &ConnectRequest, origins: &Origins) -> StatusCode {
     }
 }
 
-/// Sends a message at intervals, because browsers have no keep-alives of their own and a page that only
-/// watches is silent for long.
+/// Sends a message at intervals, because browsers have no keep-alives of their own and a page that
+/// only watches is silent for long.
 async fn keep_alive(response: &mut SendStream) -> Result<Infallible, LinkEnd> {
     loop {
         sleep(BEAT).await;
@@ -204,8 +204,9 @@ async fn until_ended(request: impl AsyncRead + Unpin) -> Result<Infallible, Link
     Err(LinkEnd::Closed)
 }
 
-/// Ends the session and the connection. Without a message before it, the end of the session means code 0.
-/// Waits for the other end to close the connection first, because it then has received everything.
+/// Ends the session and the connection. Without a message before it, the end of the session means
+/// code 0. Waits for the other end to close the connection first, because it then has received
+/// everything.
 async fn part(connection: &Connection, response: &mut SendStream) {
     if response.finish().is_ok() {
         let _ = timeout(GOODBYE_WITHIN, connection.closed()).await;
@@ -215,7 +216,8 @@ async fn part(connection: &Connection, response: &mut SendStream) {
 
 /// Two-way streams that a browser can open: one for the CONNECT request, one for the frames.
 const STREAMS_COUNT_MAX: u32 = 2;
-/// Interval of messages to a silent browser: half of the silence after which the connection is closed.
+/// Interval of messages to a silent browser: half of the silence after which the connection is
+/// closed.
 const BEAT: Duration = Duration::from_secs(15);
 /// Closes a connection without an error (RFC 9114 §8.1).
 const H3_NO_ERROR: VarInt = VarInt::from_u32(0x100);

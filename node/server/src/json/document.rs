@@ -1,6 +1,7 @@
 //! A key with its content as plain JSON, as queries and reads of documents return it.
 //!
-//! Shape: `{collection?, key, value, conflicts?, lifetime?, context?, version?}`. Unlike a record, it has no types.
+//! Shape: `{collection?, key, value, conflicts?, lifetime?, context?, version?}`. Unlike a record,
+//! it has no types.
 
 use bytes::Bytes;
 use serde::ser::Error as _;
@@ -34,7 +35,8 @@ pub struct DocumentRow {
 }
 
 impl DocumentRow {
-    /// Creates a row. `collection` is empty if the keyspace has no collections. An absent view gives no `value`.
+    /// Creates a row. `collection` is empty if the keyspace has no collections. An absent view
+    /// gives no `value`.
     pub fn new(collection: &Bytes, key: &Bytes, view: &View, context: Option<String>) -> Self {
         Self::of_document(collection, key, Document::of(view), context)
     }
@@ -85,7 +87,8 @@ impl DocumentRow {
     }
 }
 
-/// The selected fields of a row: `{collection?, key, fields}`. It has no `value`, so no client takes it for a document.
+/// The selected fields of a row: `{collection?, key, fields}`. It has no `value`, so no client
+/// takes it for a document.
 #[derive(Serialize)]
 pub struct FieldsRow<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]

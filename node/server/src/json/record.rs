@@ -1,16 +1,16 @@
-//! Records: one key with its content as JSON. `import`, `export`, `scan --json` and `get --json` use them as
-//! lines of NDJSON, and the JSON API as documents.
+//! Records: one key with its content as JSON. `import`, `export`, `scan --json` and `get --json`
+//! use them as lines of NDJSON, and the JSON API as documents.
 //!
-//! Shape: `{collection, key, type, values: [{json | base64, content_type, expires_at}]}` for registers. `value`
-//! is a shorthand for a single value, and `type` can be omitted.
-//! The other types have only `value`: `{"json": [elements]}` for a set, a number for a counter, true or false for
-//! a flag. For a map it is an object with `{type, value(s)}` for each field, or a list of those if concurrent
-//! writes left several types.
+//! Shape: `{collection, key, type, values: [{json | base64, content_type, expires_at}]}` for
+//! registers. `value` is a shorthand for a single value, and `type` can be omitted.
+//! The other types have only `value`: `{"json": [elements]}` for a set, a number for a counter,
+//! true or false for a flag. For a map it is an object with `{type, value(s)}` for each field, or a
+//! list of those if concurrent writes left several types.
 //! A map can have `document: {expires_at}`, the lifetime of the document itself.
 //! Names that are not UTF-8 are `{"base64": ...}`, and so are a set's bytes.
 //! Units: `expires_at` in milliseconds since 1970.
-//! Invariants: JSON values keep their bytes when they are read and written. Unknown members are refused. A record
-//! that is written and read again is the same.
+//! Invariants: JSON values keep their bytes when they are read and written. Unknown members are
+//! refused. A record that is written and read again is the same.
 
 mod printing;
 pub mod skim;
@@ -146,7 +146,8 @@ impl<'a> Whole<'a> {
         }
     }
 
-    /// Adds the lifetime, if anything in the row expires. The values of a register show all of theirs.
+    /// Adds the lifetime, if anything in the row expires. The values of a register show all of
+    /// theirs.
     pub fn expiring(self, view: &View, document: Option<DocumentLifetime>) -> Self {
         Self {
             lifetime: Lifetime::of(view, document)
@@ -231,8 +232,8 @@ impl<'a> PrintedValue<'a> {
     }
 }
 
-/// Returns JSON that can be part of a line without changes: it is valid, on one line, without white space around
-/// it, and not nested so deeply that parsers would refuse the whole page.
+/// Returns JSON that can be part of a line without changes: it is valid, on one line, without white
+/// space around it, and not nested so deeply that parsers would refuse the whole page.
 fn inline_json(value: &Value) -> Option<&RawValue> {
     let Value { bytes, .. } = value;
     if value.excess_depth().is_some() || bytes.contains(&b'\n') || bytes.contains(&b'\r') {
@@ -296,7 +297,8 @@ struct Line<'a> {
     value: Option<&'a RawValue>,
     #[serde(default)]
     document: Option<DocumentLifetime>,
-    /// Documents of the JSON API have a context, and some a version or a lifetime. These are ignored, so that they can be imported.
+    /// Documents of the JSON API have a context, and some a version or a lifetime. These are
+    /// ignored, so that they can be imported.
     #[serde(default, rename = "context")]
     _context: Option<String>,
     #[serde(default, rename = "version")]
@@ -305,7 +307,8 @@ struct Line<'a> {
     _lifetime: Option<serde::de::IgnoredAny>,
 }
 
-/// A field of a map. `Line` repeats these members, because serde's `flatten` cannot read raw values.
+/// A field of a map. `Line` repeats these members, because serde's `flatten` cannot read raw
+/// values.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Nested<'a> {
@@ -484,7 +487,8 @@ pub fn reason_of(error: &serde_json::Error) -> String {
     text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason).to_owned()
 }
 
-/// Smallest valid `expires_at`, a moment in 1973. A smaller number is probably in seconds by mistake.
+/// Smallest valid `expires_at`, a moment in 1973. A smaller number is probably in seconds by
+/// mistake.
 const EXPIRES_AT_MIN: u64 = 100_000_000_000;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! JSON documents that describe the cluster, the same for the command line (`--json`) and for HTTP.
 //!
-//! Invariant: ids are texts of hex digits; durations are in seconds (`_s`), times in milliseconds since 1970
-//! (`_at`), sizes in bytes.
+//! Invariant: ids are texts of hex digits; durations are in seconds (`_s`), times in milliseconds
+//! since 1970 (`_at`), sizes in bytes.
 
 mod caller;
 mod explain;

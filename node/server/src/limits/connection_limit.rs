@@ -1,10 +1,12 @@
-//! Limits the number of connections. If all permits are taken, another connection loses its permit to a new one.
+//! Limits the number of connections. If all permits are taken, another connection loses its permit
+//! to a new one.
 //!
-//! Shape: each connection has a `ConnectionPermit`. At first it belongs to an address, and to a tenant once the
-//! client is authenticated. Clients that are not authenticated (*unauthenticated clients*) lose their permits first:
-//! the address with the most connections loses its oldest one. If there are few unauthenticated clients, the credential
-//! with the most connections loses one: the oldest of its subject that has the most. So a single client can use all
-//! permits, but cannot keep others out.
+//! Shape: each connection has a `ConnectionPermit`. At first it belongs to an address, and to a
+//! tenant once the client is authenticated. Clients that are not authenticated (*unauthenticated
+//! clients*) lose their permits first: the address with the most connections loses its oldest one.
+//! If there are few unauthenticated clients, the credential with the most connections loses one:
+//! the oldest of its subject that has the most. So a single client can use all permits, but cannot
+//! keep others out.
 //! Invariant: every entry belongs to a `ConnectionPermit` that exists.
 
 use std::cmp::Reverse;
@@ -50,7 +52,8 @@ struct Holders {
     permits_count: usize,
 }
 
-/// The count of a holder's permits, and the number of its oldest one. The highest rank loses that permit.
+/// The count of a holder's permits, and the number of its oldest one. The highest rank loses that
+/// permit.
 type HolderRank = (usize, Reverse<u64>);
 
 #[derive(Debug)]
@@ -62,8 +65,8 @@ struct PermitEntry {
 /// A client, as far as the node can tell it from others.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ClientKey {
-    /// A client that is not authenticated, with its address. If a proxy has not forwarded that address, the
-    /// connection gets a number of its own.
+    /// A client that is not authenticated, with its address. If a proxy has not forwarded that
+    /// address, the connection gets a number of its own.
     Unauthenticated(Option<IpAddr>, u64),
     Tenant(Tenant),
 }
@@ -94,8 +97,8 @@ impl ConnectionLimit {
         Self(Arc::new(LimitState { count_max: count_max.max(1), permits: Mutex::default() }))
     }
 
-    /// Takes a permit, if necessary from another connection. Returns `None` if no connection has to give way.
-    /// `address` is `None` if the client is behind a proxy and its address is not known.
+    /// Takes a permit, if necessary from another connection. Returns `None` if no connection has to
+    /// give way. `address` is `None` if the client is behind a proxy and its address is not known.
     pub(crate) fn enter(&self, address: Option<IpAddr>) -> Option<ConnectionPermit> {
         let mut permits = self.permits();
         if permits.taken.len() >= self.0.count_max {
@@ -211,7 +214,8 @@ impl ConnectionPermit {
         }
     }
 
-    /// Notes that the connection is from a node of the cluster. It keeps its place, and no longer counts.
+    /// Notes that the connection is from a node of the cluster. It keeps its place, and no longer
+    /// counts.
     pub(crate) fn belongs_to_node(&self) {
         self.is_nodes.store(true, Relaxed);
         self.limit.permits().remove(self.number);
@@ -253,7 +257,8 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// Returns what the addresses of one subscriber have in common: the whole address, or with IPv6 its first half.
+/// Returns what the addresses of one subscriber have in common: the whole address, or with IPv6 its
+/// first half.
 pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6((u128::from(address) & !u128::from(u64::MAX)).into()),
@@ -261,8 +266,8 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// While unauthenticated clients have at most one in this many permits, a credential that is not small loses a permit
-/// first.
+/// While unauthenticated clients have at most one in this many permits, a credential that is not
+/// small loses a permit first.
 const UNAUTHENTICATED_PART: usize = 8;
 
 #[cfg(test)]

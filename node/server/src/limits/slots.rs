@@ -1,13 +1,14 @@
-//! A semaphore at which clients are served in fair order. It limits the work for HTTP requests, and their queued
-//! commands.
+//! A semaphore at which clients are served in fair order. It limits the work for HTTP requests, and
+//! their queued commands.
 //!
-//! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
-//! waits for one job of each other client at most, however much the others ask for.
-//! If jobs can be long, there is a *spare* slot for a client that has none, so that it need not wait at all.
-//! A second one is for a client whose whole credential has none.
+//! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client
+//! that asks for little waits for one job of each other client at most, however much the others ask
+//! for.
+//! If jobs can be long, there is a *spare* slot for a client that has none, so that it need not
+//! wait at all. A second one is for a client whose whole credential has none.
 //! Unauthenticated clients count as the subjects of one credential.
-//! Invariants: no slot is free while a request waits that may take it. The requests of one client get their slots in the order in
-//! which they came.
+//! Invariants: no slot is free while a request waits that may take it. The requests of one client
+//! get their slots in the order in which they came.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -95,7 +96,8 @@ impl SlotPool {
 }
 
 impl FairSlot {
-    /// Performs `work` on this thread. If that took a while, the slot stays taken until the other tasks have run.
+    /// Performs `work` on this thread. If that took a while, the slot stays taken until the other
+    /// tasks have run.
     pub(crate) async fn run_here<T>(self, work: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let done = work();
@@ -105,7 +107,8 @@ impl FairSlot {
         done
     }
 
-    /// Performs `work` on another thread. The slot stays taken until the work ends, even if its client has left.
+    /// Performs `work` on another thread. The slot stays taken until the work ends, even if its
+    /// client has left.
     pub(crate) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -144,7 +147,8 @@ impl Drop for FairSlot {
     }
 }
 
-/// Work that takes this long delays other requests more than a pass through all waiting tasks does. Guess.
+/// Work that takes this long delays other requests more than a pass through all waiting tasks does.
+/// Guess.
 const NOTICEABLE: Duration = Duration::from_micros(100);
 
 #[cfg(test)]

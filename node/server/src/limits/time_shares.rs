@@ -1,14 +1,19 @@
-//! Shares the time that connections take on the node's thread among clients, however many connections each one has.
+//! Shares the time that connections take on the node's thread among clients, however many
+//! connections each one has.
 //!
-//! Shape: the time of each poll of a connection's task is charged to its `Payer`. The task asks before each *step*, such
-//! as a read, a write or the next request (`poll_step`). Once the payer has spent a `QUANTUM`, its tasks get no more
-//! steps and wait in its queue. A *round* ends when all other tasks and the sockets have been looked at. Then each
-//! payer gets a new quantum, but only one of the unauthenticated clients does, because an unauthenticated client can
-//! have many addresses. A task that waits for a step still does its other work, so it never keeps a `FairSlot` from
-//! other clients.
-//! The subjects of a credential have one share, whose queue is fair among them. Credentials get quanta by weight.
-//! Source: deficit round robin (Shreedhar and Varghese, 1995); docs/design/admission.md#connections.
-//! Invariant: the thread is never idle while a task waits for a step. So a client that is alone gets all of its time.
+//! Shape: the time of each poll of a connection's task is charged to its `Payer`. The task asks
+//! before each *step*, such as a read, a write or the next request (`poll_step`). Once the payer
+//! has spent a `QUANTUM`, its tasks get no more steps and wait in its queue. A *round* ends when
+//! all other tasks and the sockets have been looked at. Then each payer gets a new quantum, but
+//! only one of the unauthenticated clients does, because an unauthenticated client can have many
+//! addresses. A task that waits for a step still does its other work, so it never keeps a
+//! `FairSlot` from other clients.
+//! The subjects of a credential have one share, whose queue is fair among them. Credentials get
+//! quanta by weight.
+//! Source: deficit round robin (Shreedhar and Varghese, 1995);
+//! docs/design/admission.md#connections.
+//! Invariant: the thread is never idle while a task waits for a step. So a client that is alone
+//! gets all of its time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -44,7 +49,8 @@ pub(crate) struct TimeShares {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Payer {
     Client(ClientKey),
-    /// The HTTP connections of proxies, until a request on them names its client's address or is authenticated.
+    /// The HTTP connections of proxies, until a request on them names its client's address or is
+    /// authenticated.
     Proxies,
     /// The tasks that accept connections.
     Listeners,
@@ -117,7 +123,8 @@ impl TimeShares {
                 call = None;
             }
 
-            // The first task of a queue always gets on, even if other tasks of its payer have run before it.
+            // The first task of a queue always gets on, even if other tasks of its payer have run
+            // before it.
             let allowed =
                 if is_called { QUANTUM } else { QUANTUM.saturating_sub(share.spent.get()) };
             CURRENT.set(Some(TimedPoll {
@@ -206,7 +213,8 @@ impl TimeShares {
 }
 
 impl TimeShare {
-    /// Wakes the first task of the queue, if time is left. That task calls the next one, so a long queue costs nothing.
+    /// Wakes the first task of the queue, if time is left. That task calls the next one, so a long
+    /// queue costs nothing.
     fn call_next(&self) {
         let mut queue = self.queue.borrow_mut();
         // A call fails if its task has ended.
@@ -222,8 +230,9 @@ impl TimedPoll {
     }
 }
 
-/// Asks whether the current task may take a step. If not, the whole task is woken when it may, so a step must not be
-/// taken inside of a combinator that polls only its woken parts. Tasks that are not charged always may.
+/// Asks whether the current task may take a step. If not, the whole task is woken when it may, so a
+/// step must not be taken inside of a combinator that polls only its woken parts. Tasks that are
+/// not charged always may.
 pub(crate) fn poll_step() -> Poll<()> {
     let Some(mut poll) = CURRENT.get() else { return Poll::Ready(()) };
     poll.is_stopped = poll.is_stopped || poll.spent() >= poll.allowed;
@@ -244,8 +253,8 @@ pub(crate) async fn step() {
     poll_fn(|_| poll_step()).await;
 }
 
-/// Returns `None` if `work` is still pending after `patience`, unless it only waits for a step. That wait is the node's
-/// doing, and no reason to end a client's connection.
+/// Returns `None` if `work` is still pending after `patience`, unless it only waits for a step.
+/// That wait is the node's doing, and no reason to end a client's connection.
 pub(crate) async fn unless_stalled<T>(
     patience: Duration,
     work: impl Future<Output = T>,
@@ -306,7 +315,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stepped<S> {
 
 /// The time of one payer in a round. Guess: a round without work takes a hundredth of it.
 const QUANTUM: Duration = Duration::from_micros(500);
-/// Charged for each step beside the measured time, because a request also causes work in the event loop. Guess.
+/// Charged for each step beside the measured time, because a request also causes work in the event
+/// loop. Guess.
 const STEP: Duration = Duration::from_micros(4);
 /// Most time that a payer can owe. A busy machine can interrupt any poll for long.
 const SPENT_MAX: Duration = Duration::from_millis(10);
@@ -349,7 +359,8 @@ mod tests {
         count
     }
 
-    /// Returns the steps of a flood while another client takes ten steps, one after each look at the sockets.
+    /// Returns the steps of a flood while another client takes ten steps, one after each look at
+    /// the sockets.
     async fn steps_beside_ten(payers: impl Iterator<Item = Payer>) -> usize {
         let shares = TimeShares::start();
         let count = flood(&shares, payers);

@@ -36,8 +36,8 @@ impl Clock {
     }
 }
 
-/// The wall clock as the node has corrected it (docs/design/membership.md#clocks), for code outside the event loop.
-/// Clones share the correction.
+/// The wall clock as the node has corrected it (docs/design/membership.md#clocks), for code outside
+/// the event loop. Clones share the correction.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeTime(Arc<AtomicI64>);
 
@@ -104,7 +104,8 @@ impl CpuTime {
 /// A lap can include this much of earlier work.
 const LAP_MIN: Duration = Duration::from_millis(1);
 
-/// Reads the wall clock, which may be wrong; dates and expiry use `NodeTime`. A time before 1970 counts as 1970.
+/// Reads the wall clock, which may be wrong; dates and expiry use `NodeTime`. A time before 1970
+/// counts as 1970.
 pub fn wall_time() -> WallTime {
     let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
     WallTime(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX))

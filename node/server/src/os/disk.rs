@@ -1,12 +1,12 @@
 //! Access to the files of a store in a real directory.
 //!
-//! Shape: files use redb's file backend with its locks. In addition, the process holds the lock of an empty
-//! file `lock`, because redb's locks do not cover the moment in which files are created. WAL files are
-//! written with O_DIRECT and O_DSYNC if a write to a file `probe` shows that this works, and otherwise with
-//! fdatasync.
-//! Invariants: only the owner can use the directory and its files (`private_files`). A rename or removal is
-//! durable when the call returns. The first sync of a WAL file is a real one in either mode, because an
-//! earlier process may have left data in the page cache.
+//! Shape: files use redb's file backend with its locks. In addition, the process holds the lock of
+//! an empty file `lock`, because redb's locks do not cover the moment in which files are created.
+//! WAL files are written with O_DIRECT and O_DSYNC if a write to a file `probe` shows that this
+//! works, and otherwise with fdatasync.
+//! Invariants: only the owner can use the directory and its files (`private_files`). A rename or
+//! removal is durable when the call returns. The first sync of a WAL file is a real one in either
+//! mode, because an earlier process may have left data in the page cache.
 
 mod paged;
 
@@ -26,8 +26,8 @@ use tracing::info;
 pub use self::paged::PagedFile;
 use super::private_files;
 
-/// The locked data directory of a node, or the directory of one of its further stores (cells) inside it. Clones refer
-/// to the same directory. All of them share the lock.
+/// The locked data directory of a node, or the directory of one of its further stores (cells)
+/// inside it. Clones refer to the same directory. All of them share the lock.
 #[derive(Clone, Debug)]
 pub struct DirectoryDisk {
     path: PathBuf,
@@ -41,8 +41,8 @@ impl DirectoryDisk {
     /// Locks the directory, and creates it if it does not exist.
     ///
     /// # Errors
-    /// `OpenError::Locked` if another process uses the directory, `OpenError::Disk` if it cannot be created
-    /// or written, `OpenError::OtherFormat` if another version wrote it.
+    /// `OpenError::Locked` if another process uses the directory, `OpenError::Disk` if it cannot be
+    /// created or written, `OpenError::OtherFormat` if another version wrote it.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, OpenError> {
         let path = path.into();
         Self::check_format(&path)?;
@@ -226,8 +226,8 @@ impl StorageBackend for WalFile {
     }
 }
 
-/// Returns how WAL files can be written here. Some file systems do not support O_DIRECT, which only a write
-/// can show.
+/// Returns how WAL files can be written here. Some file systems do not support O_DIRECT, which only
+/// a write can show.
 fn probe(directory: &Path) -> WalMode {
     let path = directory.join(PROBE_FILE);
     let block = Blocks::zeroed(BLOCK_BYTES);

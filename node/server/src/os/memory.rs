@@ -1,12 +1,15 @@
-//! Finds out how much memory this process uses, and can use: that of the machine, or less in a container.
+//! Finds out how much memory this process uses, and can use: that of the machine, or less in a
+//! container.
 //!
-//! Source: the Linux kernel's documentation of control groups (`memory.max` and `memory.high` in version 2, `memory.limit_in_bytes`
-//! and `memory.stat` in version 1) and of /proc/meminfo. Units: bytes.
+//! Source: the Linux kernel's documentation of control groups (`memory.max` and `memory.high` in
+//! version 2, `memory.limit_in_bytes` and `memory.stat` in version 1) and of /proc/meminfo. Units:
+//! bytes.
 
 use std::fs;
 use std::path::Path;
 
-/// Returns the memory that this process can use; `None` if the system does not tell, as without Linux.
+/// Returns the memory that this process can use; `None` if the system does not tell, as without
+/// Linux.
 pub(crate) fn available_bytes() -> Option<u64> {
     let root = Path::new("/");
     let limits = [address_space(), machine(root)].into_iter().flatten().chain(groups(root));
@@ -18,8 +21,8 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     bytes_in(Path::new("/proc/self/status"), "VmRSS:")
 }
 
-/// Returns the limit of `ulimit -v`, without the address space that the program, its threads and its allocator
-/// reserve without using it. The allocator reserves up to as much again as is used.
+/// Returns the limit of `ulimit -v`, without the address space that the program, its threads and
+/// its allocator reserve without using it. The allocator reserves up to as much again as is used.
 #[cfg(unix)]
 fn address_space() -> Option<u64> {
     let limit = rustix::process::getrlimit(rustix::process::Resource::As).current;
@@ -48,8 +51,8 @@ fn bytes_in(file: &Path, label: &str) -> Option<u64> {
     Some(kib << 10)
 }
 
-/// Returns the limits of the process's control group and of all groups above it. In a container, only the group
-/// of the container is visible, but version 1 reports the limit that it inherits.
+/// Returns the limits of the process's control group and of all groups above it. In a container,
+/// only the group of the container is visible, but version 1 reports the limit that it inherits.
 fn groups(root: &Path) -> Vec<u64> {
     let own = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let limit = own.lines().filter_map(|line| {
@@ -76,8 +79,8 @@ fn groups(root: &Path) -> Vec<u64> {
     paths.filter_map(|path| limit_in(fs::read_to_string(path).ok()?)).collect()
 }
 
-/// Address space that is reserved and not used: stacks, heaps of threads, and the program itself. Guess, from
-/// `VmSize` of an idle node.
+/// Address space that is reserved and not used: stacks, heaps of threads, and the program itself.
+/// Guess, from `VmSize` of an idle node.
 const UNUSED_BYTES: u64 = 256 << 20;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The system's limit for open files and connections.
 
-/// Raises the limit for open files and connections to the highest value that the system allows. Shells and
-/// systemd set a far lower one.
+/// Raises the limit for open files and connections to the highest value that the system allows.
+/// Shells and systemd set a far lower one.
 #[cfg(unix)]
 pub fn allow_all_open_files() {
     use rustix::process::{Resource, getrlimit, setrlimit};

@@ -1,9 +1,9 @@
 //! Creates files and directories that only their owner can use, whatever the umask is.
 //!
-//! Why: they contain data, secrets, sessions and logs, and with the usual umask all users of the machine can read
-//! new files.
-//! Invariant: the server and the command line create files only with these functions (tidy checks it). On systems
-//! without file modes, the defaults of the system apply.
+//! Why: they contain data, secrets, sessions and logs, and with the usual umask all users of the
+//! machine can read new files.
+//! Invariant: the server and the command line create files only with these functions (tidy checks
+//! it). On systems without file modes, the defaults of the system apply.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -21,13 +21,14 @@ pub fn options() -> OpenOptions {
 /// Opens a file with `options`. If it is open to other users, removes their access.
 pub fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     let file = options.open(path)?;
-    // An error is ignored: the file may belong to another user and still be writable, and its directory is
-    // private.
+    // An error is ignored: the file may belong to another user and still be writable, and its
+    // directory is private.
     let _ = close(&file.metadata()?, |mode| file.set_permissions(mode));
     Ok(file)
 }
 
-/// Replaces the content of a file. After a crash, the file has either its old content or the new one.
+/// Replaces the content of a file. After a crash, the file has either its old content or the new
+/// one.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_added_extension("new");
     let mut file = open(options().truncate(true).write(true), &new)?;

@@ -1,12 +1,14 @@
 //! A pool of threads that read the rows of one store.
 //!
-//! Shape: Leader/Followers (Schmidt et al., 2000). One thread, the *runner*, performs the queued reads in order and delivers
-//! their results together. Only when it has to wait for the disk does it leave the queue to another thread. So cached data
-//! needs one thread, and a slow disk gets many reads at once. The other threads make the lookups of read-ahead.
-//! Threads start when they are needed, and all but one end when they are idle.
+//! Shape: Leader/Followers (Schmidt et al., 2000). One thread, the *runner*, performs the queued
+//! reads in order and delivers their results together. Only when it has to wait for the disk does
+//! it leave the queue to another thread. So cached data needs one thread, and a slow disk gets many
+//! reads at once. The other threads make the lookups of read-ahead. Threads start when they are
+//! needed, and all but one end when they are idle.
 //! Source: docs/design/storage.md#readers.
-//! Invariants: reads begin in the order of their arrival. A thread that reads ahead takes part in its lookups, so it makes
-//! progress without a free thread. Nothing is delivered after `close` has returned.
+//! Invariants: reads begin in the order of their arrival. A thread that reads ahead takes part in
+//! its lookups, so it makes progress without a free thread. Nothing is delivered after `close` has
+//! returned.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -95,7 +97,8 @@ impl ReaderPool {
         POOL.with(|pool| _ = pool.set(Arc::clone(self)));
     }
 
-    /// Moves all `effects` into the queue. A closed pool drops them, because its store has failed and expects no results.
+    /// Moves all `effects` into the queue. A closed pool drops them, because its store has failed
+    /// and expects no results.
     pub(super) fn push(self: &Arc<Self>, effects: &mut Vec<ReadEffect>) {
         if effects.is_empty() {
             return;
@@ -217,7 +220,8 @@ impl ReaderPool {
         !state.has_runner && !state.reads.is_empty() && state.reading_count < self.size.reading_max
     }
 
-    /// Wakes or starts a thread. If there can be none, the next one that ends its work looks at the queues.
+    /// Wakes or starts a thread. If there can be none, the next one that ends its work looks at the
+    /// queues.
     fn wake(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>) {
         if let Some(thread) = state.idle.pop() {
             drop(state);
@@ -249,7 +253,8 @@ impl Fetch {
     }
 }
 
-/// Leaves the queued work to other threads, because the current one waits for the disk. Does nothing outside of a pool.
+/// Leaves the queued work to other threads, because the current one waits for the disk. Does
+/// nothing outside of a pool.
 pub(super) fn hand_over() {
     let Some(pool) = POOL.with(|pool| pool.get().cloned()) else { return };
     let was_runner = end_turn();
@@ -304,7 +309,8 @@ mod tests {
 
     use super::*;
 
-    /// Performs each read by calling a function with its number, and reports the size of each delivery.
+    /// Performs each read by calling a function with its number, and reports the size of each
+    /// delivery.
     struct Scripted<F>(F, AtomicUsize, mpsc::Sender<usize>);
 
     impl<F: Fn(usize) -> StoreDone + Send + Sync> Reader for Scripted<F> {

@@ -1,13 +1,15 @@
-//! The threads of one store: one for the WAL, one for the rows, a pool for the reads of clients, and one for background reads.
+//! The threads of one store: one for the WAL, one for the rows, a pool for the reads of clients,
+//! and one for background reads.
 //!
-//! Shape: the two writers each have an inbox. They take all work in it at once, perform it, and send the results as
-//! one batch. WAL records that arrive during a sync therefore form the next group, without any artificial
-//! delay. Clients' reads and syncs never wait for a flush or a background read. A flush pauses between its chunks of rows, if there is
-//! other work and enough memory left.
+//! Shape: the two writers each have an inbox. They take all work in it at once, perform it, and
+//! send the results as one batch. WAL records that arrive during a sync therefore form the next
+//! group, without any artificial delay. Clients' reads and syncs never wait for a flush or a
+//! background read. A flush pauses between its chunks of rows, if there is other work and enough
+//! memory left.
 //! Bounds: the work in the inboxes is bounded by the node's open requests and by the store's memory
 //! (`pressure`). There are never more results than work.
-//! After a failure the store requests `Reopen`. The WAL thread then closes all files and tries to open them
-//! again, with delays that grow from 1 s to 30 s, until they open or prove to be damaged.
+//! After a failure the store requests `Reopen`. The WAL thread then closes all files and tries to
+//! open them again, with delays that grow from 1 s to 30 s, until they open or prove to be damaged.
 
 mod inbox;
 
@@ -50,7 +52,8 @@ impl CommitTimes {
     }
 }
 
-/// The threads of one store. Dropping this value finishes the submitted writes, then closes the files.
+/// The threads of one store. Dropping this value finishes the submitted writes, then closes the
+/// files.
 #[derive(Debug)]
 pub struct StorageThreads {
     inboxes: Arc<Inboxes>,
@@ -87,12 +90,12 @@ struct ThreadState<D: Disk> {
     disk: D,
     options: OpenOptions,
     inboxes: Arc<Inboxes>,
-    /// Each is `None` while the files are not open. Results are sent while its lock is held, so that none of
-    /// a failed engine arrives after those of the next one.
+    /// Each is `None` while the files are not open. Results are sent while its lock is held, so
+    /// that none of a failed engine arrives after those of the next one.
     wal: Mutex<Option<WalThread<D>>>,
     rows: Mutex<Option<RowsThread>>,
-    /// How much of the files must be distrusted at the next opening, because of the failures since the last
-    /// one.
+    /// How much of the files must be distrusted at the next opening, because of the failures since
+    /// the last one.
     doubt: Mutex<Doubt>,
     done: Completions,
     commits: CommitTimes,
@@ -136,7 +139,8 @@ impl Inboxes {
 }
 
 impl StorageThreads {
-    /// Opens the store, which blocks the caller, and starts its threads. They send their results to `done`.
+    /// Opens the store, which blocks the caller, and starts its threads. They send their results to
+    /// `done`.
     ///
     /// # Errors
     /// `OpenError` if the store cannot be opened.
@@ -202,8 +206,8 @@ impl StorageThreads {
         }
     }
 
-    /// Submits the effects that were added, without blocking. `pressure` is the store's, and decides how long
-    /// a flush may pause.
+    /// Submits the effects that were added, without blocking. `pressure` is the store's, and
+    /// decides how long a flush may pause.
     pub fn submit(&mut self, pressure: f32) {
         self.inboxes.pressure.store(pressure.to_bits(), Ordering::Relaxed);
         let Added { wal, rows, reads, background } = &mut self.added;
@@ -216,8 +220,8 @@ impl StorageThreads {
         self.inboxes.background.push(background);
     }
 
-    /// Drops all work that has not begun, as if the process had been killed. Work that has begun may still be
-    /// completed.
+    /// Drops all work that has not begun, as if the process had been killed. Work that has begun
+    /// may still be completed.
     pub fn abandon(&self) {
         self.inboxes.wal.forget();
         self.inboxes.rows.forget();
@@ -292,8 +296,9 @@ impl<D: Disk> ThreadState<D> {
         }
     }
 
-    /// Performs work and sends the results. Returns `false` if they have no receiver any more. While the
-    /// files are not open, the work is dropped, because the store has failed and does not expect results.
+    /// Performs work and sends the results. Returns `false` if they have no receiver any more.
+    /// While the files are not open, the work is dropped, because the store has failed and does not
+    /// expect results.
     fn work<L>(
         &self,
         io_thread: &Mutex<Option<L>>,
@@ -312,7 +317,8 @@ impl<D: Disk> ThreadState<D> {
         done.is_empty() || self.send_results(done)
     }
 
-    /// Opens the files again, or reports that they are unusable. Returns `false` if the threads are stopped before that.
+    /// Opens the files again, or reports that they are unusable. Returns `false` if the threads are
+    /// stopped before that.
     fn reopen(self: &Arc<Self>) -> bool {
         let mut wal = locked(&self.wal);
         let mut rows = locked(&self.rows);
@@ -393,8 +399,9 @@ fn rest(inboxes: Arc<Inboxes>) -> Rest {
     })
 }
 
-/// Returns the pause after a chunk. While memory is plentiful, it is twice as long as the chunk `took`. Otherwise it is at most
-/// as long as that, and the shorter the fuller the memtables are. The other work since the last chunk limits it.
+/// Returns the pause after a chunk. While memory is plentiful, it is twice as long as the chunk
+/// `took`. Otherwise it is at most as long as that, and the shorter the fuller the memtables are.
+/// The other work since the last chunk limits it.
 fn pause_after(took: Duration, pressure: f32, foreground_count: u64) -> Duration {
     let factor = if pressure > 0.0 { (1.0 - pressure).max(0.0) } else { 2.0 };
     took.mul_f32(factor).min(PAUSE_PER_SUBMIT * u32::try_from(foreground_count).unwrap_or(u32::MAX))
@@ -412,20 +419,22 @@ fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
         .expect("a process that just started can start a few threads")
 }
 
-/// Most threads for the reads of clients. Background reads have half as many. Guess: the queue depth that fills an SSD.
+/// Most threads for the reads of clients. Background reads have half as many. Guess: the queue
+/// depth that fills an SSD.
 const READERS_MAX: usize = 32;
-/// Page cache for each read that may run at once, as a measure of the store's memory: the size of the largest object.
+/// Page cache for each read that may run at once, as a measure of the store's memory: the size of
+/// the largest object.
 const CACHE_BYTES_PER_READ: usize = 4 << 20;
-/// Longest pause of a flush for each submission of other work, of which even an idle node has some. Guess: a slow sync, so a
-/// single client that writes without a break still gets whole pauses.
+/// Longest pause of a flush for each submission of other work, of which even an idle node has some.
+/// Guess: a slow sync, so a single client that writes without a break still gets whole pauses.
 const PAUSE_PER_SUBMIT: Duration = Duration::from_millis(10);
 const REOPEN_WAIT_MIN: Duration = Duration::from_secs(1);
 const REOPEN_WAIT_MAX: Duration = Duration::from_secs(30);
-/// After this time without work, the WAL thread completes the last group of the WAL and checks the free disk
-/// space.
+/// After this time without work, the WAL thread completes the last group of the WAL and checks the
+/// free disk space.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// How often the WAL thread checks the free disk space while it has work. A full disk takes only deletes, which write
-/// little.
+/// How often the WAL thread checks the free disk space while it has work. A full disk takes only
+/// deletes, which write little.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

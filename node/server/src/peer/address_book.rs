@@ -1,12 +1,12 @@
 //! The address book: a file with the addresses of the other nodes, kept in the data directory.
 //!
-//! Why: a seed can be down when the other nodes start again. A node finds the nodes that it has met before
-//! without a seed.
-//! Shape: one small TOML file. A separate thread replaces it as a whole, because a sync would block the event
-//! loop.
-//! Invariants: an address is only a hint, because a node must prove its identity whenever it is dialed. If
-//! the file cannot be read, the node logs a warning and begins a new one. Dropping the book waits until
-//! everything is on disk.
+//! Why: a seed can be down when the other nodes start again. A node finds the nodes that it has met
+//! before without a seed.
+//! Shape: one small TOML file. A separate thread replaces it as a whole, because a sync would block
+//! the event loop.
+//! Invariants: an address is only a hint, because a node must prove its identity whenever it is
+//! dialed. If the file cannot be read, the node logs a warning and begins a new one. Dropping the
+//! book waits until everything is on disk.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -68,7 +68,8 @@ impl AddressBook {
         }
         self.known.insert(node, addresses);
         if let Some((sender, _)) = &self.writer {
-            // The thread ends before this book only if it has panicked. Then its message is on stderr.
+            // The thread ends before this book only if it has panicked. Then its message is on
+            // stderr.
             let _ = sender.send(self.known.clone());
         }
     }
@@ -83,8 +84,8 @@ impl Drop for AddressBook {
     }
 }
 
-/// Writes the address book whenever it changes, until the book is dropped. If several versions wait, only the
-/// last one is written.
+/// Writes the address book whenever it changes, until the book is dropped. If several versions
+/// wait, only the last one is written.
 fn keep(path: &Path, notes: &mpsc::Receiver<Addresses>) {
     while let Ok(mut addresses) = notes.recv() {
         addresses = notes.try_iter().last().unwrap_or(addresses);

@@ -1,8 +1,8 @@
 //! The addresses at which another node may be reached.
 //!
 //! Source: docs/design/membership.md#addresses.
-//! Invariant: the source address of a connection replaces only the lookup of a name. An advertised port or IP address is never
-//! bypassed, because it may be that of a proxy.
+//! Invariant: the source address of a connection replaces only the lookup of a name. An advertised
+//! port or IP address is never bypassed, because it may be that of a proxy.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::net::{IpAddr, SocketAddr};
@@ -26,7 +26,8 @@ pub(crate) enum PeerContact {
 /// A node that this process or an earlier one has connected to, or has heard of by gossip.
 #[derive(Default)]
 pub(super) struct KnownPeer {
-    /// The process and the addresses in the latest description of the node, from itself or from others.
+    /// The process and the addresses in the latest description of the node, from itself or from
+    /// others.
     boot_nonce: Cell<Option<u64>>,
     advertised: RefCell<Vec<String>>,
     /// The address from which the node has last connected.
@@ -37,7 +38,8 @@ pub(super) struct KnownPeer {
     pub(super) remembered: RefCell<Vec<String>>,
     /// Notified when there is a reason to dial now.
     pub(super) wake: Notify,
-    /// Notified when the node has a new address or process, so that attempts in flight are outdated.
+    /// Notified when the node has a new address or process, so that attempts in flight are
+    /// outdated.
     pub(super) moved: Notify,
     /// The endpoint of the link, if the loop's own one does not reach the right loop of the node.
     pub(super) endpoint: OnceCell<Endpoint>,
@@ -68,8 +70,8 @@ impl KnownPeer {
         earlier.is_none()
     }
 
-    /// Returns the addresses to try: those that the node advertises, its source address in place of each name, the seed where
-    /// it was found, and those in the address book.
+    /// Returns the addresses to try: those that the node advertises, its source address in place of
+    /// each name, the seed where it was found, and those in the address book.
     pub(super) fn addresses(&self) -> Vec<String> {
         let mut addresses = self.advertised.borrow().clone();
         let at_source = |name: &String| {

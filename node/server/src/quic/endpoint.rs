@@ -1,12 +1,13 @@
 //! The node's UDP socket, and the QUIC settings on it.
 //!
 //! One port serves all protocols, which ALPN tells apart.
-//! Source: docs/design/wire.md#quic-settings, with the measurements behind all numbers that are not marked as
-//! a guess.
-//! Invariant: the key for stateless resets depends only on the secret, the node's id and the number of the socket.
-//! So a peer or client of a killed process learns from the restarted one with its next packet that the
-//! connection is over, instead of waiting for a timeout. No two sockets share the key, or one would give
-//! an unauthenticated client the token that ends a live connection of the other (RFC 9000 §21.11).
+//! Source: docs/design/wire.md#quic-settings, with the measurements behind all numbers that are not
+//! marked as a guess.
+//! Invariant: the key for stateless resets depends only on the secret, the node's id and the number
+//! of the socket. So a peer or client of a killed process learns from the restarted one with its
+//! next packet that the connection is over, instead of waiting for a timeout. No two sockets share
+//! the key, or one would give an unauthenticated client the token that ends a live connection of
+//! the other (RFC 9000 §21.11).
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -27,8 +28,8 @@ use super::windows::NARROW_BYTES;
 use crate::auth::secret::ClusterSecret;
 use crate::tls::NodeTls;
 
-/// Binds the socket and requests the buffers that full speed needs. If the kernel grants less, the receive
-/// window is smaller. `is_shared`: another socket of this node has the port.
+/// Binds the socket and requests the buffers that full speed needs. If the kernel grants less, the
+/// receive window is smaller. `is_shared`: another socket of this node has the port.
 pub(crate) fn bind(listen: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     if is_shared {
@@ -42,7 +43,8 @@ pub(crate) fn bind(listen: SocketAddr, is_shared: bool) -> io::Result<UdpSocket>
     Ok(socket.into())
 }
 
-/// Lets further sockets use the port of this one. The kernel then gives all packets from one address and port to the same socket.
+/// Lets further sockets use the port of this one. The kernel then gives all packets from one
+/// address and port to the same socket.
 #[cfg(target_os = "linux")]
 pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_port(true)
@@ -54,8 +56,8 @@ pub(crate) fn share_port(_: &Socket) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "several `processors` need Linux"))
 }
 
-/// The QUIC settings that contain this node's certificate. When they change, existing connections keep the
-/// old ones.
+/// The QUIC settings that contain this node's certificate. When they change, existing connections
+/// keep the old ones.
 pub(crate) struct Sides {
     /// For incoming connections.
     server: quinn::ServerConfig,
@@ -70,8 +72,8 @@ pub(crate) struct DialerSides {
     pub(crate) gossip: quinn::ClientConfig,
 }
 
-/// Starts QUIC on a bound socket. With `sides` it accepts connections, which the `acceptor` takes. `number` tells the
-/// sockets of a node apart.
+/// Starts QUIC on a bound socket. With `sides` it accepts connections, which the `acceptor` takes.
+/// `number` tells the sockets of a node apart.
 pub(crate) fn open(
     socket: UdpSocket,
     sides: Option<&Sides>,
@@ -92,7 +94,8 @@ fn open_with(
     socket: UdpSocket,
     sides: Option<&Sides>,
 ) -> io::Result<quinn::Endpoint> {
-    // quinn's default has only 2^24 ids. A new handshake would then often get the id of an open connection, and hang.
+    // quinn's default has only 2^24 ids. A new handshake would then often get the id of an open
+    // connection, and hang.
     config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
     config.max_udp_payload_size(MTU_BYTES_MAX).expect("6,500 is above QUIC's least of 1,200");
 
@@ -124,8 +127,8 @@ pub(crate) fn sides(tls: &NodeTls, window_bytes: u32) -> Sides {
     to_all.max_concurrent_uni_streams(VarInt::from_u32(HTTP3_STREAMS_COUNT));
     to_all.receive_window(VarInt::from_u32(NARROW_BYTES)).send_window(NARROW_BYTES.into());
     server.transport_config(Arc::new(to_all));
-    // Peers and clients that change their address dial again. A connection that can move would only help
-    // attackers.
+    // Peers and clients that change their address dial again. A connection that can move would only
+    // help attackers.
     server.migration(false);
     server.max_incoming(INCOMING_COUNT_MAX);
     server.incoming_buffer_size(ATTEMPT_BYTES_MAX).incoming_buffer_size_total(INCOMING_BYTES_MAX);
@@ -147,15 +150,16 @@ pub(crate) fn sides(tls: &NodeTls, window_bytes: u32) -> Sides {
     Sides { server, dialer: DialerSides { peer, gossip } }
 }
 
-/// Returns the connection attempt, unless its sender must first prove its address. `is_busy`: many attempts wait.
+/// Returns the connection attempt, unless its sender must first prove its address. `is_busy`: many
+/// attempts wait.
 pub(crate) fn screen(
     endpoint: &quinn::Endpoint,
     incoming: quinn::Incoming,
     is_busy: bool,
 ) -> Option<quinn::Incoming> {
     if (is_busy || endpoint.open_connections() >= RETRY_ABOVE_COUNT) && incoming.may_retry() {
-        // With many connections or attempts, the sender must prove its address before this node spends CPU on a
-        // handshake. The sender tries again at once.
+        // With many connections or attempts, the sender must prove its address before this node
+        // spends CPU on a handshake. The sender tries again at once.
         let _ = incoming.retry();
         None
     } else {
@@ -189,8 +193,8 @@ fn transport(window_bytes: u32, idle: Duration) -> TransportConfig {
     transport
 }
 
-/// Returns three quarters of the socket's receive buffer. With a larger window, bursts would lose packets,
-/// and each loss costs a round trip.
+/// Returns three quarters of the socket's receive buffer. With a larger window, bursts would lose
+/// packets, and each loss costs a round trip.
 pub(crate) fn receive_window_bytes(socket: &UdpSocket) -> u32 {
     // Linux reports twice the granted size, because it includes its own overhead.
     let granted = SockRef::from(socket).recv_buffer_size().unwrap_or(0) / 2;
@@ -216,55 +220,58 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Size requested from the kernel for each direction, in bytes. Larger values of `rmem_max` are rare without
-/// tuning.
+/// Size requested from the kernel for each direction, in bytes. Larger values of `rmem_max` are
+/// rare without tuning.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// Largest UDP payload that is tried on a path. A GSO batch has ten of them and must stay below 65,507 bytes,
-/// or it is lost without an error.
+/// Largest UDP payload that is tried on a path. A GSO batch has ten of them and must stay below
+/// 65,507 bytes, or it is lost without an error.
 pub(crate) const MTU_BYTES_MAX: u16 = 6_500;
-/// First congestion window in bytes: ten packets (RFC 9002 §7.2) of the largest size. If they had the
-/// smallest size, a single probe for larger packets would nearly fill the window. Everything else would wait
-/// for a round trip, and a close could wait for ever.
+/// First congestion window in bytes: ten packets (RFC 9002 §7.2) of the largest size. If they had
+/// the smallest size, a single probe for larger packets would nearly fill the window. Everything
+/// else would wait for a round trip, and a close could wait for ever.
 const INITIAL_WINDOW_BYTES: u64 = 10 * MTU_BYTES_MAX as u64;
-/// Round-trip time assumed before the first measurement. A lost first packet is repeated after three times
-/// this value. Guess for nodes in one region; with QUIC's default of 333 ms, a node that has just restarted
-/// would wait a second.
+/// Round-trip time assumed before the first measurement. A lost first packet is repeated after
+/// three times this value. Guess for nodes in one region; with QUIC's default of 333 ms, a node
+/// that has just restarted would wait a second.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
-/// Most packets received before an acknowledgement. Compared with QUIC's default of 2, small messages take 18 % less
-/// CPU.
+/// Most packets received before an acknowledgement. Compared with QUIC's default of 2, small
+/// messages take 18 % less CPU.
 const ACK_EVERY_PACKETS: u32 = 10;
 /// Largest receive window in bytes. Larger ones lost packets in measurements.
 pub(crate) const WINDOW_BYTES_MAX: u32 = 3 << 20;
-/// Smallest receive window in bytes. A kernel without tuning can buffer this much (its socket buffer has 208
-/// KiB).
+/// Smallest receive window in bytes. A kernel without tuning can buffer this much (its socket
+/// buffer has 208 KiB).
 const WINDOW_BYTES_MIN: u32 = 128 << 10;
 /// Two-way streams that a peer or client can open.
 const STREAMS_COUNT_MAX: u32 = 1;
-/// One-way streams that HTTP/3 needs (RFC 9114 §6.2). Browsers require them in the handshake, when the node
-/// does not know yet that a browser connects. Links use two of them. Elsewhere, such a stream ends the connection.
+/// One-way streams that HTTP/3 needs (RFC 9114 §6.2). Browsers require them in the handshake, when
+/// the node does not know yet that a browser connects. Links use two of them. Elsewhere, such a
+/// stream ends the connection.
 const HTTP3_STREAMS_COUNT: u32 = 3;
-/// Silence after which an incoming connection is closed. Clients can be idle for long; they set a shorter
-/// time if they want one.
+/// Silence after which an incoming connection is closed. Clients can be idle for long; they set a
+/// shorter time if they want one.
 const IDLE_SERVER: Duration = Duration::from_secs(30);
 /// Silence after which a connection to a peer is closed. Guess: a few lost keep-alives.
 const IDLE_PEER: Duration = Duration::from_secs(4);
-/// Silence after which a gossip connection is closed. It is opened again when it is needed. Guess: in a
-/// cluster of up to 30 members, any two exchange gossip more often than this.
+/// Silence after which a gossip connection is closed. It is opened again when it is needed. Guess:
+/// in a cluster of up to 30 members, any two exchange gossip more often than this.
 const IDLE_GOSSIP: Duration = Duration::from_secs(30);
-/// Most bytes of datagrams kept for each connection when the reader or the path is slow. The oldest are
-/// dropped first. Guess: several packets.
+/// Most bytes of datagrams kept for each connection when the reader or the path is slow. The oldest
+/// are dropped first. Guess: several packets.
 const DATAGRAMS_BYTES_MAX: usize = 64 << 10;
 /// Interval of keep-alives on an idle connection, sent by the node that has dialed.
 const KEEP_ALIVE_PEER: Duration = Duration::from_secs(1);
-/// Most attempts that QUIC keeps, and the bytes kept for them: those in the queue, and those that have just arrived.
+/// Most attempts that QUIC keeps, and the bytes kept for them: those in the queue, and those that
+/// have just arrived.
 const INCOMING_COUNT_MAX: usize = 2 * WAITING_COUNT_MAX;
 const INCOMING_BYTES_MAX: u64 = 2 << 20;
-/// Most bytes kept for one attempt beside its first packet. A browser's hello has two packets, which it may repeat.
+/// Most bytes kept for one attempt beside its first packet. A browser's hello has two packets,
+/// which it may repeat.
 const ATTEMPT_BYTES_MAX: u64 = 8 << 10;
 /// With more open connections than this, a sender must first prove its address. Guess.
 const RETRY_ABOVE_COUNT: usize = 256;
-/// Most connections from addresses of cluster nodes, in addition to those of clients. Each node has up to
-/// four, and a cluster up to 100 nodes.
+/// Most connections from addresses of cluster nodes, in addition to those of clients. Each node has
+/// up to four, and a cluster up to 100 nodes.
 pub(crate) const MEMBERS_CONNECTIONS_COUNT: usize = 500;
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
-//! Drops or delays the datagrams between this node and other ones, for `shoal dev` and the chaos test.
+//! Drops or delays the datagrams between this node and other ones, for `shoal dev` and the chaos
+//! test.
 //!
-//! Shape: every connection between two nodes has one end at an address on which a node listens, so the other end
-//! recognizes its datagrams. Those of clients are never affected.
+//! Shape: every connection between two nodes has one end at an address on which a node listens, so
+//! the other end recognizes its datagrams. Those of clients are never affected.
 //! Source: docs/decisions/0112-chaos-for-users.md.
-//! Invariant: the sockets of a process that has not called `enable` do not pass through this module.
+//! Invariant: the sockets of a process that has not called `enable` do not pass through this
+//! module.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
@@ -46,7 +48,8 @@ pub fn enable(listen: SocketAddr) {
     let _ = LISTEN.set(listen);
 }
 
-/// Replaces the faults of this process. Its peers must get the same faults, with the directions swapped.
+/// Replaces the faults of this process. Its peers must get the same faults, with the directions
+/// swapped.
 pub fn set(faults: PeerFaults) {
     *FAULTS.write().unwrap_or_else(PoisonError::into_inner) = faults;
 }
@@ -129,7 +132,8 @@ impl AsyncUdpSocket for FaultySocket {
         if outgoing.is_cut {
             return Ok(());
         }
-        // The peer does not delay what it sends to an unknown port, so this end delays for the whole round trip.
+        // The peer does not delay what it sends to an unknown port, so this end delays for the
+        // whole round trip.
         let delay =
             if self.is_listening { outgoing.delay } else { outgoing.delay + incoming.delay };
         if delay.is_zero() {
@@ -177,5 +181,6 @@ impl AsyncUdpSocket for FaultySocket {
 static LISTEN: OnceLock<SocketAddr> = OnceLock::new();
 static FAULTS: RwLock<PeerFaults> = RwLock::new(BTreeMap::new());
 
-/// Most batches of datagrams that wait for one destination. Guess. QUIC's windows limit their bytes.
+/// Most batches of datagrams that wait for one destination. Guess. QUIC's windows limit their
+/// bytes.
 const DELAYED_COUNT_MAX: usize = 4096;

@@ -1,7 +1,8 @@
-//! Lets the addresses that open QUIC connections be served round robin at the handshake, which costs the node far more
-//! than the client.
+//! Lets the addresses that open QUIC connections be served round robin at the handshake, which
+//! costs the node far more than the client.
 //!
-//! Invariant: the attempts of one address cannot take all places of the queue, so QUIC's own queue stays short.
+//! Invariant: the attempts of one address cannot take all places of the queue, so QUIC's own queue
+//! stays short.
 
 use std::net::IpAddr;
 
@@ -27,7 +28,8 @@ impl HandshakeQueue {
         self.places.held() >= WAITING_COUNT_MAX / 4
     }
 
-    /// Returns a future that waits for the quantum of an attempt; `None` if its address has no capacity in the queue.
+    /// Returns a future that waits for the quantum of an attempt; `None` if its address has no
+    /// capacity in the queue.
     pub(crate) fn enter(&self, address: IpAddr) -> Option<impl Future<Output = FairSlot> + use<>> {
         let network = network(address);
         let place = self.places.account(network.to_string().as_str()).reserve(1)?;
@@ -39,8 +41,8 @@ impl HandshakeQueue {
     }
 }
 
-/// Most attempts that wait, without the reserve for addresses that have few. Guess: far more than 50 nodes that start at
-/// once need.
+/// Most attempts that wait, without the reserve for addresses that have few. Guess: far more than
+/// 50 nodes that start at once need.
 pub(crate) const WAITING_COUNT_MAX: usize = 256;
 
 #[cfg(test)]

@@ -1,12 +1,15 @@
 //! Checks each packet of a client after it was decrypted, and before QUIC handles its frames.
 //!
-//! Shape: quinn has no hook for that, so these types wrap its TLS, and add the check to each key. Sent packets are only counted.
-//! Connections of nodes are checked only until their certificate is known.
+//! Shape: quinn has no hook for that, so these types wrap its TLS, and add the check to each key.
+//! Sent packets are only counted. Connections of nodes are checked only until their certificate is
+//! known.
 //! For all connections, `runtime` limits how many packets reach QUIC at a time.
 //! Source: docs/design/security.md#pieces-from-the-network.
-//! Invariants: a packet that fails the check is emptied. QUIC then closes the connection, as for any packet without frames.
-//! A client stays within its receive window even if it has misled QUIC's own count.
-//! Only a packet that QUIC handles can lower a count. So the check drops the packets that QUIC would drop after it.
+//! Invariants: a packet that fails the check is emptied. QUIC then closes the connection, as for
+//! any packet without frames. A client stays within its receive window even if it has misled QUIC's
+//! own count.
+//! Only a packet that QUIC handles can lower a count. So the check drops the packets that QUIC
+//! would drop after it.
 
 mod fair_queue;
 mod numbers;
@@ -49,7 +52,8 @@ struct CheckingKey {
     check: PacketCheck,
 }
 
-/// The counts of one connection, which its keys share; `None` for a node. It is public for tests/fuzz.
+/// The counts of one connection, which its keys share; `None` for a node. It is public for
+/// tests/fuzz.
 #[derive(Clone)]
 pub struct PacketCheck(Arc<Mutex<Option<ClientPackets>>>);
 
@@ -156,13 +160,14 @@ impl PacketCheck {
     }
 }
 
-/// Returns whether a packet has the long header of a handshake (RFC 9000 §17.2). Such packets have their own numbers.
+/// Returns whether a packet has the long header of a handshake (RFC 9000 §17.2). Such packets have
+/// their own numbers.
 fn is_of_handshake(header: &[u8]) -> bool {
     header.first().is_some_and(|first| first & 0x80 != 0)
 }
 
-/// Turns a panic of a parser into an error. quinn handles a first packet under the lock of its endpoint, and aborts the
-/// process if that lock is poisoned.
+/// Turns a panic of a parser into an error. quinn handles a first packet under the lock of its
+/// endpoint, and aborts the process if that lock is poisoned.
 fn without_panic<T>(parse: impl FnOnce() -> T) -> Result<T, TransportError> {
     catch_unwind(AssertUnwindSafe(parse)).map_err(|_| TransportErrorCode::INTERNAL_ERROR.into())
 }
@@ -289,9 +294,11 @@ impl PacketKey for CheckingKey {
     }
 }
 
-/// A million packets a second reach this number after eight years. A client can skip numbers, and quinn panics at 2^62.
+/// A million packets a second reach this number after eight years. A client can skip numbers, and
+/// quinn panics at 2^62.
 const NUMBER_MAX: u64 = 1 << 48;
-/// Bytes that the node may have read without counting them: the settings and the request of a browser.
+/// Bytes that the node may have read without counting them: the settings and the request of a
+/// browser.
 const UNCOUNTED_READS_BYTES: u64 = 32 << 10;
 
 #[cfg(test)]
@@ -312,8 +319,9 @@ mod tests {
         check.apply(number, &header, &mut packet).is_ok() && !packet.is_empty()
     }
 
-    /// Returns the checks of connections to which `frames` came in a packet that QUIC drops: before the end of the handshake, with a
-    /// long header, with a repeated number, and very late. `prepare` runs before that packet.
+    /// Returns the checks of connections to which `frames` came in a packet that QUIC drops: before
+    /// the end of the handshake, with a long header, with a repeated number, and very late.
+    /// `prepare` runs before that packet.
     fn after_dropped_packets(prepare: impl Fn(&PacketCheck), frames: &[u8]) -> [PacketCheck; 4] {
         [(false, 1, SHORT), (true, 1, LONG), (true, 1_000, SHORT), (true, 1, SHORT)].map(
             |(is_open, number, header)| {

@@ -1,10 +1,11 @@
 //! The flow-control windows of incoming QUIC connections.
 //!
-//! QUIC keeps up to a window of data that has arrived behind a missing packet, and another one of data that is not
-//! acknowledged. The other end decides whether they fill up. So a connection begins with narrow windows. A node gets wide
-//! ones at once. A client gets them when it has moved much data, if the pool of wide windows has capacity for its
-//! tenant. quinn keeps each write as a segment, and searches the unacknowledged ones from the first. So small writes
-//! narrow the send window.
+//! QUIC keeps up to a window of data that has arrived behind a missing packet, and another one of
+//! data that is not acknowledged. The other end decides whether they fill up. So a connection
+//! begins with narrow windows. A node gets wide ones at once. A client gets them when it has moved
+//! much data, if the pool of wide windows has capacity for its tenant. quinn keeps each write as a
+//! segment, and searches the unacknowledged ones from the first. So small writes narrow the send
+//! window.
 //! Source: docs/design/wire.md#quic-settings. Units: bytes.
 
 use std::cell::{Cell, OnceCell};
@@ -83,8 +84,8 @@ impl WindowPool {
         }
     }
 
-    /// Reserves wide windows for one more connection of a tenant. A connection is busy in one direction at a time, so
-    /// one window is counted.
+    /// Reserves wide windows for one more connection of a tenant. A connection is busy in one
+    /// direction at a time, so one window is counted.
     fn reserve(&self, tenant: impl Into<Tenant>) -> Option<Reservation> {
         self.budget.account(tenant).reserve(WINDOW_BYTES_MAX as usize)
     }
@@ -172,10 +173,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<'_, S> {
     }
 }
 
-/// The windows with which a connection begins. They carry 1.3 MB a second over a round trip of 50 ms.
+/// The windows with which a connection begins. They carry 1.3 MB a second over a round trip of 50
+/// ms.
 pub(crate) const NARROW_BYTES: u32 = 64 << 10;
-/// With this many, about a thousand writes of one length can be unacknowledged. Further responses wait, and leave in
-/// one larger write.
+/// With this many, about a thousand writes of one length can be unacknowledged. Further responses
+/// wait, and leave in one larger write.
 const RECENT_WRITES_COUNT: usize = 256;
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
-//! Accepts QUIC connections: performs the handshake, then runs the protocol that the connection's ALPN names.
+//! Accepts QUIC connections: performs the handshake, then runs the protocol that the connection's
+//! ALPN names.
 //!
-//! Shape: connections from addresses that nodes of the cluster have used are counted separately, so that
-//! clients cannot occupy all permits.
-//! Invariants: each connection has one task and one stream, except for links and browsers (`web_transport`). A
-//! connection ends if its handshake takes longer than `HANDSHAKE_WITHIN` or its hello longer than
-//! `HELLO_WITHIN`, or if another connection takes its permit.
+//! Shape: connections from addresses that nodes of the cluster have used are counted separately, so
+//! that clients cannot occupy all permits.
+//! Invariants: each connection has one task and one stream, except for links and browsers
+//! (`web_transport`). A connection ends if its handshake takes longer than `HANDSHAKE_WITHIN` or
+//! its hello longer than `HELLO_WITHIN`, or if another connection takes its permit.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -96,7 +97,8 @@ async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
     }
 }
 
-/// Begins the handshake when the round robin reaches the connection's address, and serves the connection.
+/// Begins the handshake when the round robin reaches the connection's address, and serves the
+/// connection.
 async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, acceptor: Rc<Acceptor>) {
     let arrived = tokio::time::Instant::now();
     let slot = slot.await;
@@ -201,7 +203,8 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
     close(connection, &end).await;
 }
 
-/// Drops each datagram of a client at once. QUIC counts an unread one by its length, but keeps the whole packet for it.
+/// Drops each datagram of a client at once. QUIC counts an unread one by its length, but keeps the
+/// whole packet for it.
 async fn drop_datagrams_of_clients(connection: &Connection) -> Infallible {
     if !PeerIdentity::of(connection).is_nodes() {
         while connection.read_datagram().await.is_ok() {}
@@ -209,9 +212,10 @@ async fn drop_datagrams_of_clients(connection: &Connection) -> Infallible {
     pending().await
 }
 
-/// Ends the conversation at the first one-way stream. Only browsers and links may open them, but a client's ALPN is not known when the limits
-/// are sent. An unread stream would keep its data in memory. Stopping it is no remedy: quinn then returns the data of a reset
-/// stream to the receive window twice.
+/// Ends the conversation at the first one-way stream. Only browsers and links may open them, but a
+/// client's ALPN is not known when the limits are sent. An unread stream would keep its data in
+/// memory. Stopping it is no remedy: quinn then returns the data of a reset stream to the receive
+/// window twice.
 async fn refuse_one_way_streams(connection: &Connection) -> LinkEnd {
     if connection.accept_uni().await.is_ok() {
         return LinkEnd::Dropped;
@@ -222,8 +226,8 @@ async fn refuse_one_way_streams(connection: &Connection) -> LinkEnd {
 
 /// Most addresses in `Acceptor::members`.
 const MEMBERS_COUNT_MAX: usize = 1_024;
-/// Longest time from the first packet to the end of the handshake. It allows for several retransmissions on a
-/// slow path.
+/// Longest time from the first packet to the end of the handshake. It allows for several
+/// retransmissions on a slow path.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

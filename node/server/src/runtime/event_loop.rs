@@ -1,12 +1,14 @@
-//! An event loop of a node: the only place where time, messages and results of disk work reach the `Node`.
+//! An event loop of a node: the only place where time, messages and results of disk work reach the
+//! `Node`.
 //!
-//! Shape: the loop waits for any of them, passes a batch to the node, performs the effects of the whole
-//! batch, and waits again. So all WAL records of a batch are written and synced as one group, and all frames
-//! for one connection leave in one write. A node has a loop for each of its `processors` (`shared_node`). The first one also
-//! gossips, and takes the orders of the program (`orders`).
-//! Invariants: the loop never waits for a connection, and blocks only until other loops have ended their iterations.
-//! Results of storage are handled before new work. During a graceful stop every open request gets its response (within
-//! `DRAIN_WITHIN`), and every connection gets a goodbye.
+//! Shape: the loop waits for any of them, passes a batch to the node, performs the effects of the
+//! whole batch, and waits again. So all WAL records of a batch are written and synced as one group,
+//! and all frames for one connection leave in one write. A node has a loop for each of its
+//! `processors` (`shared_node`). The first one also gossips, and takes the orders of the program
+//! (`orders`).
+//! Invariants: the loop never waits for a connection, and blocks only until other loops have ended
+//! their iterations. Results of storage are handled before new work. During a graceful stop every
+//! open request gets its response (within `DRAIN_WITHIN`), and every connection gets a goodbye.
 
 mod admission;
 mod orders;
@@ -117,8 +119,8 @@ impl EventLoop<'_> {
         self.perform();
         let mut next_iteration = self.node.end_iteration();
 
-        // Nearly every request changes the next deadline. A wake-up that is too early now and then costs less
-        // than a new timer for each change.
+        // Nearly every request changes the next deadline. A wake-up that is too early now and then
+        // costs less than a new timer for each change.
         let mut alarm = pin!(sleep_until(Instant::now()));
         let mut alarm_at = None;
         while !self.is_abandoned {
@@ -180,7 +182,8 @@ impl EventLoop<'_> {
             if self.has_parted() {
                 return self.finish().await;
             }
-            // While results of storage or mail keep coming, the loop never waits, and no socket would be read.
+            // While results of storage or mail keep coming, the loop never waits, and no socket
+            // would be read.
             if next_iteration.is_behind
                 || self.common.node.clock.timer(began).elapsed() >= LONG_ITERATION
             {
@@ -329,8 +332,8 @@ impl EventLoop<'_> {
 
     /// Tells the node, the meter, the audit log and the tracer that clients have disconnected.
     fn clients_gone(&mut self, connections: BTreeSet<ConnectionId>) {
-        // Otherwise the audit log would take the refused changes of this loop iteration for ones without a response,
-        // and log each.
+        // Otherwise the audit log would take the refused changes of this loop iteration for ones
+        // without a response, and log each.
         self.perform();
         let now = self.node.now();
         self.meter.gone(&connections);
@@ -343,7 +346,8 @@ impl EventLoop<'_> {
         self.handle(Input::ClientsGone { connections });
     }
 
-    /// Ends the requests of disconnected clients. That takes a pass over all open requests, so it is not done for each client.
+    /// Ends the requests of disconnected clients. That takes a pass over all open requests, so it
+    /// is not done for each client.
     fn end_abandoned_requests(&mut self) {
         if self.connections.may_have_abandoned()
             && self.looked_at + CHECK_ABANDONED_EVERY <= Instant::now()
@@ -369,8 +373,8 @@ impl EventLoop<'_> {
         status
     }
 
-    /// Passes an input to the node. `name` is set for HTTP requests. A stopping node refuses requests of
-    /// clients and still responds to those of other nodes.
+    /// Passes an input to the node. `name` is set for HTTP requests. A stopping node refuses
+    /// requests of clients and still responds to those of other nodes.
     fn input(&mut self, now: Now, input: Input, name: Option<&RequestName>) {
         if let Input::ClientCall { connection, request, caller, call } = &input {
             let of = (*connection, *request);
@@ -394,8 +398,8 @@ impl EventLoop<'_> {
         self.node.handle(input);
         let mut took = began.elapsed();
         if took >= MEASURED_MIN {
-            // On a busy machine, the loop may have been interrupted, or it has waited for other loops. Reading the processor
-            // time is slow.
+            // On a busy machine, the loop may have been interrupted, or it has waited for other
+            // loops. Reading the processor time is slow.
             took = took.min(self.cpu.lap());
         }
         self.node.took(took);
@@ -440,11 +444,12 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Performs the node's pending effects, then submits their disk work as one batch for each store.
+    /// Performs the node's pending effects, then submits their disk work as one batch for each
+    /// store.
     fn perform(&mut self) {
         let mut effects = std::mem::take(&mut self.performed);
-        // Sending gossip can change the largest packet size. The node is told, and may respond with further
-        // effects. Gathering it can bring more mail.
+        // Sending gossip can change the largest packet size. The node is told, and may respond with
+        // further effects. Gathering it can bring more mail.
         while self.node.has_work() && !self.is_abandoned {
             self.take_mail();
             std::mem::swap(&mut self.node.effects, &mut effects);
@@ -510,8 +515,8 @@ fn stopping() -> RequestError {
 const MEASURED_MIN: Duration = Duration::from_millis(1);
 /// After an iteration of this length, the tasks of the connections run first.
 const LONG_ITERATION: Duration = Duration::from_millis(5);
-/// Most inputs handled before their effects are performed. Guess: about as many small writes as one sync of
-/// the WAL covers.
+/// Most inputs handled before their effects are performed. Guess: about as many small writes as one
+/// sync of the WAL covers.
 const BATCH_COUNT_MAX: usize = 1_024;
 /// Interval of looking for requests without a client. Guess: long compared with a request, short
 /// compared with a watch.

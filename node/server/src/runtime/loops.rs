@@ -1,7 +1,8 @@
 //! Runs the event loops of a node, each on a thread of its own.
 //!
-//! Shape: the first thread does everything that can fail (`assembly`), starts the others, and then runs the first loop. Each
-//! thread has a single-threaded runtime, on which everything runs except for file access, name lookups and long work for HTTP.
+//! Shape: the first thread does everything that can fail (`assembly`), starts the others, and then
+//! runs the first loop. Each thread has a single-threaded runtime, on which everything runs except
+//! for file access, name lookups and long work for HTTP.
 //! Invariant: if a loop ends without a graceful stop, all others end, too.
 
 mod assembly;
@@ -67,7 +68,8 @@ pub(crate) struct Common {
     resources: LinkResources,
     dialer: DialerSides,
     remembered: Addresses,
-    /// Keeps the sockets open until all loops have ended. Otherwise the packets of the others would change their sockets.
+    /// Keeps the sockets open until all loops have ended. Otherwise the packets of the others would
+    /// change their sockets.
     _sockets: Vec<UdpSocket>,
 }
 
@@ -142,7 +144,8 @@ pub(crate) fn run(
         };
 
         info!(node = %facts.node, address = %facts.local_address, "listening");
-        // The caller may have stopped waiting. Then the controls are closed, and the loops end at once.
+        // The caller may have stopped waiting. Then the controls are closed, and the loops end at
+        // once.
         let _ = started.send(Ok((facts, renewal)));
         let end = tasks.block_on(runtime, first.run(common));
         others
@@ -161,7 +164,8 @@ pub(crate) fn run(
 }
 
 impl LoopParts {
-    /// Starts the tasks of this loop on the current thread, and runs the loop until the node has ended.
+    /// Starts the tasks of this loop on the current thread, and runs the loop until the node has
+    /// ended.
     async fn run(self, common: &Common) -> LoopEnd {
         let mut guard = EndGuard { node: &common.node, has_stopped: false };
         let end = self.start(common).run().await;

@@ -1,6 +1,7 @@
 //! The messages between the event loops of one node.
 //!
-//! Bound: inputs and effects belong to open requests, which the node's limits bound. Orders are rare.
+//! Bound: inputs and effects belong to open requests, which the node's limits bound. Orders are
+//! rare.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

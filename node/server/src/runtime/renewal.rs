@@ -1,8 +1,9 @@
 //! Reloads a node's certificate for QUIC while the node runs. For HTTPS, see `https_certificate`.
 //!
-//! Shape: the caller reads the files and creates the settings, because the event loop must not wait for
-//! files. The event loop only replaces the old settings.
-//! Invariant: if the new certificate is unusable, nothing changes. Existing connections continue in any case.
+//! Shape: the caller reads the files and creates the settings, because the event loop must not wait
+//! for files. The event loop only replaces the old settings.
+//! Invariant: if the new certificate is unusable, nothing changes. Existing connections continue in
+//! any case.
 
 use std::sync::Arc;
 

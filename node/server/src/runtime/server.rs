@@ -1,8 +1,8 @@
 //! Starts and stops a node, which runs on threads of its own.
 //!
-//! Shape: `Server::start` binds the port, opens the data directory, creates certificates and begins to serve.
-//! The returned `RunningServer` can stop the node gracefully or abruptly. `shoal server` and
-//! `testing::Cluster` use the same code.
+//! Shape: `Server::start` binds the port, opens the data directory, creates certificates and begins
+//! to serve. The returned `RunningServer` can stop the node gracefully or abruptly. `shoal server`
+//! and `testing::Cluster` use the same code.
 //! Invariant: when a stop is reported as complete, the port is free and the data directory
 //! unlocked.
 
@@ -47,12 +47,13 @@ pub struct Facts {
     pub local_address: SocketAddr,
     pub node: NodeId,
     pub cluster: ClusterId,
-    /// The hash of the certificate authority, by which clients recognize the cluster: `sha256:` and 64 hex
-    /// digits.
+    /// The hash of the certificate authority, by which clients recognize the cluster: `sha256:` and
+    /// 64 hex digits.
     pub ca_pin: String,
 }
 
-/// The node did not start. Nothing was changed, except that the data directory may have been created.
+/// The node did not start. Nothing was changed, except that the data directory may have been
+/// created.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The configuration breaks a rule.
@@ -103,7 +104,8 @@ pub enum ServerFailure {
 }
 
 impl Server {
-    /// Starts a node, and returns when it listens. It serves data only after its cluster was formed.
+    /// Starts a node, and returns when it listens. It serves data only after its cluster was
+    /// formed.
     ///
     /// # Errors
     /// `StartError`.
@@ -152,7 +154,8 @@ impl RunningServer {
         Stopper { control: self.control.downgrade() }
     }
 
-    /// Returns a handle that can reload the node's certificate while another task waits for its end.
+    /// Returns a handle that can reload the node's certificate while another task waits for its
+    /// end.
     #[must_use]
     pub fn renewer(&self) -> Renewer {
         self.renewal.clone().renewer(self.control.downgrade())
@@ -166,8 +169,8 @@ impl RunningServer {
         self.ended.await.unwrap_or(Err(ServerFailure::Panicked))
     }
 
-    /// Stops gracefully: refuses new requests, responds to the open ones, says goodbye to all connections, and
-    /// syncs everything.
+    /// Stops gracefully: refuses new requests, responds to the open ones, says goodbye to all
+    /// connections, and syncs everything.
     ///
     /// # Errors
     /// The node has ended without having been stopped.
@@ -176,8 +179,8 @@ impl RunningServer {
         self.ended().await
     }
 
-    /// Stops abruptly, as if the process had been killed. No work is finished, and no connection gets a
-    /// goodbye.
+    /// Stops abruptly, as if the process had been killed. No work is finished, and no connection
+    /// gets a goodbye.
     pub async fn kill(self) {
         drop(self.control);
         let _ = self.ended.await;
@@ -190,8 +193,8 @@ impl RunningServer {
         let _ = self.thread.join();
     }
 
-    /// Waits until the node serves data, that is, its cluster is formed and its storage works. Returns
-    /// `false` if the node has ended.
+    /// Waits until the node serves data, that is, its cluster is formed and its storage works.
+    /// Returns `false` if the node has ended.
     pub async fn serves(&self) -> bool {
         self.stopper().serves().await
     }
@@ -203,8 +206,8 @@ impl RunningServer {
         receiver.await.ok()
     }
 
-    /// Closes all connections to these nodes and refuses new ones until the next call, whose set replaces this one.
-    /// For tests of network partitions.
+    /// Closes all connections to these nodes and refuses new ones until the next call, whose set
+    /// replaces this one. For tests of network partitions.
     pub async fn cut(&self, nodes: BTreeSet<NodeId>) {
         let (done, mut is_done) = mpsc::channel(1);
         if self.control.send(Control::Cut { nodes, done }).await.is_ok() {
@@ -238,7 +241,8 @@ impl Stopper {
     /// Waits until the node serves data. Returns `false` if the node has ended.
     pub async fn serves(&self) -> bool {
         let (serves, is_serving) = oneshot::channel();
-        // The sender is not kept while this waits, because the node ends when all senders are dropped.
+        // The sender is not kept while this waits, because the node ends when all senders are
+        // dropped.
         let is_requested = match self.control.upgrade() {
             Some(control) => control.send(Control::AwaitServing { serves }).await.is_ok(),
             None => false,

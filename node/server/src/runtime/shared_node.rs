@@ -1,13 +1,14 @@
 //! Lets several event loops run one node.
 //!
-//! Shape: for each iteration, a loop takes its own `Worker` and may read the rest of the node, as all loops do at the
-//! same time. If the loop needs more, it *gathers* the node: it waits until the others have ended their iterations,
-//! returns all workers to the node, and has it alone until the end of its iteration. The only loop of a node keeps it
-//! gathered.
+//! Shape: for each iteration, a loop takes its own `Worker` and may read the rest of the node, as
+//! all loops do at the same time. If the loop needs more, it *gathers* the node: it waits until the
+//! others have ended their iterations, returns all workers to the node, and has it alone until the
+//! end of its iteration. The only loop of a node keeps it gathered.
 //! Source: docs/decisions/0052.
-//! Invariants: a loop sends its mail before it releases the node, and reads its mail after it has taken the node. So
-//! the effects for one store or connection keep their order, whichever loops have caused them. A loop reads the clock after it
-//! has taken the node, so time never goes back for a module.
+//! Invariants: a loop sends its mail before it releases the node, and reads its mail after it has
+//! taken the node. So the effects for one store or connection keep their order, whichever loops
+//! have caused them. A loop reads the clock after it has taken the node, so time never goes back
+//! for a module.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -68,7 +69,8 @@ pub(crate) struct NodeAccess<'n> {
     pub(crate) received: VecDeque<Mail>,
     /// Mail for each loop that is not sent yet. An empty letter only wakes its loop.
     letters: Vec<Option<Vec<Mail>>>,
-    /// The node's own deadline after this loop last gathered it. The loop that gathers it next takes over.
+    /// The node's own deadline after this loop last gathered it. The loop that gathers it next
+    /// takes over.
     modules_due: Option<Instant>,
     /// The needs of this loop's worker at the end of its last iteration.
     next_iteration: NextIteration,
@@ -94,7 +96,8 @@ pub(crate) struct NextIteration {
 }
 
 impl SharedNode {
-    /// Lends the workers of a new node, and sends its first effects to the loops. Returns the mailbox of each loop.
+    /// Lends the workers of a new node, and sends its first effects to the loops. Returns the
+    /// mailbox of each loop.
     pub(crate) fn new(
         mut node: Node,
         effects: Vec<Effect>,
@@ -309,7 +312,8 @@ impl<'n> NodeAccess<'n> {
         }
     }
 
-    /// Returns whether `Input::Tick` is due. Gathers the node if the tick is not only for this loop's worker.
+    /// Returns whether `Input::Tick` is due. Gathers the node if the tick is not only for this
+    /// loop's worker.
     pub(crate) fn is_tick_due(&mut self) -> bool {
         let now = self.now.instant;
         let is_due = |deadline: Option<Instant>| deadline.is_some_and(|at| at <= now);
@@ -404,7 +408,8 @@ impl<'n> NodeAccess<'n> {
         self.shared.desk(worker.id()).put(worker);
     }
 
-    /// Moves the effects behind the first `known_count` into letters, unless they are for this loop.
+    /// Moves the effects behind the first `known_count` into letters, unless they are for this
+    /// loop.
     fn sort_effects(&mut self, known_count: usize) {
         if self.shared.loops_count() == 1 || self.effects.len() == known_count {
             return;

@@ -18,7 +18,8 @@ pub struct Sockets {
 pub(crate) struct LoopSockets {
     pub(crate) udp: UdpSocket,
     pub(crate) tcp: TcpListener,
-    /// A port from which only this loop dials. On a shared port, the responses could reach another loop.
+    /// A port from which only this loop dials. On a shared port, the responses could reach another
+    /// loop.
     pub(crate) dialing: Option<UdpSocket>,
 }
 
@@ -43,8 +44,8 @@ impl Sockets {
         }
     }
 
-    /// Returns sockets for `count` event loops. The first socket was bound alone, so the port was free; and a second process
-    /// that begins in the same way still fails.
+    /// Returns sockets for `count` event loops. The first socket was bound alone, so the port was
+    /// free; and a second process that begins in the same way still fails.
     pub(crate) fn divide(self, count: u8) -> io::Result<Vec<LoopSockets>> {
         let Self { udp, tcp } = self;
         if count == 1 {
@@ -54,7 +55,8 @@ impl Sockets {
         endpoint::share_port(&SockRef::from(&udp))?;
         let others =
             (1..count).map(|_| endpoint::bind(address, true)).collect::<io::Result<Vec<_>>>()?;
-        // The rest of a handshake that has begun already would reach another socket. Its sender repeats the first packet.
+        // The rest of a handshake that has begun already would reach another socket. Its sender
+        // repeats the first packet.
         for _ in 0..EARLY_PACKETS_MAX {
             if udp.recv(&mut [0]).is_err() {
                 break;
@@ -96,7 +98,8 @@ fn refused(transport: &'static str, address: SocketAddr, error: io::Error) -> St
 
 /// Most attempts to find a port that is free for UDP and TCP. A second attempt is rarely needed.
 const FREE_PORT_TRIES: u32 = 32;
-/// Connections that wait to be accepted. With the usual 128, a burst makes others repeat their first packet after a second.
+/// Connections that wait to be accepted. With the usual 128, a burst makes others repeat their
+/// first packet after a second.
 const BACKLOG_COUNT: i32 = 4_096;
 /// Most packets that are dropped because they came before all sockets were bound.
 const EARLY_PACKETS_MAX: usize = 4_096;

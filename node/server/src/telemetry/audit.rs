@@ -1,8 +1,9 @@
 //! The audit log: lines with the target `audit` for administrative changes and refused requests.
 //!
-//! Shape: each change of keyspaces, layout or credentials gets a line with its outcome, and so does each
-//! request that was refused for lack of rights. A principal's refusals and failed changes beyond `LINES_PER_S` are only
-//! counted, and its next such line contains their number. So an attacker cannot fill the disk.
+//! Shape: each change of keyspaces, layout or credentials gets a line with its outcome, and so does
+//! each request that was refused for lack of rights. A principal's refusals and failed changes
+//! beyond `LINES_PER_S` are only counted, and its next such line contains their number. So an
+//! attacker cannot fill the disk.
 //! Invariant: the lines contain neither tokens nor data.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,8 +37,8 @@ pub(crate) struct Audit {
     auth: Auth,
     in_flight: Table<(ConnectionId, RequestId), AuditedRequest>,
     refusals: RefusalCounts,
-    /// Limits the lines of each principal separately, so that the refusals of one cannot hide those of
-    /// another.
+    /// Limits the lines of each principal separately, so that the refusals of one cannot hide those
+    /// of another.
     lines: LeakyBuckets<String>,
     throttled_lines: LeakyBuckets<Tenant>,
     /// For each principal, the refusals and failed changes without a line since its last line.
@@ -59,7 +60,8 @@ impl Audit {
     /// Counts refusals in the metric `refusals`.
     pub(crate) fn new(auth: Auth, registry: &mut Registry) -> Self {
         let refusals = RefusalCounts::default();
-        // The counters exist from the start, so that monitoring notices the first refusal as an increase.
+        // The counters exist from the start, so that monitoring notices the first refusal as an
+        // increase.
         for code in ["forbidden", "unauthenticated"] {
             refusals.get_or_create(&[("code", code)]).inc_by(0);
         }
@@ -91,8 +93,8 @@ impl Audit {
         by: &Arc<Principal>,
         request: &ClientRequest,
     ) {
-        // A change that will be refused is not described, because its client may disconnect before the refusal.
-        // Nor is a user's change of a group, because users could fill the log.
+        // A change that will be refused is not described, because its client may disconnect before
+        // the refusal. Nor is a user's change of a group, because users could fill the log.
         let change = by
             .check_rights(request)
             .ok()
@@ -103,7 +105,8 @@ impl Audit {
         }
     }
 
-    /// Returns the principal of a request in flight; without access control, only changes of the cluster have one.
+    /// Returns the principal of a request in flight; without access control, only changes of the
+    /// cluster have one.
     pub(crate) fn principal(&self, of: (ConnectionId, RequestId)) -> Option<&Principal> {
         self.in_flight.get(&of).map(|heard| &*heard.by)
     }
@@ -200,7 +203,8 @@ impl Audit {
         }
     }
 
-    /// Names the principal of a request that admission control has refused, once a minute. Metrics name no subjects.
+    /// Names the principal of a request that admission control has refused, once a minute. Metrics
+    /// name no subjects.
     pub(crate) fn throttled(
         &mut self,
         now: Instant,
@@ -220,7 +224,8 @@ impl Audit {
         }
     }
 
-    /// Returns how many lines of a principal were left out since its last one; `None` if this line is left out, too.
+    /// Returns how many lines of a principal were left out since its last one; `None` if this line
+    /// is left out, too.
     fn take_line(&mut self, now: Instant, by: &str) -> Option<u64> {
         if self.lines.add(now, by.to_owned(), Duration::from_secs(1) / LINES_PER_S).is_err() {
             // Some principals never get another line. The metric still counts their refusals.
@@ -338,7 +343,8 @@ const UNTOLD_COUNT_MAX: usize = 1_024;
 const POLICY_BYTES_MAX: usize = 4 << 10;
 /// Most bytes of a refusal in a line; enough for every text without a long name.
 const ERROR_BYTES_MAX: usize = 200;
-/// Lines about refusals and failed changes of one principal per second, and as many at once; guess: enough to identify the principal.
+/// Lines about refusals and failed changes of one principal per second, and as many at once; guess:
+/// enough to identify the principal.
 const LINES_PER_S: u32 = 10;
 
 #[cfg(test)]
@@ -400,7 +406,8 @@ mod tests {
             credential: Some(CredentialId(7)),
             ..Principal::operator()
         };
-        // With a single subscriber in the process, another test's thread could disable the event for all threads.
+        // With a single subscriber in the process, another test's thread could disable the event
+        // for all threads.
         let _second =
             tracing::Dispatch::new(tracing_subscriber::fmt().with_env_filter("off").finish());
         tracing::subscriber::with_default(log, || audit.refused(Instant(0), &ada, None, &error));

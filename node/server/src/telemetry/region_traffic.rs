@@ -1,4 +1,5 @@
-//! Counts the bytes of requests and responses to each other region, without gossip and the overhead of QUIC.
+//! Counts the bytes of requests and responses to each other region, without gossip and the overhead
+//! of QUIC.
 
 use std::collections::BTreeMap;
 use std::fmt;

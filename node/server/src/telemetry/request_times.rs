@@ -1,10 +1,10 @@
 //! Measures the duration and outcome of client requests for `/metrics`.
 //!
-//! Shape: the event loop reports the begin and the response of each request. The results are shared with the
-//! code that exports them.
+//! Shape: the event loop reports the begin and the response of each request. The results are shared
+//! with the code that exports them.
 //! Units: seconds, in buckets that double from 250 µs to 8 s.
-//! Invariants: labels are names of this program, never data of a client. A request is not counted if its
-//! client disconnects before the response.
+//! Invariants: labels are names of this program, never data of a client. A request is not counted
+//! if its client disconnects before the response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,7 +51,8 @@ impl RequestTimes {
 #[derive(Debug)]
 pub(crate) struct Meter {
     times: RequestTimes,
-    /// The histograms that were used so far, by operation and outcome. Finding one in `times` hashes both names.
+    /// The histograms that were used so far, by operation and outcome. Finding one in `times`
+    /// hashes both names.
     used: BTreeMap<(&'static str, &'static str), Histogram>,
     in_flight: Table<(ConnectionId, RequestId), Request>,
 }

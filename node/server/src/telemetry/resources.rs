@@ -1,6 +1,7 @@
 //! Metrics of what a node can run out of: disk space, memory, and the validity of its certificates.
 //!
-//! Shape: each scrape asks the operating system, which can block. A value that the system does not report has no sample.
+//! Shape: each scrape asks the operating system, which can block. A value that the system does not
+//! report has no sample.
 //! Units: bytes, and seconds since 1970.
 
 use std::fmt;

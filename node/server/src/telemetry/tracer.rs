@@ -1,11 +1,12 @@
-//! Traces of requests. A trace has a span for the client's request, one for each replica that is asked, and
-//! one for the work of that replica.
+//! Traces of requests. A trace has a span for the client's request, one for each replica that is
+//! asked, and one for the work of that replica.
 //!
-//! Shape: the event loop reports begins and ends. Finished spans are sent to a collector (`export`). A
-//! request with the header `traceparent` is recorded if the header says so, and so is one in every `one_in` other
-//! requests. Before a request that belongs to a trace, the other node gets a frame with the trace's id.
-//! Invariants: without a collector nothing is recorded or sent. The node never waits for the collector, and
-//! drops the spans that the collector does not take in time.
+//! Shape: the event loop reports begins and ends. Finished spans are sent to a collector
+//! (`export`). A request with the header `traceparent` is recorded if the header says so, and so is
+//! one in every `one_in` other requests. Before a request that belongs to a trace, the other node
+//! gets a frame with the trace's id.
+//! Invariants: without a collector nothing is recorded or sent. The node never waits for the
+//! collector, and drops the spans that the collector does not take in time.
 
 mod export;
 
@@ -44,7 +45,8 @@ pub(crate) struct RequestName {
 }
 
 impl RequestName {
-    /// Adds the id to the following log lines. A span is costly, so a request for data gets one only in a debug log.
+    /// Adds the id to the following log lines. A span is costly, so a request for data gets one
+    /// only in a debug log.
     pub(crate) fn enter_span(&self, request: &ClientRequest) -> Option<EnteredSpan> {
         let is_wanted = !matches!(request, ClientRequest::Data(_) | ClientRequest::Transaction(_))
             || LevelFilter::current() >= LevelFilter::DEBUG;
@@ -205,8 +207,8 @@ impl Tracer {
         }
     }
 
-    /// Ends the span of another node's request when its last response is sent. `Validated` is followed by
-    /// another one.
+    /// Ends the span of another node's request when its last response is sent. `Validated` is
+    /// followed by another one.
     pub(crate) fn on_peer_response(
         &mut self,
         of: (LinkId, RequestId),

@@ -1,4 +1,5 @@
-//! Logs the warnings of the node's status when they begin and end, and likewise why it is not ready or lacks a majority.
+//! Logs the warnings of the node's status when they begin and end, and likewise why it is not ready
+//! or lacks a majority.
 //!
 //! Invariant: a warning in which only figures change, such as its duration, is logged once.
 

@@ -1,7 +1,8 @@
 //! The certificates that a running node uses now, and when they expire.
 //!
 //! Units: seconds since 1970. Source: RFC 5280 §4.1.
-//! Invariant: these are the loaded certificates, not the files, so a renewal that was never loaded does not count.
+//! Invariant: these are the loaded certificates, not the files, so a renewal that was never loaded
+//! does not count.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -48,7 +49,8 @@ impl CurrentCertificates {
 /// Returns the end of a certificate's validity; `None` if it is malformed.
 fn not_after(certificate: &[u8]) -> Option<i64> {
     let signed = elements(elements(certificate)?.first()?)?;
-    // The validity follows the serial number, the algorithm and the issuer. Old CAs have no version before these.
+    // The validity follows the serial number, the algorithm and the issuer. Old CAs have no version
+    // before these.
     let version = parse_der(signed.first()?, |field| {
         field.read_tagged(Tag::context(0), |inner| inner.read_der())
     });

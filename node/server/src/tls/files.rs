@@ -1,9 +1,9 @@
 //! A node's certificate from files, instead of one that is derived from the cluster secret.
 //!
-//! Shape: three files in PEM: the certificate with its intermediate certificates, its private key, and the CAs to
-//! trust (several while one replaces another).
-//! Invariant: a certificate that is accepted here works, because it is checked in the same way as by the other
-//! ends of connections.
+//! Shape: three files in PEM: the certificate with its intermediate certificates, its private key,
+//! and the CAs to trust (several while one replaces another).
+//! Invariant: a certificate that is accepted here works, because it is checked in the same way as
+//! by the other ends of connections.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,8 +37,8 @@ impl CertificateFiles {
     /// Reads the files, and checks that the certificate is this node's.
     ///
     /// # Errors
-    /// `TlsError::File` if a file cannot be read, or if other nodes would not accept the certificate as this
-    /// node's.
+    /// `TlsError::File` if a file cannot be read, or if other nodes would not accept the
+    /// certificate as this node's.
     pub(super) fn read(&self, node: NodeId) -> Result<CertificateBundle, TlsError> {
         let mut chain = certificates(&self.certificate)?;
         let key =
@@ -61,7 +61,8 @@ impl CertificateFiles {
         }
         let issuer = issuer.ok_or_else(|| wrong(&self.certificate, unfit))?;
         let pin = pin_of(&issuer);
-        // A client that recognizes the cluster by the hash of its CA looks for that CA in the chain.
+        // A client that recognizes the cluster by the hash of its CA looks for that CA in the
+        // chain.
         if !chain.contains(&issuer) {
             chain.push(issuer);
         }

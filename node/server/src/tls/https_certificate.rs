@@ -1,10 +1,11 @@
 //! The certificate that a node shows over HTTPS.
 //!
-//! Shape: the certificate comes from two files (`files`), or the node issues one under an authority of the
-//! cluster (`authority`). An issued certificate names every host under which the node serves data: the advertised
-//! ones, those in `web_origins`, `localhost` and the loopback addresses.
+//! Shape: the certificate comes from two files (`files`), or the node issues one under an authority
+//! of the cluster (`authority`). An issued certificate names every host under which the node serves
+//! data: the advertised ones, those in `web_origins`, `localhost` and the loopback addresses.
 //! Units: milliseconds of wall time. Choices: docs/decisions/0037.
-//! Invariant: an issued certificate is replaced long before it expires, without a restart of the node.
+//! Invariant: an issued certificate is replaced long before it expires, without a restart of the
+//! node.
 
 mod authority;
 mod files;
@@ -26,7 +27,8 @@ pub use authority::HttpsAuthority;
 pub(crate) use files::Followed;
 pub use files::HttpsFiles;
 
-/// Returns a source of certificates that `authority` issues for the addresses `known` (`host[:port]`) and `listen`.
+/// Returns a source of certificates that `authority` issues for the addresses `known`
+/// (`host[:port]`) and `listen`.
 pub(crate) fn self_issued<'a>(
     authority: HttpsAuthority,
     known: impl Iterator<Item = &'a str>,

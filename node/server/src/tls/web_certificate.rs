@@ -1,15 +1,17 @@
 //! The certificates that browsers get on the UDP port, for WebTransport.
 //!
-//! Shape: a browser accepts a certificate without a public authority if the page names its SHA-256 hash, its key
-//! is ECDSA P-256, and it is valid for at most two weeks. So there is another certificate for each period of six
-//! days. It is valid for thirteen days: in its period, and half a week before and after that. `/shoal.json` names
-//! the current certificate, the previous one and the next one.
-//! Every part of a certificate is derived from the cluster secret and the number of its period. That includes the
-//! signature, because the Ed25519 signatures of the cluster's CA contain no random part. So all nodes show the
-//! same certificate, also after a restart, and nothing has to be stored or exchanged.
+//! Shape: a browser accepts a certificate without a public authority if the page names its SHA-256
+//! hash, its key is ECDSA P-256, and it is valid for at most two weeks. So there is another
+//! certificate for each period of six days. It is valid for thirteen days: in its period, and half
+//! a week before and after that. `/shoal.json` names the current certificate, the previous one and
+//! the next one.
+//! Every part of a certificate is derived from the cluster secret and the number of its period.
+//! That includes the signature, because the Ed25519 signatures of the cluster's CA contain no
+//! random part. So all nodes show the same certificate, also after a restart, and nothing has to be
+//! stored or exchanged.
 //! Source: W3C WebTransport, `serverCertificateHashes`.
-//! Invariant: the certificate gives no access to the protocols between nodes, because its name is neither a
-//! node's nor a client's.
+//! Invariant: the certificate gives no access to the protocols between nodes, because its name is
+//! neither a node's nor a client's.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -57,8 +59,9 @@ impl WebCertificates {
         self.of(wall_time()).map(|period| period.shown)
     }
 
-    /// Returns the hashes (SHA-256 in hex) of all certificates that a node of the cluster may show now or soon.
-    /// The clocks of nodes can differ, and while one secret replaces another, some nodes still use the old one.
+    /// Returns the hashes (SHA-256 in hex) of all certificates that a node of the cluster may show
+    /// now or soon. The clocks of nodes can differ, and while one secret replaces another, some
+    /// nodes still use the old one.
     pub(crate) fn hashes(&self) -> Vec<String> {
         self.of(wall_time()).map_or_else(Vec::new, |period| period.hashes)
     }
@@ -140,8 +143,8 @@ pub(crate) fn pkcs8(key: &SecretKey) -> PrivatePkcs8KeyDer<'static> {
 
 /// Length of a period: six days. The first one began in 1970.
 const PERIOD_MS: u64 = 6 * 24 * 60 * 60 * 1_000;
-/// How long before and after its period a certificate is valid: three and a half days, so thirteen days in total.
-/// Browsers allow fourteen.
+/// How long before and after its period a certificate is valid: three and a half days, so thirteen
+/// days in total. Browsers allow fourteen.
 const MARGIN_MS: u64 = 84 * 60 * 60 * 1_000;
 /// PKCS#8 v1 of a P-256 key (RFC 5208, RFC 5915) up to its 32 private bytes...
 const P256_PKCS8_PREFIX: &[u8] = &[

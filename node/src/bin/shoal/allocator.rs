@@ -8,7 +8,8 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// Returns how many allocations the process has made. A thread reports its latest ones a little later.
+/// Returns how many allocations the process has made. A thread reports its latest ones a little
+/// later.
 pub(crate) fn allocations_count() -> u64 {
     // Arena 4096 stands for all arenas.
     let names = ["stats.arenas.4096.small.nrequests\0", "stats.arenas.4096.large.nrequests\0"];

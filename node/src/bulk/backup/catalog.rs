@@ -1,6 +1,7 @@
 //! The backups of a repository, and which of them can be restored.
 //!
-//! Invariant: a backup counts as damaged if its manifest or one of its parts is, or if its parent is damaged or missing.
+//! Invariant: a backup counts as damaged if its manifest or one of its parts is, or if its parent
+//! is damaged or missing.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +50,8 @@ pub(super) struct KeyspaceSummary {
 }
 
 impl Catalog {
-    /// Reads the manifests of all backups, or of one and those that it builds on. Checks the sizes of their parts.
+    /// Reads the manifests of all backups, or of one and those that it builds on. Checks the sizes
+    /// of their parts.
     pub(super) async fn read(
         repository: &Repository,
         only: Option<&BackupId>,
@@ -100,7 +102,8 @@ impl Catalog {
         self.backups.iter().find_map(|backup| backup.damage.as_deref())
     }
 
-    /// Checks that the parts of a manifest are present with their sizes, and have no damage markers.
+    /// Checks that the parts of a manifest are present with their sizes, and have no damage
+    /// markers.
     pub(super) fn check_sizes(
         &self,
         repository: &Repository,
@@ -118,7 +121,8 @@ impl Catalog {
         })
     }
 
-    /// Reads all parts, and notes the damage that their digests show. Removes the markers of repaired backups.
+    /// Reads all parts, and notes the damage that their digests show. Removes the markers of
+    /// repaired backups.
     pub(super) async fn verify(&mut self, repository: &Repository) -> Result<(), Failure> {
         let bar =
             progress::bytes(Some(self.backups.iter().map(|backup| backup.stored_bytes).sum()));
@@ -194,7 +198,8 @@ impl BackupSummary {
     }
 }
 
-/// Returns the message of a failure that proves damage. Any other failure says nothing about the backup.
+/// Returns the message of a failure that proves damage. Any other failure says nothing about the
+/// backup.
 fn damage_of(failure: Failure) -> Result<String, Failure> {
     if failure.code() == DAMAGED.name() { Ok(failure.message().to_owned()) } else { Err(failure) }
 }

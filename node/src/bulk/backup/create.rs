@@ -1,7 +1,8 @@
 //! `shoal backup create`: adds a backup to a repository.
 //!
-//! Shape: the keyspaces are saved one after the other, and several of their partitions at a time. An interrupted backup
-//! is continued and brought up to date, so the result is the same as if this command had made all of it.
+//! Shape: the keyspaces are saved one after the other, and several of their partitions at a time.
+//! An interrupted backup is continued and brought up to date, so the result is the same as if this
+//! command had made all of it.
 
 mod passes;
 mod transactions;
@@ -40,7 +41,8 @@ pub(crate) struct Args {
     location: Location,
     #[command(flatten)]
     schedule: FullSchedule,
-    /// Save only this keyspace; can be given several times. Use another repository for another choice.
+    /// Save only this keyspace; can be given several times. Use another repository for another
+    /// choice.
     #[arg(long = "keyspace", value_name = "NAME", value_parser = name)]
     keyspaces: Vec<KeyspaceName>,
     /// Partitions to read at a time.
@@ -199,7 +201,8 @@ impl RunningBackup<'_> {
         .await
     }
 
-    /// Works on a keyspace as the writer's current one. A keyspace that was dropped is left out, and yields the default.
+    /// Works on a keyspace as the writer's current one. A keyspace that was dropped is left out,
+    /// and yields the default.
     async fn in_keyspace<T: Default>(
         &self,
         info: &KeyspaceInfo,
@@ -231,7 +234,8 @@ impl RunningBackup<'_> {
 }
 
 impl FullSchedule {
-    /// Returns the manifest with which the next backup begins: a full one, an incremental one, or an interrupted one.
+    /// Returns the manifest with which the next backup begins: a full one, an incremental one, or
+    /// an interrupted one.
     pub(super) async fn plan(
         self,
         repository: &Repository,
@@ -250,7 +254,8 @@ impl FullSchedule {
         let is_full =
             self.full || unfinished.as_ref().is_some_and(|unfinished| unfinished.parent.is_none());
         let parent = repository.latest_manifest().await?.filter(|_| !is_full);
-        // A scheduled job would otherwise bury the backups of a lost cluster under those of its empty successor.
+        // A scheduled job would otherwise bury the backups of a lost cluster under those of its
+        // empty successor.
         if parent.as_ref().is_some_and(|parent| parent.cluster != manifest.cluster) {
             let failure = Failure::new(
                 BACKUP,
@@ -299,7 +304,8 @@ async fn read_settings(client: &Client, keyspaces: &mut [Saved]) -> Result<(), F
     Ok(())
 }
 
-/// Checks that each keyspace of the latest backup is chosen or was dropped. Otherwise pruning would delete its last backup.
+/// Checks that each keyspace of the latest backup is chosen or was dropped. Otherwise pruning would
+/// delete its last backup.
 async fn check_selection(
     client: &Client,
     repository: &Repository,

@@ -1,4 +1,5 @@
-//! The definitions of indexes in a backup. Their entries are not saved, because nodes derive them from the rows.
+//! The definitions of indexes in a backup. Their entries are not saved, because nodes derive them
+//! from the rows.
 
 use serde::{Deserialize, Serialize};
 use shoal_client::{Client, FieldPath, IndexInfo, IndexSpec, Keyspace};

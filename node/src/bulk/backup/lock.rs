@@ -1,9 +1,10 @@
 //! Lets one `backup create` at a time write to a repository.
 //!
-//! Shape: a directory is locked by the operating system. Not every S3 server has conditional writes, so there a process
-//! writes a lock file of its own, and gives up if it then finds a fresh one of another process. Source: restic's locks.
-//! Ages are measured by the server's clock.
-//! Invariant: the lock only saves work. Two writers share no part, and each checks its files before it publishes them.
+//! Shape: a directory is locked by the operating system. Not every S3 server has conditional
+//! writes, so there a process writes a lock file of its own, and gives up if it then finds a fresh
+//! one of another process. Source: restic's locks. Ages are measured by the server's clock.
+//! Invariant: the lock only saves work. Two writers share no part, and each checks its files before
+//! it publishes them.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -66,7 +67,8 @@ impl RepositoryLock {
     }
 }
 
-/// Locks a directory for as long as the returned file is open; `None` if another process has locked it.
+/// Locks a directory for as long as the returned file is open; `None` if another process has locked
+/// it.
 pub(super) fn lock_directory(path: &Path) -> Result<Option<File>, Failure> {
     let directory = File::open(path).map_err(|error| Failure::file(path, &error))?;
     match directory.try_lock() {

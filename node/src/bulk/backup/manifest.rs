@@ -1,7 +1,9 @@
-//! The manifest of a backup: its keyspaces, the digest of every part, and where the records of each partition are.
+//! The manifest of a backup: its keyspaces, the digest of every part, and where the records of each
+//! partition are.
 //!
-//! Shape: one line of JSON, then one with the digest of the first. A *run* is a list of zstd frames whose records are in
-//! key order. Units: times in milliseconds since 1970, by the cluster's clock. Format: docs/formats/backup.md.
+//! Shape: one line of JSON, then one with the digest of the first. A *run* is a list of zstd frames
+//! whose records are in key order. Units: times in milliseconds since 1970, by the cluster's clock.
+//! Format: docs/formats/backup.md.
 //! Invariant: no I/O here.
 
 use std::iter::Sum;
@@ -43,7 +45,8 @@ pub(super) struct Manifest {
     pub(super) stored_bytes: u64,
 }
 
-/// The name of a backup, such as `000042-20261231T090000Z`. The number decides the order, because clocks can be wrong.
+/// The name of a backup, such as `000042-20261231T090000Z`. The number decides the order, because
+/// clocks can be wrong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(super) struct BackupId {
@@ -55,7 +58,8 @@ pub(super) struct BackupId {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Saved {
     pub(super) name: KeyspaceName,
-    /// The keyspace's id in its cluster. A keyspace that is dropped and created again gets another id.
+    /// The keyspace's id in its cluster. A keyspace that is dropped and created again gets another
+    /// id.
     pub(super) id: String,
     #[serde(deserialize_with = "saved_settings")]
     pub(super) settings: KeyspaceSettings,
@@ -82,7 +86,8 @@ pub(super) struct SavedPartition {
     pub(super) is_whole: bool,
     /// Oldest first. A key has the records of the last run that names it.
     pub(super) runs: Vec<Vec<RecordFrame>>,
-    /// The `BackupPosition` after which changes are not saved. Without a valid one, the next backup saves all keys.
+    /// The `BackupPosition` after which changes are not saved. Without a valid one, the next backup
+    /// saves all keys.
     pub(super) position: String,
     /// Where the scan of an unfinished backup continues.
     pub(super) cursor: Option<String>,

@@ -1,9 +1,13 @@
-//! Merges the runs of a keyspace: the newest records of each key, in key order, without the deleted keys.
+//! Merges the runs of a keyspace: the newest records of each key, in key order, without the deleted
+//! keys.
 //!
-//! Shape: an external merge sort, on a thread of its own. More than `FAN_IN` runs of changes are first merged into
-//! temporary files. All partitions are merged together, because a restored keyspace has a new id, and so other partitions.
-//! Bound: at most 256 + `FAN_IN` runs are open, each with a decoder, two chunks and the first bytes of one line.
-//! Invariant: the same runs give the same batches, so that an interrupted restore can skip those that it has written.
+//! Shape: an external merge sort, on a thread of its own. More than `FAN_IN` runs of changes are
+//! first merged into temporary files. All partitions are merged together, because a restored
+//! keyspace has a new id, and so other partitions.
+//! Bound: at most 256 + `FAN_IN` runs are open, each with a decoder, two chunks and the first bytes
+//! of one line.
+//! Invariant: the same runs give the same batches, so that an interrupted restore can skip those
+//! that it has written.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -32,7 +36,8 @@ pub(super) struct MergedRecords {
 }
 
 impl MergedRecords {
-    /// Starts the merge. Its temporary files go into the directory `scratch`, and vanish with this process.
+    /// Starts the merge. Its temporary files go into the directory `scratch`, and vanish with this
+    /// process.
     pub(super) fn start(
         repository: &Repository,
         content: &KeyspaceContent,
@@ -205,7 +210,8 @@ fn stored_bytes(run: &StoredRun) -> u64 {
     run.iter().map(|(_, range)| range.end - range.start).sum()
 }
 
-/// Bytes of lines in a batch. The progress of an interrupted restore is valid only for the same size.
+/// Bytes of lines in a batch. The progress of an interrupted restore is valid only for the same
+/// size.
 pub(super) const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 16 << 20 };
 /// Runs of changes that are merged at a time.
 const FAN_IN: usize = if cfg!(test) { 3 } else { 64 };

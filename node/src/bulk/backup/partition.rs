@@ -1,8 +1,9 @@
 //! Saves one partition of a keyspace: its changes since the last position, or else all of it.
 //!
-//! Source: docs/design/backups.md. Bound: memory holds one frame of lines, and `KEYS_BYTES_MAX` of changed keys.
-//! Invariant: each replica in a stored position took part in all reads before it. A replica that fails is dropped from
-//! the position, and only a scan of the whole partition adds one.
+//! Source: docs/design/backups.md. Bound: memory holds one frame of lines, and `KEYS_BYTES_MAX` of
+//! changed keys.
+//! Invariant: each replica in a stored position took part in all reads before it. A replica that
+//! fails is dropped from the position, and only a scan of the whole partition adds one.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -78,7 +79,8 @@ struct Retries {
 }
 
 impl KeyspaceBackup<'_, '_> {
-    /// Saves all writes to a partition that are acknowledged by now, also if an interrupted backup has begun with it.
+    /// Saves all writes to a partition that are acknowledged by now, also if an interrupted backup
+    /// has begun with it.
     pub(super) async fn save(&self, index: u16) -> Result<(), Failure> {
         let saved = self.writer.lock().await.partition(index).clone();
         let mut partition = PartitionBackup {
@@ -144,7 +146,8 @@ impl PartitionBackup<'_, '_> {
                 return Ok(());
             }
 
-            // A listing makes the replicas read all rows twice, so it is only for writers that could outrun the scan.
+            // A listing makes the replicas read all rows twice, so it is only for writers that
+            // could outrun the scan.
             if pages_count.is_multiple_of(COMPARED_PAGES)
                 && !self.shared.keyspace.info().spec.kind.has_votes()
             {
@@ -162,7 +165,8 @@ impl PartitionBackup<'_, '_> {
         WholeScan::new(self.reader.scan(&self.position).page_rows(page_rows), cursor)
     }
 
-    /// Saves the keys that have changed after the position. Returns false if the whole partition must be saved instead.
+    /// Saves the keys that have changed after the position. Returns false if the whole partition
+    /// must be saved instead.
     async fn save_changes(&mut self) -> Result<bool, Failure> {
         for _ in 0..RUNS_MAX {
             let since = take(&mut self.position);
@@ -173,7 +177,8 @@ impl PartitionBackup<'_, '_> {
 
             for keys in Vec::from_iter(keys).chunks(READS_MAX) {
                 match self.save_keys(keys).await {
-                    // A scan can exceed the client's share of memory, and names an object that is too large even for that.
+                    // A scan can exceed the client's share of memory, and names an object that is
+                    // too large even for that.
                     Err(failure) if ["limit", "overloaded"].contains(&failure.code()) => {
                         // A cluster that also refuses a small request needs no more load.
                         return self.reader.position().await.map(|_| false).map_err(|_| failure);
@@ -192,7 +197,8 @@ impl PartitionBackup<'_, '_> {
         Ok(false)
     }
 
-    /// Lists changed keys. A replica that restarts is awaited, if the partition would be saved whole without it.
+    /// Lists changed keys. A replica that restarts is awaited, if the partition would be saved
+    /// whole without it.
     async fn changes(
         &self,
         since: &BackupPosition,
@@ -209,7 +215,8 @@ impl PartitionBackup<'_, '_> {
         insist(&list).await
     }
 
-    /// Returns the present position once it has all nodes of `followed`, except those that were awaited for long enough.
+    /// Returns the present position once it has all nodes of `followed`, except those that were
+    /// awaited for long enough.
     async fn await_replicas(&self, followed: &BackupPosition) -> Result<BackupPosition, Error> {
         let begin_waiting = |node: &NodeId| {
             let seconds = RESTART_WITHIN.as_secs();
@@ -232,7 +239,8 @@ impl PartitionBackup<'_, '_> {
             if info.spec.level.is_local() { info.spec.class.n.into() } else { replicas_max(info) };
         loop {
             let present = self.reader.position().await?;
-            // If all replicas respond, the partition has moved away from a missing node, which will not return.
+            // If all replicas respond, the partition has moved away from a missing node, which will
+            // not return.
             let replicas_count = present.missing_in(&BackupPosition::default()).len();
             let has_all = replicas_count >= listed_count;
             if has_all || !followed.missing_in(&present).into_iter().any(is_awaited) {
@@ -288,7 +296,8 @@ impl PartitionBackup<'_, '_> {
         retries.pause(error).await?;
         if !is_busy && let Ok(present) = self.await_replicas(&self.position).await {
             retries.pinned_count += 1;
-            // A replica can report its position and still refuse a row. Any quorum then finishes this backup.
+            // A replica can report its position and still refuse a row. Any quorum then finishes
+            // this backup.
             let is_hopeless = retries.pinned_count >= PINNED_FAILURES_MAX
                 && retries.since.is_some_and(|since| since.elapsed() >= RETRY_FOR / 2);
             self.position = if is_hopeless {
@@ -375,7 +384,8 @@ const PAGE_ROWS_MAX: u32 = 2_000;
 const ROW_BYTES_MIN: usize = 100;
 /// Pages between two comparisons of the scan's speed with that of the writers.
 const COMPARED_PAGES: u64 = 32;
-/// The longest time without progress. It allows for `PINNED_FAILURES_MAX` requests that run into their timeouts.
+/// The longest time without progress. It allows for `PINNED_FAILURES_MAX` requests that run into
+/// their timeouts.
 const RETRY_FOR: Duration = Duration::from_secs(120);
 const PINNED_FAILURES_MAX: u32 = 6;
 /// How long one backup waits for a followed node. Guess: the time of a restart.

@@ -1,6 +1,7 @@
 //! The access policy in a backup.
 //!
-//! Invariant: a restore never applies it. That would open a copy of the data to users, by rules that may have been narrowed since.
+//! Invariant: a restore never applies it. That would open a copy of the data to users, by rules
+//! that may have been narrowed since.
 
 use shoal_client::{Client, Policy};
 

@@ -1,7 +1,8 @@
 //! `shoal backup prune`: deletes old chains, and the parts that interrupted backups have left.
 //!
-//! Invariants: the parent of a backup that stays also stays, even if the command is interrupted. A running backup builds
-//! on the latest one and writes under a higher number. Neither is touched, so this command needs no lock.
+//! Invariants: the parent of a backup that stays also stays, even if the command is interrupted. A
+//! running backup builds on the latest one and writes under a higher number. Neither is touched, so
+//! this command needs no lock.
 
 use std::collections::BTreeSet;
 
@@ -34,8 +35,8 @@ pub(super) struct Retention {
     /// Keep this many full backups, and all later ones. Broken backups do not count.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) keep_full: u32,
-    /// Also keep every backup of this many days, and those that it builds on. The days end with the latest intact
-    /// backup, or now if that is earlier.
+    /// Also keep every backup of this many days, and those that it builds on. The days end with the
+    /// latest intact backup, or now if that is earlier.
     #[arg(long, value_name = "DAYS")]
     pub(super) keep_days: Option<u32>,
     /// Also delete old backups of other clusters than that of the latest backup.
@@ -99,7 +100,8 @@ impl Retention {
         let named: BTreeSet<&str> =
             kept.iter().flat_map(|backup| &backup.parts).map(|part| &*part.path).collect();
 
-        // The parts of a manifest that is damaged or missing can still be of use, until their chain is old.
+        // The parts of a manifest that is damaged or missing can still be of use, until their chain
+        // is old.
         let intact: BTreeSet<u64> =
             kept.iter().filter(|it| it.damage.is_none()).map(|it| it.id.number).collect();
         let first =

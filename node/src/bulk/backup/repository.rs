@@ -1,7 +1,8 @@
 //! The files of a repository, in a directory or below a prefix in S3.
 //!
-//! Format: docs/formats/backup.md. Invariants: a file appears whole or not at all, and is durable when `put` returns.
-//! A file that is missing or altered is a failure with the code `damaged`; one that cannot be reached has the code `io`.
+//! Format: docs/formats/backup.md. Invariants: a file appears whole or not at all, and is durable
+//! when `put` returns. A file that is missing or altered is a failure with the code `damaged`; one
+//! that cannot be reached has the code `io`.
 
 mod listing;
 
@@ -32,8 +33,8 @@ pub(super) use listing::number_of_part;
 /// Where a repository is.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Location {
-    /// A directory, or s3://BUCKET/PREFIX. S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
-    /// AWS_ENDPOINT_URL from the environment.
+    /// A directory, or s3://BUCKET/PREFIX. S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,
+    /// AWS_REGION and AWS_ENDPOINT_URL from the environment.
     #[arg(value_parser = directory_or_s3)]
     pub(super) repository: String,
 }
@@ -42,12 +43,14 @@ pub(crate) struct Location {
 pub(super) struct Repository {
     store: Arc<dyn ObjectStore>,
     name: String,
-    /// Set for a local repository. Its files are written here, because the library would create them open to all users.
+    /// Set for a local repository. Its files are written here, because the library would create
+    /// them open to all users.
     pub(super) directory: Option<PathBuf>,
 }
 
 impl Location {
-    /// Makes a new repository, and its directory if that is missing. The parent directory must exist.
+    /// Makes a new repository, and its directory if that is missing. The parent directory must
+    /// exist.
     pub(super) async fn init(&self) -> Result<Repository, Failure> {
         if !self.repository.starts_with(S3_SCHEME) {
             let path = Path::new(&self.repository);
@@ -72,7 +75,8 @@ impl Location {
         Ok(repository)
     }
 
-    /// Opens a repository that exists. An empty directory is none, because its disk may not be mounted.
+    /// Opens a repository that exists. An empty directory is none, because its disk may not be
+    /// mounted.
     pub(super) async fn open(&self) -> Result<Repository, Failure> {
         let repository = self.storage()?;
         if repository.exists().await? { Ok(repository) } else { Err(self.no_repository()) }
@@ -115,7 +119,8 @@ impl Repository {
         Self { store: Arc::new(LimitStore::new(store, REQUESTS_MAX)), name, directory: None }
     }
 
-    /// Returns whether `init` has run here. A backup is proof enough, so no restore depends on the label.
+    /// Returns whether `init` has run here. A backup is proof enough, so no restore depends on the
+    /// label.
     async fn exists(&self) -> Result<bool, Failure> {
         Ok(!self.ids().await?.is_empty() || self.get(LABEL).await?.is_some())
     }
@@ -163,7 +168,8 @@ impl Repository {
         Ok(None)
     }
 
-    /// Returns the last checkpoint of the backup that is to follow `latest`, if it has a readable one.
+    /// Returns the last checkpoint of the backup that is to follow `latest`, if it has a readable
+    /// one.
     pub(super) async fn unfinished(
         &self,
         latest: Option<&BackupId>,
@@ -359,7 +365,8 @@ fn open_bucket(bucket: &str, filter: ListingFilter) -> object_store::Result<Amaz
     builder.clone().build().or_else(|_| builder.with_config(no_certificates, "true").build())
 }
 
-/// Adds the first cause to a message. The errors of HTTP name a refused connection or certificate only there.
+/// Adds the first cause to a message. The errors of HTTP name a refused connection or certificate
+/// only there.
 fn with_cause(error: &dyn Error) -> String {
     let cause = std::iter::successors(error.source(), |cause| (*cause).source())
         .last()

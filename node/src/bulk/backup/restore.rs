@@ -1,10 +1,10 @@
-//! `shoal restore`: writes the records of a backup into empty keyspaces or, with `--as-new`, over existing
-//! data.
+//! `shoal restore`: writes the records of a backup into empty keyspaces or, with `--as-new`, over
+//! existing data.
 //!
-//! Shape: all files are checked first. Then the merged records are imported, and the progress is stored beside the
-//! sessions until the restore is complete. Invariants: without `--as-new`, only a keyspace that is empty, or
-//! that holds an interrupted restore of the same backup, is written to; `ttl` is set last, because it would
-//! otherwise apply to values that have none.
+//! Shape: all files are checked first. Then the merged records are imported, and the progress is
+//! stored beside the sessions until the restore is complete. Invariants: without `--as-new`, only a
+//! keyspace that is empty, or that holds an interrupted restore of the same backup, is written to;
+//! `ttl` is set last, because it would otherwise apply to values that have none.
 
 mod batches;
 mod placement;
@@ -37,8 +37,8 @@ use crate::terminal::progress;
 
 /// Write a backup into keyspaces that do not exist yet or are empty.
 ///
-/// The cluster can have any number of nodes. To continue an interrupted restore, run the same command again.
-/// Let clients write only after it has ended.
+/// The cluster can have any number of nodes. To continue an interrupted restore, run the same
+/// command again. Let clients write only after it has ended.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -49,13 +49,13 @@ pub(crate) struct Args {
     /// Restore the chosen keyspace under this name.
     #[arg(long, value_name = "KEYSPACE", value_parser = name)]
     into: Option<KeyspaceName>,
-    /// Write into a keyspace that is in use. For keys of the backup, values are replaced and counters are set
-    /// to the saved number; newer set elements and map fields stay, as do all other keys. Try --dry-run
-    /// first.
+    /// Write into a keyspace that is in use. For keys of the backup, values are replaced and
+    /// counters are set to the saved number; newer set elements and map fields stay, as do all
+    /// other keys. Try --dry-run first.
     #[arg(long, requires = "into")]
     as_new: bool,
-    /// Restore values without their expiry, also those that have expired since the backup. In a keyspace with --ttl-max they
-    /// begin a new life instead.
+    /// Restore values without their expiry, also those that have expired since the backup. In a
+    /// keyspace with --ttl-max they begin a new life instead.
     #[arg(long)]
     without_expiry: bool,
     /// Requests to send at a time, each with up to 100 records.
@@ -82,7 +82,8 @@ struct RestoreTarget<'a> {
     saved: &'a KeyspaceContent,
     into: &'a KeyspaceName,
     there: TargetState,
-    /// Number of records, and of those that differ from the current data; counted only in a dry run.
+    /// Number of records, and of those that differ from the current data; counted only in a dry
+    /// run.
     records: usize,
     differing: Option<u64>,
 }
@@ -166,8 +167,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
     policy::note_difference(chain.policy.as_deref(), &restore.client).await;
 
-    // The progress is deleted only at the end: until then the same command needs it to recognise its own
-    // writes. An empty backup has none.
+    // The progress is deleted only at the end: until then the same command needs it to recognise
+    // its own writes. An empty backup has none.
     if restore.memory.exists() {
         forget(&restore.memory).map_err(|error| Failure::file(&restore.memory, &error))?;
     }
@@ -185,7 +186,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 }
 
 impl Args {
-    /// Returns the backup to restore. An interrupted restore keeps its backup, even if the repository has a later one now.
+    /// Returns the backup to restore. An interrupted restore keeps its backup, even if the
+    /// repository has a later one now.
     async fn choose(
         &self,
         connect: &Connect,
@@ -197,7 +199,8 @@ impl Args {
             for (age, id) in repository.ids().await?.into_iter().rev().enumerate() {
                 let memory = self.memory(connect, &id)?;
                 if keyspaces.iter().any(|info| memory.join(info.id.to_string()).exists()) {
-                    // That restore may have been given up long ago, and the latest backup may have what it was to undo.
+                    // That restore may have been given up long ago, and the latest backup may have
+                    // what it was to undo.
                     if self.as_new && age > 0 {
                         return Err(Failure::usage(format!(
                             "a restore of backup {id} was interrupted"
@@ -211,7 +214,8 @@ impl Args {
         repository.choose(self.choice.backup.as_deref()).await
     }
 
-    /// Returns the directory for the progress, whose name depends on the cluster, the backup and the options.
+    /// Returns the directory for the progress, whose name depends on the cluster, the backup and
+    /// the options.
     fn memory(&self, connect: &Connect, id: &BackupId) -> Result<PathBuf, Failure> {
         let mut hash = blake3::Hasher::new();
         hash.update(format!("{} {id} {BATCH_BYTES}", connect.url()?.ca).as_bytes());
@@ -225,7 +229,8 @@ impl Args {
 }
 
 impl Restore<'_> {
-    /// Determines the state of the keyspace to restore into, and fails if the restore must not write to it.
+    /// Determines the state of the keyspace to restore into, and fails if the restore must not
+    /// write to it.
     async fn look(
         &self,
         saved: &KeyspaceContent,
@@ -279,7 +284,8 @@ impl Restore<'_> {
 
         let here = info.spec;
         let there = saved.settings.spec;
-        // A default ttl would shorten the life of values without an expiry. An expiring keyspace has no such values.
+        // A default ttl would shorten the life of values without an expiry. An expiring keyspace
+        // has no such values.
         let is_ttl_right = here.ttl_s().is_none() || here.ttl_max_s().is_some();
         let kind = here.changed(there.quorum(), there.ttl_s()).map(|spec| spec.kind);
         if (here.layout, kind) != (there.layout, Some(there.kind))
@@ -391,13 +397,15 @@ impl Restore<'_> {
         Ok(import)
     }
 
-    /// Returns the directory with the progress for one keyspace. Another repository can have a backup with the same id.
+    /// Returns the directory with the progress for one keyspace. Another repository can have a
+    /// backup with the same id.
     fn memory_of(&self, saved: &KeyspaceContent, into: &KeyspaceInfo) -> PathBuf {
         self.memory.join(into.id.to_string()).join(saved.digest())
     }
 }
 
-/// Renames the progress before deleting it: a restore that found half of it would apply the other half twice.
+/// Renames the progress before deleting it: a restore that found half of it would apply the other
+/// half twice.
 fn forget(memory: &Path) -> io::Result<()> {
     let forgotten = memory.with_extension("done");
     std::fs::rename(memory, &forgotten)?;

@@ -1,7 +1,8 @@
-//! Writes one backup: packs the frames of all partitions into parts, stores checkpoints, and publishes the manifest.
+//! Writes one backup: packs the frames of all partitions into parts, stores checkpoints, and
+//! publishes the manifest.
 //!
-//! Invariants: a part is durable before a checkpoint or a manifest names it, and is never written again. Only a backup
-//! whose whole chain is present gets a manifest.
+//! Invariants: a part is durable before a checkpoint or a manifest names it, and is never written
+//! again. Only a backup whose whole chain is present gets a manifest.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
@@ -182,7 +183,8 @@ impl<'a> BackupWriter<'a> {
                 stored_bytes: bytes.len() as u64,
                 blake3: blake3::hash(bytes).to_string(),
             };
-            // The bytes stay until they are stored: the backup goes on if a dropped keyspace cancels this call.
+            // The bytes stay until they are stored: the backup goes on if a dropped keyspace
+            // cancels this call.
             self.repository.put(&part.path, bytes.clone()).await?;
             *bytes = Vec::new();
             self.unnoted_bytes = self.unnoted_bytes + part.stored_bytes;

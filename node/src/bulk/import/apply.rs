@@ -1,9 +1,10 @@
-//! Applies a chunk of lines: one request reads the keys, the next writes them, and counter operations are
-//! sent in rounds.
+//! Applies a chunk of lines: one request reads the keys, the next writes them, and counter
+//! operations are sent in rounds.
 //!
-//! Lines that may succeed later are retried, starting with the read: writes that were applied in the meantime
-//! are then visible and not repeated. Counter operations are repeated byte for byte.
-//! A client that can exceed the limits writes what only merges can make, and in a restore all that the cluster refuses.
+//! Lines that may succeed later are retried, starting with the read: writes that were applied in
+//! the meantime are then visible and not repeated. Counter operations are repeated byte for byte.
+//! A client that can exceed the limits writes what only merges can make, and in a restore all that
+//! the cluster refuses.
 
 mod counting;
 
@@ -46,7 +47,8 @@ pub(super) struct Applier<'a> {
     /// Acks that each write waits for; `None` for the keyspace's.
     pub(super) w: Option<u8>,
     pub(super) without_expiry: bool,
-    /// When the backup began. Values that had expired by then are from earlier backups, and may have been deleted.
+    /// When the backup began. Values that had expired by then are from earlier backups, and may
+    /// have been deleted.
     pub(super) saved_at: WallTime,
     pub(super) is_restore: bool,
     /// Whether the input has the format of an export, and is not made of a user's rows.
@@ -104,7 +106,8 @@ impl<'a> Applier<'a> {
         self.ledger.borrow_mut()
     }
 
-    /// Returns the effect of a record on counters. An import that replaces values also sets the numbers of documents.
+    /// Returns the effect of a record on counters. An import that replaces values also sets the
+    /// numbers of documents.
     pub(super) fn counters_of(&self, record: &JsonRecord) -> Counters {
         let replaces = !self.is_restore && self.values == ValuesAs::Replacements;
         if replaces && record.lifetime.is_some() { Counters::Set } else { self.counters }
@@ -137,7 +140,8 @@ impl<'a> Applier<'a> {
         Ok((chunk.end, outcomes))
     }
 
-    /// Writes lines without the checks of types and limits. A caller that may not do so gets what reads show, and an error.
+    /// Writes lines without the checks of types and limits. A caller that may not do so gets what
+    /// reads show, and an error.
     async fn write_unchecked(
         &self,
         mut open: Vec<PendingLine>,
@@ -168,7 +172,8 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// Tries lines until each has an outcome or is refused. Returns the refused ones, each with the reason.
+    /// Tries lines until each has an outcome or is refused. Returns the refused ones, each with the
+    /// reason.
     async fn write(
         &self,
         client: &Client,
@@ -225,7 +230,8 @@ impl<'a> Applier<'a> {
         }
     }
 
-    /// Counts the lines of a chunk that differ from the current data or cannot be applied, without writing.
+    /// Counts the lines of a chunk that differ from the current data or cannot be applied, without
+    /// writing.
     pub(super) async fn differing(&self, chunk: LineChunk) -> Result<u64, Failure> {
         let mut refused = Vec::new();
         let mut open = self.open(chunk.lines, &mut refused);
@@ -341,7 +347,8 @@ impl<'a> Applier<'a> {
                 }
             }
 
-            // The operations of a line can be far larger than the line, so only those of one request are built at a time.
+            // The operations of a line can be far larger than the line, so only those of one
+            // request are built at a time.
             for some in batched.chunks(BATCH_COUNT_MAX) {
                 let some: Vec<_> = some
                     .iter()
@@ -369,7 +376,8 @@ impl<'a> Applier<'a> {
         Ok(results.collect())
     }
 
-    /// Reads the keys of the lines that are not blind. Without a quorum, a weak import takes what one replica has.
+    /// Reads the keys of the lines that are not blind. Without a quorum, a weak import takes what
+    /// one replica has.
     async fn read(
         &self,
         lines: &[PendingLine],

@@ -88,7 +88,8 @@ pub(super) enum LineEffect {
     Obsolete,
 }
 
-/// Divides counter operations, which are in the order of their lines, into those that are sent together.
+/// Divides counter operations, which are in the order of their lines, into those that are sent
+/// together.
 pub(super) fn rounds<T>(operations: &[T], line_of: impl Fn(&T) -> usize) -> Vec<Vec<&T>> {
     let mut rounds: Vec<Vec<&T>> = Vec::new();
     for of_line in operations.chunk_by(|one, next| line_of(one) == line_of(next)) {
@@ -100,7 +101,8 @@ pub(super) fn rounds<T>(operations: &[T], line_of: impl Fn(&T) -> usize) -> Vec<
     rounds.iter().flat_map(|round| round.chunks(BATCH_COUNT_MAX)).map(<[_]>::to_vec).collect()
 }
 
-/// Counter operations of one key in flight. In any order, they leave a quarter of the gaps that a session may have there.
+/// Counter operations of one key in flight. In any order, they leave a quarter of the gaps that a
+/// session may have there.
 const KEY_COUNTS_MAX: usize = 32;
 
 #[cfg(test)]

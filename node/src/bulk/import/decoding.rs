@@ -1,7 +1,8 @@
 //! Turns the bytes of an input into UTF-8 without a byte order mark.
 //!
-//! Shape: gzip and zstd are recognized by their first bytes, UTF-16 by its byte order mark. Everything else passes
-//! unchanged. Damaged or truncated input is an error of the read, never a shorter text.
+//! Shape: gzip and zstd are recognized by their first bytes, UTF-16 by its byte order mark.
+//! Everything else passes unchanged. Damaged or truncated input is an error of the read, never a
+//! shorter text.
 
 use std::io::{self, BufRead, Cursor, Read};
 

@@ -28,7 +28,8 @@ pub(super) fn plain_fields_count(view: &View) -> Option<usize> {
     }
 }
 
-/// Converts a view inside of `depth` maps. A field with several types stays as it is, because it cannot have two maps.
+/// Converts a view inside of `depth` maps. A field with several types stays as it is, because it
+/// cannot have two maps.
 fn split(view: &View, depth: usize) -> View {
     if let View::Map(fields) = view {
         let each = |views: &[View]| {

@@ -1,13 +1,15 @@
 //! The expiry of the values in a record.
 //!
-//! Invariant: a value that has expired is never written. It would replace the key's present value, and so delete it.
+//! Invariant: a value that has expired is never written. It would replace the key's present value,
+//! and so delete it.
 
 use shoal_protocol::object::{Conflict, Value, View};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 
-/// Applies `keep_live` to a record. A live document outlasts its values, and under `delete_wins` they end with it.
+/// Applies `keep_live` to a record. A live document outlasts its values, and under `delete_wins`
+/// they end with it.
 pub(super) fn prune(
     record: &mut JsonRecord,
     conflict: Conflict,
@@ -39,7 +41,8 @@ pub(super) fn prune(
     record.view != View::Absent
 }
 
-/// Removes the values that have expired at `now`, and with `without_expiry` the expiry of the others. Returns whether content is left.
+/// Removes the values that have expired at `now`, and with `without_expiry` the expiry of the
+/// others. Returns whether content is left.
 fn keep_live(view: &mut View, now: WallTime, without_expiry: bool) -> bool {
     retain(view, &|value| {
         let is_live = value.expires_at.is_none_or(|at| at > now);

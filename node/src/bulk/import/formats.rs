@@ -1,9 +1,11 @@
 //! Converts a user's file into the lines that an import reads: NDJSON, a JSON array, CSV or TSV.
 //!
-//! Shape: each row becomes one line with its record, or with `REFUSED` and the reason why it has none. Empty lines
-//! in between give it the number of the line where it began; the elements of an array are numbered one by one.
-//! A mistake after which the rows cannot be told apart, such as an open quote, is an error of the read.
-//! Invariant: the same input and options give the same bytes, because an import continues at an offset in them.
+//! Shape: each row becomes one line with its record, or with `REFUSED` and the reason why it has
+//! none. Empty lines in between give it the number of the line where it began; the elements of an
+//! array are numbered one by one. A mistake after which the rows cannot be told apart, such as an
+//! open quote, is an error of the read.
+//! Invariant: the same input and options give the same bytes, because an import continues at an
+//! offset in them.
 
 mod blanks;
 pub(super) mod columns;
@@ -34,7 +36,8 @@ pub(super) struct FormatOptions {
     /// The format of the input [default: recognized by its beginning].
     #[arg(long, value_enum)]
     format: Option<InputFormat>,
-    /// The path to the rows in a JSON document, such as `data.items`. It leads through every item of an array.
+    /// The path to the rows in a JSON document, such as `data.items`. It leads through every item
+    /// of an array.
     #[arg(long, value_name = "PATH", conflicts_with = "TableOptions")]
     rows: Option<String>,
     /// Ignore this many lines at the beginning.
@@ -86,7 +89,8 @@ impl LineForm {
     }
 }
 
-/// A row's number in the input, and its JSON or the reason why it has none. An obsolete row is `None`.
+/// A row's number in the input, and its JSON or the reason why it has none. An obsolete row is
+/// `None`.
 type InputRow = (u64, Result<Option<String>, String>);
 /// Returns the next row of an input.
 type RowSource = Box<dyn FnMut() -> io::Result<Option<InputRow>>>;
@@ -191,7 +195,8 @@ fn json_lines(
     Ok((numbered(records), LineForm::converted(if is_by_line { "line" } else { "element" })))
 }
 
-/// Returns the database whose dump begins with `head`, if any, and the path to the rows. `--format ndjson` guesses nothing.
+/// Returns the database whose dump begins with `head`, if any, and the path to the rows.
+/// `--format ndjson` guesses nothing.
 fn recognize_dump(head: &[u8], options: &FormatOptions) -> (Option<InputFormat>, Vec<String>) {
     if options.format == Some(InputFormat::Ndjson) {
         return (None, path_steps(options.rows.as_deref().unwrap_or_default()));
@@ -224,7 +229,8 @@ fn first_row(head: &[u8], path: &[String]) -> Option<String> {
     JsonRows::new(head, path.to_vec()).next().ok()??.1.ok()?
 }
 
-/// Refuses a first object that is a user's own, so that not every line is reported for the lack of `--key`.
+/// Refuses a first object that is a user's own, so that not every line is reported for the lack of
+/// `--key`.
 fn check_is_record(first: &str) -> io::Result<()> {
     let Ok(ObjectMembers(members)) = serde_json::from_str(first) else { return Ok(()) };
     let names = || members.iter().map(|(name, _)| name.as_str());

@@ -1,7 +1,7 @@
 //! Opens the input of an import: a file or a stream, decoded and converted into lines of records.
 //!
-//! Invariant: without `--resume`, the whole input was converted once before the first record is written. So a damaged
-//! archive or a broken array imports nothing.
+//! Invariant: without `--resume`, the whole input was converted once before the first record is
+//! written. So a damaged archive or a broken array imports nothing.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -34,8 +34,8 @@ impl Input {
         )
     }
 
-    /// Opens the input, and returns the file for its progress. A stream is first copied to its end, because that file is
-    /// named after the content; with `--resume` it is read as it arrives.
+    /// Opens the input, and returns the file for its progress. A stream is first copied to its end,
+    /// because that file is named after the content; with `--resume` it is read as it arrives.
     pub(super) fn open(args: &Args, scope: &str) -> Result<(Self, PathBuf), Failure> {
         if let Some(ledger) = args.resume.clone() {
             return Ok((Self::stream(args)?, ledger));
@@ -55,7 +55,8 @@ impl Input {
             None => kept(&mut io::stdin(), &imports)?,
         };
 
-        // The name is derived from the records and their destination, so it does not depend on the compression.
+        // The name is derived from the records and their destination, so it does not depend on the
+        // compression.
         let mut hasher = blake3::Hasher::new();
         hasher.update(scope.as_bytes());
         hasher.update(args.collection.as_deref().unwrap_or_default().as_bytes());

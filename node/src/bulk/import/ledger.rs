@@ -1,10 +1,10 @@
 //! The stored progress of an import, with every counter operation that was sent.
 //!
-//! Registers, sets, flags and maps can be written twice without harm, but counters cannot. So each counter
-//! operation is bound, which fixes its bytes, and stored here before it is first sent. A repeated line then
-//! sends the same bytes, which count once.
-//! Shape: a file of entries, each a length and MessagePack. It only grows, and an incomplete last entry is
-//! cut off.
+//! Registers, sets, flags and maps can be written twice without harm, but counters cannot. So each
+//! counter operation is bound, which fixes its bytes, and stored here before it is first sent. A
+//! repeated line then sends the same bytes, which count once.
+//! Shape: a file of entries, each a length and MessagePack. It only grows, and an incomplete last
+//! entry is cut off.
 //! Invariants: an operation is sent only after its entry is on disk; a lock allows one process.
 
 use std::collections::BTreeMap;
@@ -185,7 +185,8 @@ impl Ledger {
         self.write(&[LedgerEntry::Finished])
     }
 
-    /// Forgets the acknowledged operations that set counters, so that the next import sets them again.
+    /// Forgets the acknowledged operations that set counters, so that the next import sets them
+    /// again.
     pub(super) fn clear(&mut self) -> Result<(), Failure> {
         self.learn(LedgerEntry::Cleared, None);
         self.write(&[LedgerEntry::Cleared])

@@ -1,7 +1,7 @@
 //! Splits a stream into numbered lines and tracks the position after each.
 //!
-//! Bounds: a line longer than `LINE_BYTES_MAX` is reported and skipped. When an import continues, the hash of
-//! all bytes so far proves that the stream still begins with the same bytes.
+//! Bounds: a line longer than `LINE_BYTES_MAX` is reported and skipped. When an import continues,
+//! the hash of all bytes so far proves that the stream still begins with the same bytes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 

@@ -1,4 +1,5 @@
-//! Recognizes content that only concurrent writes can make. An export has it, but replicas refuse it from one client.
+//! Recognizes content that only concurrent writes can make. An export has it, but replicas refuse
+//! it from one client.
 //!
 //! Source: docs/decisions/0097-every-export-imports.md.
 
@@ -27,7 +28,8 @@ pub(super) fn has_siblings(view: &View) -> bool {
     fields.values().flatten().any(has_siblings)
 }
 
-/// Returns whether a limit that a write has met is due to the record itself, not to other content of its key.
+/// Returns whether a limit that a write has met is due to the record itself, not to other content
+/// of its key.
 pub(super) fn exceeds_alone(record: &View, there: &View) -> bool {
     parts_count(record) >= parts_count(there).max(2)
 }

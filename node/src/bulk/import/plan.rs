@@ -1,9 +1,10 @@
 //! Computes the operations that make a key match its record.
 //!
-//! An import adds and replaces, but never removes what the record does not mention: existing elements and
-//! fields stay, as do concurrent values of other clients. A register that already has the record's values is
-//! not written. Only `--documents` replaces whole documents.
-//! Invariant: the types and siblings of a key or field are written in the record's order, because reads show the latest one.
+//! An import adds and replaces, but never removes what the record does not mention: existing
+//! elements and fields stay, as do concurrent values of other clients. A register that already has
+//! the record's values is not written. Only `--documents` replaces whole documents.
+//! Invariant: the types and siblings of a key or field are written in the record's order, because
+//! reads show the latest one.
 
 pub(super) mod siblings;
 
@@ -20,13 +21,15 @@ use shoal_server::json::record::JsonRecord;
 use super::documents::plain_fields_count;
 use super::merged::{has_several_types, has_siblings, is_map, types_of};
 
-/// One operation on a record's key. It borrows the names of its fields, because each element of a set repeats them.
+/// One operation on a record's key. It borrows the names of its fields, because each element of a
+/// set repeats them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ImportStep<'a> {
     path: Rc<[&'a str]>,
     innermost: Operation,
-    /// Set for an operation on a counter, which counts again if it is bound again. The number identifies it within the
-    /// record, independently of the current data. Other operations can be repeated without harm.
+    /// Set for an operation on a counter, which counts again if it is bound again. The number
+    /// identifies it within the record, independently of the current data. Other operations can be
+    /// repeated without harm.
     pub(super) count_index: Option<u32>,
     /// The step is sent, and dated, after those of all lower stages have succeeded.
     pub(super) stage: u32,
@@ -66,7 +69,8 @@ pub(super) enum ValuesAs {
 }
 
 impl ValuesAs {
-    /// Returns the `steps` for a record. A document that they create or replace gets the record's lifetime.
+    /// Returns the `steps` for a record. A document that they create or replace gets the record's
+    /// lifetime.
     pub(super) fn record_steps<'a>(
         self,
         record: &'a JsonRecord,
@@ -96,8 +100,8 @@ impl ValuesAs {
         Ok(steps)
     }
 
-    /// Returns the steps from the current content `there` to the record's content. A new map is one patch if it fits, which
-    /// is cheaper than a write for each field and never shows half.
+    /// Returns the steps from the current content `there` to the record's content. A new map is one
+    /// patch if it fits, which is cheaper than a write for each field and never shows half.
     fn steps<'a>(
         self,
         record: &'a View,
@@ -133,7 +137,8 @@ impl ValuesAs {
     }
 }
 
-/// Combines the steps for the fields of a map. Those for counters follow the patch, because the ledger records each.
+/// Combines the steps for the fields of a map. Those for counters follow the patch, because the
+/// ledger records each.
 fn as_one_patch<'a>(
     map: &View,
     steps: &[ImportStep<'a>],
@@ -180,7 +185,8 @@ pub(super) fn steps<'a>(
         nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
     let records = types_of(record);
 
-    // Such a map shows only with a marker. The whole write that sets it also removes the hidden fields of a deleted document.
+    // Such a map shows only with a marker. The whole write that sets it also removes the hidden
+    // fields of a deleted document.
     if let Some(map @ View::Map(fields)) = records.iter().find(|view| is_map(view))
         && (fields.is_empty() || conflict == Conflict::DeleteWins)
         && !there.iter().any(is_map)
@@ -199,7 +205,8 @@ pub(super) fn steps<'a>(
 struct Planner<'a> {
     conflict: Conflict,
     counters: Counters,
-    /// Whether the record has several types somewhere. No patch can write it then, because a patch removes other types.
+    /// Whether the record has several types somewhere. No patch can write it then, because a patch
+    /// removes other types.
     is_mixed: bool,
     /// Number of counter operations so far.
     counts: u32,
@@ -207,12 +214,14 @@ struct Planner<'a> {
     steps: Vec<ImportStep<'a>>,
 }
 
-/// How the content that is being planned stands to the other types of its place, and of the places above it.
+/// How the content that is being planned stands to the other types of its place, and of the places
+/// above it.
 #[derive(Clone, Copy, Default)]
 struct TypeTurn {
     stage: u32,
     is_hidden: bool,
-    /// Whether even equal values and flags are written, to give them a later date. The dates of edits decide no order.
+    /// Whether even equal values and flags are written, to give them a later date. The dates of
+    /// edits decide no order.
     is_rewritten: bool,
 }
 
@@ -226,7 +235,8 @@ impl<'a> Planner<'a> {
     ) -> Result<(), String> {
         check_types(records, there)?;
 
-        // Replacing a value also removes the edits of its field. Outside of maps, `Replace` removes all other types.
+        // Replacing a value also removes the edits of its field. Outside of maps, `Replace` removes
+        // all other types.
         let is_replaced = values_in(there)
             .zip(values_in(records))
             .is_some_and(|(old, new)| !are_equal(old, new, path));
@@ -278,7 +288,8 @@ impl<'a> Planner<'a> {
         self.place(records, path, there)
     }
 
-    /// Plans a field that now has another type. A value in a patch replaces that type; other content needs a removal first.
+    /// Plans a field that now has another type. A value in a patch replaces that type; other
+    /// content needs a removal first.
     fn retype(&mut self, records: &'a [View], path: &Rc<[&'a str]>) -> Result<(), String> {
         if (self.is_mixed || records.iter().any(has_siblings))
             && let Some((field, above)) = path.split_last()
@@ -361,7 +372,8 @@ impl<'a> Planner<'a> {
             ));
         }
 
-        // A new date needs no replacement, unless the values may include edits, which would apply once more.
+        // A new date needs no replacement, unless the values may include edits, which would apply
+        // once more.
         let is_repeated = is_equal && (path.is_empty() || !values.iter().any(is_base));
         for (at, value) in values.iter().cloned().enumerate() {
             let operation = match self.conflict {
@@ -385,8 +397,9 @@ impl<'a> Planner<'a> {
         };
         let by = match (value.saturating_sub(known), there) {
             (0, Some(_)) if self.counters == Counters::Set => [0, 0],
-            // A counter that exists with value 0 differs from an absent one, and adding 0 would not create
-            // it. An existing counter may hold only the first of the two, so the ledger decides which are still due.
+            // A counter that exists with value 0 differs from an absent one, and adding 0 would not
+            // create it. An existing counter may hold only the first of the two, so the ledger
+            // decides which are still due.
             (0, _) => [1, -1],
             // A retry after that first operation must give the second its own number.
             (-1, _) if value == 0 => [0, -1],
@@ -637,8 +650,8 @@ mod tests {
         );
     }
 
-    /// The ledger identifies a counter operation by its number, so a changed number would count twice or not
-    /// at all.
+    /// The ledger identifies a counter operation by its number, so a changed number would count
+    /// twice or not at all.
     #[test]
     fn a_counter_operation_keeps_its_number_when_earlier_ones_are_done() {
         let counters = |first, second| {

@@ -1,7 +1,8 @@
-//! `shoal import --dry-run`: reads the whole input, prints its first records, and reports what is wrong with it.
+//! `shoal import --dry-run`: reads the whole input, prints its first records, and reports what is
+//! wrong with it.
 //!
-//! Invariant: nothing is stored, neither in the cluster nor on this machine. So the preview cannot tell whether a key
-//! already holds another type.
+//! Invariant: nothing is stored, neither in the cluster nor on this machine. So the preview cannot
+//! tell whether a key already holds another type.
 
 use bytes::Bytes;
 use shoal_client::Keyspace;

@@ -1,4 +1,5 @@
-//! Decides what an error means for a line of an import: it is final, the line is tried again, or the import ends.
+//! Decides what an error means for a line of an import: it is final, the line is tried again, or
+//! the import ends.
 
 use shoal_client::Error;
 use shoal_protocol::error::{Quota, RequestError};
@@ -29,8 +30,8 @@ impl Tried {
     }
 }
 
-/// Records an error for a line. Errors of the line itself are final, temporary ones are retried, and any
-/// other ends the import.
+/// Records an error for a line. Errors of the line itself are final, temporary ones are retried,
+/// and any other ends the import.
 pub(super) fn note_error(
     tried: &mut Option<Tried>,
     error: Option<Error>,
@@ -60,7 +61,8 @@ pub(super) fn is_forbidden(reason: &str) -> bool {
     reason.starts_with("error[forbidden]")
 }
 
-/// Whether the error concerns only this line. It must not end the import: the writer of one key could then stop every restore.
+/// Whether the error concerns only this line. It must not end the import: the writer of one key
+/// could then stop every restore.
 pub(super) fn is_the_lines(error: &Error, is_restore: bool) -> bool {
     if let Error::Request(RequestError::QuotaExceeded {
         quota: Quota::StoredBytes, scope, ..

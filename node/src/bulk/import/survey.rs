@@ -1,6 +1,8 @@
-//! Finds what is valid in the input of an import, but probably not meant: repeated keys, and columns with mixed types.
+//! Finds what is valid in the input of an import, but probably not meant: repeated keys, and
+//! columns with mixed types.
 //!
-//! Invariant: the memory is bounded. If an earlier key may have been missed, the count says "at least".
+//! Invariant: the memory is bounded. If an earlier key may have been missed, the count says "at
+//! least".
 
 use std::collections::{BTreeMap, BTreeSet};
 

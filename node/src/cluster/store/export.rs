@@ -1,4 +1,5 @@
-//! `shoal store export`: prints one node's copy of a keyspace from its files, as records for `shoal import`.
+//! `shoal store export`: prints one node's copy of a keyspace from its files, as records for
+//! `shoal import`.
 
 use std::mem::ManuallyDrop;
 use std::ops::ControlFlow;

@@ -1,7 +1,9 @@
-//! The processes of a command, and the signals to them: the command itself, its children, and theirs.
+//! The processes of a command, and the signals to them: the command itself, its children, and
+//! theirs.
 //!
-//! Shape: the command gets a process group of its own. In such a group it could not read from a terminal, so there it stays in
-//! the group of this process. On Linux this process adopts orphans, and finds the processes of all groups in `/proc`.
+//! Shape: the command gets a process group of its own. In such a group it could not read from a
+//! terminal, so there it stays in the group of this process. On Linux this process adopts orphans,
+//! and finds the processes of all groups in `/proc`.
 //! Source: docs/reference/rules/consistent.md#locked-commands.
 
 use std::io::{self, IsTerminal};
@@ -35,7 +37,8 @@ pub(crate) struct ProcessFamily {
     has_got_sigterm: bool,
 }
 
-/// The signals that would end this process. Ignored ones are left alone, so that the command ignores them, too.
+/// The signals that would end this process. Ignored ones are left alone, so that the command
+/// ignores them, too.
 pub(crate) struct Signals(mpsc::Receiver<ReceivedSignal>);
 
 #[derive(Clone, Copy)]
@@ -72,7 +75,8 @@ impl ProcessFamily {
         Ok(Self { command, group, inherited, exits, has_got_sigterm: false })
     }
 
-    /// Forwards signals until the command and its children have ended. Returns the status of the command.
+    /// Forwards signals until the command and its children have ended. Returns the status of the
+    /// command.
     pub(crate) async fn run(&mut self, signals: &mut Signals) -> io::Result<ExitStatus> {
         let mut is_stopping = false;
         let status = loop {
@@ -84,9 +88,11 @@ impl ProcessFamily {
             }
         };
 
-        // Jobs in the background keep the lock. A daemon does not: it has a session of its own, and may never end.
+        // Jobs in the background keep the lock. A daemon does not: it has a session of its own, and
+        // may never end.
         is_stopping |= status.signal().is_some();
-        // Not `getsid`, whose binding cannot represent a session that began outside of this PID namespace.
+        // Not `getsid`, whose binding cannot represent a session that began outside of this PID
+        // namespace.
         let session = ProcessEntry::read(getpid()).and_then(|own| own.session);
         while !is_stopping && self.has_process(|process| process.session == session) {
             tokio::select! {
@@ -100,7 +106,8 @@ impl ProcessFamily {
         Ok(status)
     }
 
-    /// Ends all processes: by SIGTERM, and after `grace` by SIGKILL. Returns whether all have ended.
+    /// Ends all processes: by SIGTERM, and after `grace` by SIGKILL. Returns whether all have
+    /// ended.
     pub(crate) async fn stop(&mut self, grace: Duration) -> bool {
         let kill_at = Instant::now() + grace;
         if !self.has_got_sigterm && !grace.is_zero() {
@@ -119,8 +126,8 @@ impl ProcessFamily {
         }
     }
 
-    /// Passes a signal on, and returns whether it asks to stop. Other signals are only for the command, because they would end
-    /// children that do not expect them.
+    /// Passes a signal on, and returns whether it asks to stop. Other signals are only for the
+    /// command, because they would end children that do not expect them.
     fn forward(&mut self, ReceivedSignal { signal, is_typed }: ReceivedSignal) -> bool {
         let is_stop = [Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal);
         match id_of(&self.command) {
@@ -207,7 +214,8 @@ impl ReceivedSignal {
 
 impl ProcessEntry {
     fn read(id: Pid) -> Option<Self> {
-        // The file has the form `ID (NAME) STATE PARENT GROUP SESSION ...`, and a name can contain anything.
+        // The file has the form `ID (NAME) STATE PARENT GROUP SESSION ...`, and a name can contain
+        // anything.
         let stat = std::fs::read(format!("/proc/{}/stat", id.as_raw_nonzero())).ok()?;
         let mut fields =
             str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace();
@@ -232,7 +240,8 @@ fn has_proc() -> bool {
     std::path::Path::new("/proc/self/stat").exists()
 }
 
-/// Returns the descendants of this process, parents first, without `excluded` and theirs. Without `/proc` there are none.
+/// Returns the descendants of this process, parents first, without `excluded` and theirs. Without
+/// `/proc` there are none.
 fn descendants(excluded: &[Pid]) -> Vec<ProcessEntry> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let ids = entries.filter_map(|entry| parse_id(entry.file_name().to_str()?));
@@ -252,7 +261,8 @@ fn descendants(excluded: &[Pid]) -> Vec<ProcessEntry> {
 
 /// Time in which the children of a command that was asked to stop can end, while the lock is kept.
 const CLEAN_UP_WITHIN: Duration = Duration::from_secs(30);
-/// Time after which a process that survives SIGKILL is reported: it belongs to another user, or hangs in the kernel.
+/// Time after which a process that survives SIGKILL is reported: it belongs to another user, or
+/// hangs in the kernel.
 const KILL_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// No signal tells that a job has become a daemon.

@@ -1,4 +1,5 @@
-//! Stands in for `family` on systems without Unix signals. Only the command itself is known, and the console gives it ctrl-C.
+//! Stands in for `family` on systems without Unix signals. Only the command itself is known, and
+//! the console gives it ctrl-C.
 
 use std::io;
 use std::process::ExitStatus;

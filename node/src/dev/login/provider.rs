@@ -1,7 +1,8 @@
 //! The users and tokens of the development login.
 //!
-//! Shape: nothing is stored. A user follows from a name, and the key from the cluster secret. Codes and refresh tokens
-//! are signed `Ticket`s, so they outlive a restart and can be used more than once.
+//! Shape: nothing is stored. A user follows from a name, and the key from the cluster secret. Codes
+//! and refresh tokens are signed `Ticket`s, so they outlive a restart and can be used more than
+//! once.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

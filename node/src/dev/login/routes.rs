@@ -1,7 +1,8 @@
-//! The endpoints of the development login: the authorization code flow of OpenID Connect, with PKCE (RFC 7636).
+//! The endpoints of the development login: the authorization code flow of OpenID Connect, with PKCE
+//! (RFC 7636).
 //!
-//! Invariant: a login needs no password, so codes and tokens reach only this machine. `Host`, `Origin` and the target of
-//! each redirect must be on loopback.
+//! Invariant: a login needs no password, so codes and tokens reach only this machine. `Host`,
+//! `Origin` and the target of each redirect must be on loopback.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +51,8 @@ pub(super) fn routes(provider: Arc<Provider>) -> Router {
         .with_state(provider)
 }
 
-/// Refuses pages of other machines, and foreign names of this one (DNS rebinding). Other pages may read the response.
+/// Refuses pages of other machines, and foreign names of this one (DNS rebinding). Other pages may
+/// read the response.
 async fn only_local(request: Request, next: Next) -> Response {
     let host = request.headers().get(HOST).cloned();
     let origin = request.headers().get(ORIGIN).cloned();

@@ -1,6 +1,7 @@
 //! Applies faults to the processes and links of a development cluster, and heals them.
 //!
-//! Invariants: an order with an unknown name changes nothing. The faults of a link outlast restarts of its nodes.
+//! Invariants: an order with an unknown name changes nothing. The faults of a link outlast restarts
+//! of its nodes.
 
 use std::net::SocketAddr;
 use std::time::Duration;

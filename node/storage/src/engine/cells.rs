@@ -1,9 +1,10 @@
-//! The stores of a node: where they are, how many there are, and how all except the home store are created.
+//! The stores of a node: where they are, how many there are, and how all except the home store are
+//! created.
 //!
-//! Shape: the home store is in the data directory itself, store K > 0 in its subdirectory `cell-K`. The number of
-//! stores is fixed when they are created, and every meta file contains it.
-//! Invariant: `Engine::open` creates the home store last. Its meta file proves that all stores were created: if
-//! one is missing later, that is damage. Without it, none of the stores is in use.
+//! Shape: the home store is in the data directory itself, store K > 0 in its subdirectory `cell-K`.
+//! The number of stores is fixed when they are created, and every meta file contains it.
+//! Invariant: `Engine::open` creates the home store last. Its meta file proves that all stores were
+//! created: if one is missing later, that is damage. Without it, none of the stores is in use.
 
 use shoal_protocol::id::Actor;
 
@@ -15,13 +16,14 @@ use super::open::{
 use super::set_aside;
 use crate::cell::{CELLS_COUNT_MAX, CellId, CellPlace};
 
-/// Returns directory and options of each store of the node with home store `home`, the home store first.
-/// There are as many as were created before, otherwise `count`, otherwise as many as were set aside, or one.
-/// Creates the other stores if
+/// Returns directory and options of each store of the node with home store `home`, the home store
+/// first. There are as many as were created before, otherwise `count`, otherwise as many as were
+/// set aside, or one. Creates the other stores if
 /// there is no home store yet. `incarnation` draws an incarnation for each store.
 ///
 /// # Errors
-/// `OtherCells` if the stores were created with another number than `count`; otherwise see `OpenError`.
+/// `OtherCells` if the stores were created with another number than `count`; otherwise see
+/// `OpenError`.
 ///
 /// # Panics
 /// If `count` is 0 or above `CELLS_COUNT_MAX`.
@@ -77,7 +79,8 @@ fn count_made<D: Disk>(home: &D, options: &OpenOptions) -> Result<Option<u8>, Op
     Ok(Some(identity.place.count))
 }
 
-/// Without a home store, the other stores can only be left from an interrupted creation, and must be empty.
+/// Without a home store, the other stores can only be left from an interrupted creation, and must
+/// be empty.
 fn check_none_in_use<D: Disk>(home: &D, options: &OpenOptions) -> Result<(), OpenError> {
     for place in CellPlace::all(CELLS_COUNT_MAX).skip(1) {
         let has = |file: &str| exists(home, &format!("{}/{file}", directory_name(place.cell)));

@@ -1,7 +1,9 @@
-//! Damage that a store cannot repair row by row: files that do not open, and files on which redb would abort.
+//! Damage that a store cannot repair row by row: files that do not open, and files on which redb
+//! would abort.
 //!
-//! Shape: an empty *marker* `NAME.check` beside a rows file makes every opening check all its pages, until a check passes.
-//! A node that starts with an unusable store opens none (`closed_stores`), and only asks whether others have its data.
+//! Shape: an empty *marker* `NAME.check` beside a rows file makes every opening check all its
+//! pages, until a check passes. A node that starts with an unusable store opens none
+//! (`closed_stores`), and only asks whether others have its data.
 //! Source: docs/design/storage.md#damaged-stores.
 //! Invariant: a marker never condemns a file, and a killed process leaves none.
 
@@ -27,8 +29,9 @@ pub struct Abort {
     pub file: Option<String>,
 }
 
-/// Returns `StoreFailure::Unusable` if another attempt to open the store would fail in the same way, and leaves a marker
-/// so that a restart does not hide that. Errors of the disk can pass, and a store without a meta file may be unmounted.
+/// Returns `StoreFailure::Unusable` if another attempt to open the store would fail in the same
+/// way, and leaves a marker so that a restart does not hide that. Errors of the disk can pass, and
+/// a store without a meta file may be unmounted.
 pub fn give_up(disk: &impl Disk, error: &OpenError) -> Option<StoreFailure> {
     let OpenError::Damaged { file, reason } = error else { return None };
     if !disk.exists(META_FILE).ok()? {
@@ -41,8 +44,9 @@ pub fn give_up(disk: &impl Disk, error: &OpenError) -> Option<StoreFailure> {
     Some(StoreFailure::Unusable { file: file.clone(), reason: reason.clone() })
 }
 
-/// Reads the meta files of all stores, after that of `cell` has refused to open with `error`. All must be closed.
-/// The host creates its node from the result, reports each failure at once, and performs no effect of any store.
+/// Reads the meta files of all stores, after that of `cell` has refused to open with `error`. All
+/// must be closed. The host creates its node from the result, reports each failure at once, and
+/// performs no effect of any store.
 ///
 /// # Errors
 /// `error`, unless it shows damage and all meta files exist; or that of an unreadable meta file.
@@ -83,13 +87,15 @@ pub fn closed_stores<D: Disk>(
     Ok(closed)
 }
 
-/// Returns whether a panic of this thread would now be caught, and returned as an error of the store.
+/// Returns whether a panic of this thread would now be caught, and returned as an error of the
+/// store.
 #[must_use]
 pub fn is_guarded() -> bool {
     HAS_PANICKED.get().is_some()
 }
 
-/// Counts a panic of this thread. Call it from the panic hook. After `Some`, create the file's `marker` and exit.
+/// Counts a panic of this thread. Call it from the panic hook. After `Some`, create the file's
+/// `marker` and exit.
 #[must_use]
 pub fn note_panic() -> Option<Abort> {
     let is_second = HAS_PANICKED.get()?;

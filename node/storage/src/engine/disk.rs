@@ -1,7 +1,7 @@
 //! Interface to the disk: named files of bytes.
 //!
-//! A file is redb's `StorageBackend` (len, read, write, set_len, sync_data, locks). The host provides real
-//! files. The simulator provides its own, which can lose or tear unsynced data.
+//! A file is redb's `StorageBackend` (len, read, write, set_len, sync_data, locks). The host
+//! provides real files. The simulator provides its own, which can lose or tear unsynced data.
 
 use std::io;
 
@@ -13,7 +13,8 @@ use super::FileDoubts;
 pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     type File: StorageBackend;
 
-    /// A WAL file. It is read and written only in whole, aligned blocks from aligned memory (`wal::Blocks`).
+    /// A WAL file. It is read and written only in whole, aligned blocks from aligned memory
+    /// (`wal::Blocks`).
     type WalFile: StorageBackend;
 
     /// Returns whether a file exists.
@@ -40,7 +41,8 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// The disk failed, or the file does not exist.
     fn allocated_bytes(&self, name: &str) -> io::Result<u64>;
 
-    /// Returns where the engine notes the errors of this directory's files. They must outlast the engine.
+    /// Returns where the engine notes the errors of this directory's files. They must outlast the
+    /// engine.
     fn doubts(&self) -> FileDoubts;
 
     /// Opens a file; creates an empty one if it does not exist.
@@ -49,8 +51,8 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// The disk failed.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Opens a WAL file; creates an empty one if it does not exist. The first sync after opening also makes
-    /// durable what earlier processes wrote to the file.
+    /// Opens a WAL file; creates an empty one if it does not exist. The first sync after opening
+    /// also makes durable what earlier processes wrote to the file.
     ///
     /// # Errors
     /// The disk failed.
@@ -59,7 +61,8 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// Returns how WAL files are written.
     fn wal_mode(&self) -> WalMode;
 
-    /// Renames a synced file and replaces the file of that name, if any. `to` can be in a `directory`. Durable when this returns.
+    /// Renames a synced file and replaces the file of that name, if any. `to` can be in a
+    /// `directory`. Durable when this returns.
     ///
     /// # Errors
     /// The disk failed.

@@ -1,4 +1,5 @@
-//! Which files of a store have had errors, so that only these are copied or checked when it is opened again.
+//! Which files of a store have had errors, so that only these are copied or checked when it is
+//! opened again.
 //!
 //! Invariant: I/O errors are noted beneath redb, which reports none while it closes a dropped file.
 //! Source: docs/design/storage.md#failures.

@@ -1,13 +1,15 @@
-//! Free space on the disk: when client writes are refused, and a ballast file that gives way when no space
-//! is left.
+//! Free space on the disk: when client writes are refused, and a ballast file that gives way when
+//! no space is left.
 //!
-//! Shape: `Scarce` below twice the reserve, `Low` below the reserve, `None` below an eighth of it. At `None`
-//! the file `ballast` is cut to a quarter, because a copy-on-write tree needs space even to delete
-//! (docs/design/storage.md#full-disks). The rest goes when the store is opened on a full disk, because the WAL then needs
-//! a new segment. The free space grows again a quarter above each bound, and the ballast is then filled again.
-//! The ballasts of a node's stores add up to an eighth of the reserve.
+//! Shape: `Scarce` below twice the reserve, `Low` below the reserve, `None` below an eighth of it.
+//! At `None` the file `ballast` is cut to a quarter, because a copy-on-write tree needs space even
+//! to delete (docs/design/storage.md#full-disks). The rest goes when the store is opened on a full
+//! disk, because the WAL then needs a new segment. The free space grows again a quarter above each
+//! bound, and the ballast is then filled again. The ballasts of a node's stores add up to an eighth
+//! of the reserve.
 //! `Scarce` also counts the space that the unflushed records will take in the rows.
-//! The space of removed rows counts as free while the filesystem has a quarter of the reserve, for the WAL.
+//! The space of removed rows counts as free while the filesystem has a quarter of the reserve, for
+//! the WAL.
 //! Units: bytes.
 
 use std::collections::VecDeque;
@@ -47,7 +49,8 @@ pub(super) struct RowsSpace {
 /// The thread of the rows writes it, and that of the WAL reads it.
 pub(super) type SharedRowsSpace = Arc<Mutex<RowsSpace>>;
 
-/// Corrects the estimate of freed space: gaps in pages, or in another file, may be of no use to new rows.
+/// Corrects the estimate of freed space: gaps in pages, or in another file, may be of no use to new
+/// rows.
 #[derive(Debug, Default)]
 struct Reuse {
     /// If the files grow beyond this, they do not use their freed space.
@@ -56,8 +59,8 @@ struct Reuse {
 }
 
 impl Reuse {
-    /// Returns the freed space that counts. The files may take half of the filesystem's `spare_bytes`, so that a later
-    /// removal can still help.
+    /// Returns the freed space that counts. The files may take half of the filesystem's
+    /// `spare_bytes`, so that a later removal can still help.
     fn usable_bytes(&mut self, rows: RowsSpace, spare_bytes: u64) -> u64 {
         let has_grown = self.files_bytes_max.is_some_and(|max| rows.files_bytes > max);
         if has_grown || rows.freed_bytes <= self.useless_bytes {
@@ -118,7 +121,8 @@ impl FreeSpaceMonitor {
     /// Checks the free space again. Returns the free space if it changed.
     pub(super) fn look<D: Disk>(&mut self, disk: &D) -> io::Result<Option<DiskSpace>> {
         let free = match disk.free_bytes() {
-            // If the system does not report free space, a full disk is noticed only by failing writes.
+            // If the system does not report free space, a full disk is noticed only by failing
+            // writes.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(None),
             free => free?,
         };
@@ -165,7 +169,8 @@ impl FreeSpaceMonitor {
                 disk.remove(BALLAST_FILE)?;
             }
         } else if free >= self.reserve_bytes / 4 {
-            // A disk can stay below its reserve for long, and the next restart may need the last quarter again.
+            // A disk can stay below its reserve for long, and the next restart may need the last
+            // quarter again.
             let bytes = if free >= self.reserve_bytes / 4 * 5 { whole } else { whole / 4 };
             if self.ballast_bytes < bytes {
                 self.ballast_bytes = bytes;

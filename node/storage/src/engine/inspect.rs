@@ -1,8 +1,8 @@
 //! Inspection of a store that is not running.
 //!
-//! Shape: `inspect` counts the content. `verify` reads every row, range and WAL record and
-//! checks it. `export` lists the objects of a keyspace. None changes what the next start finds, except that a file that was not closed properly is
-//! repaired, as the next start would do.
+//! Shape: `inspect` counts the content. `verify` reads every row, range and WAL record and checks
+//! it. `export` lists the objects of a keyspace. None changes what the next start finds, except
+//! that a file that was not closed properly is repaired, as the next start would do.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -124,7 +124,8 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         Self::open_checked(disk, Doubt::Nothing)
     }
 
-    /// Has redb check every page of the rows files, also those of its own tables, which `verify` does not read.
+    /// Has redb check every page of the rows files, also those of its own tables, which `verify`
+    /// does not read.
     ///
     /// # Errors
     /// As for `open`. `Damaged` names the first file that fails.
@@ -210,7 +211,8 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         Ok(inspection)
     }
 
-    /// Reads and checks everything. Calls `each` after every partition, with the total number of partitions.
+    /// Reads and checks everything. Calls `each` after every partition, with the total number of
+    /// partitions.
     ///
     /// # Errors
     /// A file is too damaged to be read to its end, or the disk failed.
@@ -234,8 +236,9 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         Ok(found)
     }
 
-    /// Passes each row and each hint of a keyspace to `each`, joined with its records in the WAL. Returns whether all could be
-    /// read; false also after a `Break`. A damaged page hides the rest of its partition.
+    /// Passes each row and each hint of a keyspace to `each`, joined with its records in the WAL.
+    /// Returns whether all could be read; false also after a `Break`. A damaged page hides the rest
+    /// of its partition.
     ///
     /// # Errors
     /// A file is too damaged to be read to its end, or the disk failed.

@@ -1,8 +1,10 @@
-//! The I/O threads of an engine: three workers that can run in parallel, each on its own part of the files.
+//! The I/O threads of an engine: three workers that can run in parallel, each on its own part of
+//! the files.
 //!
-//! Shape: `WalThread` (WAL and meta file), `RowsThread` (everything that writes rows), `ReadThread`.
-//! Invariants: each I/O thread runs under `guarded`; after a failure an I/O thread reports `Failed` last and does
-//! nothing more; everything reported as done stays done.
+//! Shape: `WalThread` (WAL and meta file), `RowsThread` (everything that writes rows),
+//! `ReadThread`.
+//! Invariants: each I/O thread runs under `guarded`; after a failure an I/O thread reports `Failed`
+//! last and does nothing more; everything reported as done stays done.
 
 use std::sync::{Arc, PoisonError};
 
@@ -25,12 +27,12 @@ pub trait IoThread {
     /// The effects that it performs.
     type Effect;
 
-    /// Performs effects in order. `Failed` is always the last completion; after it, the I/O thread performs
-    /// nothing.
+    /// Performs effects in order. `Failed` is always the last completion; after it, the I/O thread
+    /// performs nothing.
     fn perform(&mut self, effects: Vec<Self::Effect>) -> Vec<StoreDone>;
 
-    /// Performs work for idle times. Must be called when there were no effects for a while, and before a
-    /// clean stop.
+    /// Performs work for idle times. Must be called when there were no effects for a while, and
+    /// before a clean stop.
     fn idle(&mut self) -> Vec<StoreDone> {
         Vec::new()
     }
@@ -89,8 +91,8 @@ pub(super) struct WalWork<D: Disk> {
     pub(super) burst_at: u64,
     /// How often the I/O thread was idle since then.
     pub(super) idle_count: u32,
-    /// Whether the WAL has given back all space since then. It does so only once, because a trickle of writes would
-    /// otherwise create a segment after each flush.
+    /// Whether the WAL has given back all space since then. It does so only once, because a trickle
+    /// of writes would otherwise create a segment after each flush.
     pub(super) is_shrunk: bool,
 }
 
@@ -99,13 +101,14 @@ impl<D: Disk> WalThread<D> {
         Self(Mortal(Some(work)))
     }
 
-    /// Prepares a part of the next WAL segment, so that later appends do not wait for it. Call it after all
-    /// completions were delivered.
+    /// Prepares a part of the next WAL segment, so that later appends do not wait for it. Call it
+    /// after all completions were delivered.
     pub fn keep_ahead(&mut self) -> Vec<StoreDone> {
         self.0.work(|work, _| work.wal.keep_ahead(&work.disk))
     }
 
-    /// Checks the free space. Call it regularly while there is work: other programs fill and free the disk, too.
+    /// Checks the free space. Call it regularly while there is work: other programs fill and free
+    /// the disk, too.
     pub fn look_at_space(&mut self) -> Vec<StoreDone> {
         self.0.work(WalWork::look)
     }
@@ -119,8 +122,9 @@ impl<D: Disk> IoThread for WalThread<D> {
         self.0.work(|work, done| work.perform(effects, done))
     }
 
-    /// Writes an empty group after the last one, so that damage in it cannot be mistaken for a torn write.
-    /// Also prepares the next segment and checks the free space. After a long quiet, shrinks the WAL.
+    /// Writes an empty group after the last one, so that damage in it cannot be mistaken for a torn
+    /// write. Also prepares the next segment and checks the free space. After a long quiet, shrinks
+    /// the WAL.
     fn idle(&mut self) -> Vec<StoreDone> {
         self.0.work(|work, done| {
             work.burst_at = work.wal.position();
@@ -214,7 +218,8 @@ impl<D: Disk> WalWork<D> {
         self.look_at_set_aside(done)
     }
 
-    /// Reports the directories that were set aside. While the store is open, they can only become fewer.
+    /// Reports the directories that were set aside. While the store is open, they can only become
+    /// fewer.
     fn look_at_set_aside(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
         if self.set_aside.as_ref().is_none_or(|numbers| !numbers.is_empty()) {
             let numbers = set_aside::numbers(&self.disk)?;
@@ -305,8 +310,8 @@ impl IoThread for RowsThread {
     }
 }
 
-/// Ingests rows. Several loads become one transaction, because a transaction for each costs more than writing
-/// its rows.
+/// Ingests rows. Several loads become one transaction, because a transaction for each costs more
+/// than writing its rows.
 fn ingest(
     rows: &mut RowsFiles,
     loads: Vec<Ingest>,

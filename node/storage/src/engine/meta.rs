@@ -1,11 +1,12 @@
 //! The meta file: the store's identity, its leases, and named blobs such as the cluster metadata.
 //!
-//! Shape: one table, name -> sealed value. `identity` = format (4), store id (8), node (8), cluster (8, 0 =
-//! not known yet), the store's number on its node (1) and the number of stores (1); `leases` = incarnation
-//! (8), lsns end (8); `wal` = an epoch that the write-ahead log has reached (8); `blob/NAME` =
-//! bytes; `files` = the rows files (`FileList`). Big-endian.
-//! Invariant: commits have two phases. If the last commit here were lost, an lsn could be used twice, and a
-//! flipped bit was seen to roll back one-phase commits silently (docs/design/storage.md#checksums).
+//! Shape: one table, name -> sealed value. `identity` = format (4), store id (8), node (8), cluster
+//! (8, 0 = not known yet), the store's number on its node (1) and the number of stores (1);
+//! `leases` = incarnation (8), lsns end (8); `wal` = an epoch that the write-ahead log has reached
+//! (8); `blob/NAME` = bytes; `files` = the rows files (`FileList`). Big-endian.
+//! Invariant: commits have two phases. If the last commit here were lost, an lsn could be used
+//! twice, and a flipped bit was seen to roll back one-phase commits silently
+//! (docs/design/storage.md#checksums).
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,8 @@ pub(super) struct StoreIdentity {
 pub(super) struct MetaContent {
     pub(super) identity: StoreIdentity,
     pub(super) leases: StoreLeases,
-    /// The WAL had a segment of this epoch, so a WAL that ends earlier has lost files. 0 before the first record.
+    /// The WAL had a segment of this epoch, so a WAL that ends earlier has lost files. 0 before the
+    /// first record.
     pub(super) wal_epoch: u64,
     pub(super) files: FileList,
     pub(super) blobs: BTreeMap<String, Bytes>,

@@ -1,11 +1,12 @@
 //! Opening and creating a store.
 //!
-//! Shape: free space -> meta (identity, leases, blobs) -> rows -> replay of the WAL. Both databases are
-//! created under a temporary name, filled, closed and renamed, rows first: a store exists once `meta.redb`
-//! exists. (redb cannot open a file after an interrupted creation.) The WAL creates its own files. Of a
-//! node's stores, only the home store is created here; `cells` creates the others before it.
-//! Invariant: a data directory that belongs to another node is refused and keeps its content. One of another format keeps
-//! every byte, because the host calls `check_format` first.
+//! Shape: free space -> meta (identity, leases, blobs) -> rows -> replay of the WAL. Both databases
+//! are created under a temporary name, filled, closed and renamed, rows first: a store exists once
+//! `meta.redb` exists. (redb cannot open a file after an interrupted creation.) The WAL creates its
+//! own files. Of a node's stores, only the home store is created here; `cells` creates the others
+//! before it.
+//! Invariant: a data directory that belongs to another node is refused and keeps its content. One
+//! of another format keeps every byte, because the host calls `check_format` first.
 
 use std::io;
 use std::sync::Arc;
@@ -54,14 +55,15 @@ pub struct OpenOptions {
     pub reserve_bytes: u64,
     /// The least number of bytes by which the rows must have shrunk before their file is compacted.
     pub compaction_bytes_min: u64,
-    /// The bytes that the change feed of a partition may have even if they are more than 5 % of its rows.
+    /// The bytes that the change feed of a partition may have even if they are more than 5 % of its
+    /// rows.
     pub feed_bytes_min: u64,
     /// The shape of the Merkle trees. It must be the same on all nodes, and never change.
     pub fanout: Fanout,
     /// The space in bytes beyond which a rows file is split between its partitions.
     pub file_bytes_max: u64,
-    /// With `Disk`, the meta file is copied first. Each rows file is checked as its own errors demand (`Disk::doubts`).
-    /// With `Pages`, all of them are checked if none has had an error.
+    /// With `Disk`, the meta file is copied first. Each rows file is checked as its own errors
+    /// demand (`Disk::doubts`). With `Pages`, all of them are checked if none has had an error.
     pub doubt: Doubt,
 }
 
@@ -71,11 +73,12 @@ pub enum Doubt {
     /// Only the meta file is checked. Rows and records are checked when they are read.
     #[default]
     Nothing,
-    /// redb checks all pages first, on one thread and in the order of their keys. Used after damage was found.
+    /// redb checks all pages first, on one thread and in the order of their keys. Used after damage
+    /// was found.
     Pages,
-    /// The operating system may have lost writes: after a failed sync it can return data that never reaches
-    /// the disk, and treat it as written ("fsyncgate"). The file is copied, synced, replaced by its copy,
-    /// and then checked. Used after an I/O error.
+    /// The operating system may have lost writes: after a failed sync it can return data that never
+    /// reaches the disk, and treat it as written ("fsyncgate"). The file is copied, synced,
+    /// replaced by its copy, and then checked. Used after an I/O error.
     Disk,
 }
 
@@ -96,19 +99,20 @@ impl StoreFailure {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The data directory belongs to another node. Start with that node's name, or use another directory.
+    /// The data directory belongs to another node. Start with that node's name, or use another
+    /// directory.
     #[error(
         "the data directory belongs to node {found}, not {expected}; check --data-dir and --name"
     )]
     OtherNode { found: NodeId, expected: NodeId },
-    /// The data directory belongs to another cluster. Start with that cluster's name and secret, or use
-    /// another directory.
+    /// The data directory belongs to another cluster. Start with that cluster's name and secret, or
+    /// use another directory.
     #[error(
         "the data directory belongs to cluster {found}, not {expected}; check --data-dir and --cluster"
     )]
     OtherCluster { found: ClusterId, expected: ClusterId },
-    /// The data directory has another number of stores, or this is another one of them. The number is fixed
-    /// when the directory is created: start with that number, or omit it.
+    /// The data directory has another number of stores, or this is another one of them. The number
+    /// is fixed when the directory is created: start with that number, or omit it.
     #[error(
         "this is store {found}, not {expected}; the number of stores is fixed when the data directory is created"
     )]
@@ -125,8 +129,8 @@ pub enum OpenError {
         "the data directory is in use by another process; stop that process, or choose another --data-dir"
     )]
     Locked,
-    /// A file is damaged or missing. Restore it, or empty the directory and let the node catch up from the
-    /// others.
+    /// A file is damaged or missing. Restore it, or empty the directory and let the node catch up
+    /// from the others.
     #[error("`{file}` is damaged: {reason}")]
     Damaged { file: String, reason: String },
     /// The files must be set aside, and the disk has no room for their replacement.
@@ -149,7 +153,8 @@ pub enum OpenError {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Opens a store that was open before. If its files are gone, its disk is probably not mounted, so no new one is created.
+    /// Opens a store that was open before. If its files are gone, its disk is probably not mounted,
+    /// so no new one is created.
     ///
     /// # Errors
     /// See `OpenError`.
@@ -241,8 +246,9 @@ impl<D: Disk> Engine<D> {
     }
 }
 
-/// Checks the format of a store, given the bytes of its meta file. redb writes to every file that it opens, so it gets a
-/// copy in memory. Unreadable bytes pass: opening the store reports the damage.
+/// Checks the format of a store, given the bytes of its meta file. redb writes to every file that
+/// it opens, so it gets a copy in memory. Unreadable bytes pass: opening the store reports the
+/// damage.
 ///
 /// # Errors
 /// `OpenError::OtherFormat`.
@@ -338,8 +344,8 @@ fn create<D: Disk>(
     let new = if file == ROWS_FILE { ROWS_NEW_FILE } else { META_NEW_FILE };
     let database = open_file(disk, options, new)?;
     in_file(file, || fill(database))?;
-    // If a sync failed while the file was being closed, no error was returned, so copy the file and sync
-    // again.
+    // If a sync failed while the file was being closed, no error was returned, so copy the file and
+    // sync again.
     rewrite(disk, new, COPY_FILE)?;
     disk.rename(new, file).map_err(|error| OpenError::Disk(error.into()))
 }
@@ -388,8 +394,8 @@ struct ReplayedWal {
     damaged_records: usize,
 }
 
-/// Joins the WAL records into a memtable. Leaves out rows that were dropped since, and treats a record as a
-/// repair only if it still has the whole state of its row.
+/// Joins the WAL records into a memtable. Leaves out rows that were dropped since, and treats a
+/// record as a repair only if it still has the whole state of its row.
 fn replay<D: Disk>(
     disk: &D,
     store_id: u64,
@@ -403,7 +409,8 @@ fn replay<D: Disk>(
         if marks.is_dropped(&record.key, record.lsn) {
             return;
         }
-        // The checksum was right, so these bytes should decode. If they do not, the record counts as damaged.
+        // The checksum was right, so these bytes should decode. If they do not, the record counts
+        // as damaged.
         match Object::decode_shared(&record.delta) {
             Ok(delta) => {
                 let WalRecord { key, delta: bytes, lsn, heals, .. } = &record;
@@ -429,7 +436,8 @@ pub(super) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
     disk.exists(name).map_err(|error| OpenError::Disk(error.into()))
 }
 
-/// Brings a file into the kernel's cache, as far as it fits. That is far quicker than the random reads of redb's check.
+/// Brings a file into the kernel's cache, as far as it fits. That is far quicker than the random
+/// reads of redb's check.
 fn warm<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
     let file = disk.open(name)?;
     let mut buffer = vec![0; COPY_BYTES];
@@ -453,7 +461,8 @@ pub(super) fn open_file<D: Disk>(
     open_with(disk, name, &builder)
 }
 
-/// Opens the meta file and checks all its pages, because a damaged list of freed pages makes redb abort the process.
+/// Opens the meta file and checks all its pages, because a damaged list of freed pages makes redb
+/// abort the process.
 pub(super) fn open_meta<D: Disk>(disk: &D, cache_bytes: usize) -> Result<Meta, OpenError> {
     let mut builder = Database::builder();
     builder.set_cache_size(cache_bytes).set_check_integrity_on_open(true);
@@ -483,7 +492,8 @@ fn open_with<D: Disk>(
     })
 }
 
-/// redb reports some wrong content as I/O errors of these kinds (a wrong magic number, a truncated file).
+/// redb reports some wrong content as I/O errors of these kinds (a wrong magic number, a truncated
+/// file).
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }

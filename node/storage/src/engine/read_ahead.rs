@@ -1,9 +1,12 @@
-//! Read-ahead: a thread that has waited for the disk fetches the pages that it needs next, in parallel.
+//! Read-ahead: a thread that has waited for the disk fetches the pages that it needs next, in
+//! parallel.
 //!
-//! Shape: after a slow read, the host calls `offer` on the same thread. A loop over rows looks for that offer, and names
-//! the lookups that it is about to make. The host's readers make them first, which leaves their pages in redb's cache.
+//! Shape: after a slow read, the host calls `offer` on the same thread. A loop over rows looks for
+//! that offer, and names the lookups that it is about to make. The host's readers make them first,
+//! which leaves their pages in redb's cache.
 //! Source: docs/design/storage.md#read-ahead.
-//! Invariants: read-ahead changes no result. Without an offer, as with cached data and in the simulator, there is none.
+//! Invariants: read-ahead changes no result. Without an offer, as with cached data and in the
+//! simulator, there is none.
 
 use std::cell::Cell;
 
@@ -11,7 +14,8 @@ use super::guarded;
 
 /// Makes the lookup of this index. It does not panic.
 pub type Lookup = Box<dyn Fn(usize) + Send + Sync>;
-/// Calls a `Lookup` once for each index below the count, on any threads, and returns after dropping it.
+/// Calls a `Lookup` once for each index below the count, on any threads, and returns after dropping
+/// it.
 pub type FetchAll = fn(usize, Lookup);
 
 thread_local! {
@@ -19,7 +23,8 @@ thread_local! {
     static OFFER: Cell<Option<FetchAll>> = const { Cell::new(None) };
 }
 
-/// Reports that the current thread has waited for the disk, and lets it read ahead once with `fetch_all`.
+/// Reports that the current thread has waited for the disk, and lets it read ahead once with
+/// `fetch_all`.
 pub fn offer(fetch_all: FetchAll) {
     OFFER.set(Some(fetch_all));
 }
@@ -29,7 +34,8 @@ pub(super) fn is_offered() -> bool {
     OFFER.get().is_some()
 }
 
-/// Looks up all `items` in parallel if that is offered. Errors are left to the read that needs the page.
+/// Looks up all `items` in parallel if that is offered. Errors are left to the read that needs the
+/// page.
 pub(super) fn fetch<T: Send + Sync + 'static>(
     items: Vec<T>,
     look_up: impl Fn(&T) + Send + Sync + 'static,

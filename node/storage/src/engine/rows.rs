@@ -1,13 +1,15 @@
-//! One rows file (`files` has all of a store): rows, their Merkle trees, and the order of their changes.
+//! One rows file (`files` has all of a store): rows, their Merkle trees, and the order of their
+//! changes.
 //!
-//! Shape: `rows` (row key -> row), `ranges` (partition, level, first key -> hash), `quarantine`, `feed`
-//! (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor), `row_counts` (partition,
-//! keyspace -> rows by kind), `expiries` (time, row key), `indexes`, `state` (name -> number). One `RowsWriter` joins frozen
-//! memtables (`flush`) and bulk loads (`ingest`) into them, in row order, with one transaction for each chunk.
-//! `RowsReader`s read the last commit without waiting. The bytes are described in docs/formats/rows.md.
-//! Invariants: at every commit ranges, feed and counts describe exactly the rows; repeated work changes
-//! nothing; every value is sealed, and a damaged one is never returned. Damaged ranges and counts are
-//! computed again from the rows; damaged and missing rows are reported.
+//! Shape: `rows` (row key -> row), `ranges` (partition, level, first key -> hash), `quarantine`,
+//! `feed` (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor),
+//! `row_counts` (partition, keyspace -> rows by kind), `expiries` (time, row key), `indexes`,
+//! `state` (name -> number). One `RowsWriter` joins frozen memtables (`flush`) and bulk loads
+//! (`ingest`) into them, in row order, with one transaction for each chunk. `RowsReader`s read the
+//! last commit without waiting. The bytes are described in docs/formats/rows.md.
+//! Invariants: at every commit ranges, feed and counts describe exactly the rows; repeated work
+//! changes nothing; every value is sealed, and a damaged one is never returned. Damaged ranges and
+//! counts are computed again from the rows; damaged and missing rows are reported.
 //! Source: docs/design/storage.md#rows.
 
 mod ahead;
@@ -96,7 +98,8 @@ pub(super) struct RowsWriter {
     reported: quarantine::Quarantines,
 }
 
-/// Reads the rows file as of the last commit. It keeps the file open: drop it before opening the file again.
+/// Reads the rows file as of the last commit. It keeps the file open: drop it before opening the
+/// file again.
 #[derive(Clone, Debug)]
 pub(super) struct RowsReader {
     current: CurrentSnapshot,
@@ -137,8 +140,8 @@ pub(super) fn is_unused(database: &Database) -> Result<bool, StoreFailure> {
 }
 
 impl RowsWriter {
-    /// Opens the rows in `database`, which must belong to the store `store_id`. `cache_bytes` is the size of
-    /// redb's page cache.
+    /// Opens the rows in `database`, which must belong to the store `store_id`. `cache_bytes` is
+    /// the size of redb's page cache.
     pub(super) fn open(
         database: Database,
         store_id: u64,
@@ -188,8 +191,8 @@ impl RowsWriter {
         RowsReader { current: Arc::clone(&self.current) }
     }
 
-    /// Runs `work` in one transaction, shows the result to the readers, and repeats it in the copies.
-    /// Changes of rows need `change_rows`.
+    /// Runs `work` in one transaction, shows the result to the readers, and repeats it in the
+    /// copies. Changes of rows need `change_rows`.
     fn commit<T>(
         &self,
         work: impl FnOnce(&Transaction) -> Result<T, StoreFailure>,
@@ -244,16 +247,16 @@ impl RowsWriter {
             &mut *self.current.lock().unwrap_or_else(PoisonError::into_inner),
             snapshot,
         );
-        // Drop the old snapshot after releasing the lock, because dropping the last reference frees its
-        // pages, which takes time.
+        // Drop the old snapshot after releasing the lock, because dropping the last reference frees
+        // its pages, which takes time.
         drop(before);
         Ok(())
     }
 }
 
 impl RowsReader {
-    /// Returns the last commit. Its pages cannot be reused while the snapshot is held, so keep it only for
-    /// one response.
+    /// Returns the last commit. Its pages cannot be reused while the snapshot is held, so keep it
+    /// only for one response.
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }

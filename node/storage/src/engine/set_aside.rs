@@ -1,10 +1,12 @@
 //! Sets the files of a stopped node's stores aside, so that it starts empty.
 //!
-//! Shape: the files of each store move into a directory `set-aside-N` within the store's own, which may be a mount point. There
-//! they are a store again, for `inspect`. `begin` only creates the marker `set-aside-N.pending` in the home store.
-//! `cells::prepare` then moves the files and removes the marker, before it opens anything.
+//! Shape: the files of each store move into a directory `set-aside-N` within the store's own, which
+//! may be a mount point. There they are a store again, for `inspect`. `begin` only creates the
+//! marker `set-aside-N.pending` in the home store. `cells::prepare` then moves the files and
+//! removes the marker, before it opens anything.
 //! Source: docs/design/tombstone-gc.md#outdated-directories, docs/design/storage.md#damaged-stores.
-//! Invariants: after a crash, either all stores are set aside or none. No file of a store is deleted or replaced.
+//! Invariants: after a crash, either all stores are set aside or none. No file of a store is
+//! deleted or replaced.
 
 use std::io;
 
@@ -15,8 +17,8 @@ use super::disk::Disk;
 use super::open::{META_FILE, OpenError, WAL_FILES};
 use crate::cell::{CELLS_COUNT_MAX, CellId};
 
-/// Decides durably that the next start sets all stores aside. `reserve_bytes` is the space that must stay free beside a
-/// second copy; `None` if the stores will stay empty.
+/// Decides durably that the next start sets all stores aside. `reserve_bytes` is the space that
+/// must stay free beside a second copy; `None` if the stores will stay empty.
 ///
 /// # Errors
 /// `NoRoom` and `SetAsideTooOften` change nothing. After `Disk`, the decision may be durable.
@@ -81,7 +83,8 @@ pub fn name(number: u8) -> String {
     format!("set-aside-{number}")
 }
 
-/// Moves the files if `begin` has decided that. Returns how many stores have files that are set aside, if any.
+/// Moves the files if `begin` has decided that. Returns how many stores have files that are set
+/// aside, if any.
 ///
 /// # Errors
 /// The disk failed. The next call continues.
@@ -112,7 +115,8 @@ pub fn finish<D: Disk>(home: &D) -> io::Result<Option<u8>> {
     Ok(Some(count))
 }
 
-/// Moves the files of one store. The meta file goes last, so that `stores` finds an unfinished move.
+/// Moves the files of one store. The meta file goes last, so that `stores` finds an unfinished
+/// move.
 fn move_store(store: &impl Disk, to: &str) -> io::Result<()> {
     store.directory(to)?;
     let mut files = files(store)?;

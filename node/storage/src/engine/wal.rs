@@ -1,23 +1,26 @@
 //! The write-ahead log (WAL): every delta is synced here before it is acknowledged or shown.
 //!
-//! Shape: the WAL consists of segments, files of equal length that are filled with zeros when created, and
-//! reused. A segment contains groups, one for each sync. Appending writes a group after the last one in the
-//! active segment and returns when it is durable. Once a flush has brought records into the rows, segments
-//! without newer records become free. After opening, the WAL continues in a free segment under a new epoch,
-//! never after the last group that was found. So remains of writes before a crash cannot be mistaken for new
-//! groups.
-//! Units: bytes, whole blocks of 4 KiB. Source: docs/design/storage.md#write-ahead-log; layout in docs/formats/wal.md.
+//! Shape: the WAL consists of segments, files of equal length that are filled with zeros when
+//! created, and reused. A segment contains groups, one for each sync. Appending writes a group
+//! after the last one in the active segment and returns when it is durable. Once a flush has
+//! brought records into the rows, segments without newer records become free. After opening, the
+//! WAL continues in a free segment under a new epoch, never after the last group that was found. So
+//! remains of writes before a crash cannot be mistaken for new groups.
+//! Units: bytes, whole blocks of 4 KiB. Source: docs/design/storage.md#write-ahead-log; layout in
+//! docs/formats/wal.md.
 //! Invariants:
-//! - A group is written only after the sync of the previous group returned, and a segment is used only after
-//!   its header was synced.
-//! - Before `open` returns, the last group found is written and synced again. Every other group was followed
-//!   by a successful sync. So all visible records survive a later crash, even if an earlier sync failed and
-//!   the page cache hides that.
+//! - A group is written only after the sync of the previous group returned, and a segment is used
+//!   only after its header was synced.
+//! - Before `open` returns, the last group found is written and synced again. Every other group was
+//!   followed by a successful sync. So all visible records survive a later crash, even if an
+//!   earlier sync failed and the page cache hides that.
 //! - A segment is reused only when all its records are at or below a durable `replay_from`.
-//! - The segment of the newest epoch is never removed, so a WAL that ends before a known epoch has lost files.
+//! - The segment of the newest epoch is never removed, so a WAL that ends before a known epoch has
+//!   lost files.
 //! - After a failure nothing is written until the WAL was opened again.
-//! - Damage in synced data is never returned as data, and never taken for a torn write. The only exception is
-//!   the last group while nothing follows it, so `seal` writes an empty group after it.
+//! - Damage in synced data is never returned as data, and never taken for a torn write. The only
+//!   exception is the last group while nothing follows it, so `seal` writes an empty group after
+//!   it.
 
 mod block;
 mod group;
@@ -43,8 +46,9 @@ pub use replay::{Damage, Damaged, Replayed};
 pub struct WalOptions {
     /// Length of a segment in bytes: whole blocks, at least two.
     pub segment_bytes: u64,
-    /// A random number that no client learns. Epochs continue above it, so that a client cannot store a value that will pass
-    /// for a group (docs/formats/wal.md#why-old-groups-are-not-mistaken-for-new-ones).
+    /// A random number that no client learns. Epochs continue above it, so that a client cannot
+    /// store a value that will pass for a group
+    /// (docs/formats/wal.md#why-old-groups-are-not-mistaken-for-new-ones).
     pub secret: u64,
 }
 
@@ -114,13 +118,13 @@ struct Active<F> {
 }
 
 impl<F: StorageBackend> Wal<F> {
-    /// Opens the WAL of a store and calls `visit` for every record above `replay_from`, in order. Records at
-    /// or below it are durable in the rows. If there is no WAL yet, the first append creates it. If this
-    /// returns an error, the visited records must be discarded.
+    /// Opens the WAL of a store and calls `visit` for every record above `replay_from`, in order.
+    /// Records at or below it are durable in the rows. If there is no WAL yet, the first append
+    /// creates it. If this returns an error, the visited records must be discarded.
     ///
     /// # Errors
-    /// The disk failed, a segment belongs to another store or version, or its numbers leave no room for later ones.
-    /// Other damage is not an error: see `Replayed::damage`.
+    /// The disk failed, a segment belongs to another store or version, or its numbers leave no room
+    /// for later ones. Other damage is not an error: see `Replayed::damage`.
     ///
     /// # Panics
     /// Panics if `options` are invalid.
@@ -201,8 +205,9 @@ impl<F: StorageBackend> Wal<F> {
         })
     }
 
-    /// Writes an empty group, or starts the next segment, if no group follows the last one. Afterwards damage
-    /// in the last group cannot be mistaken for a torn write. For idle times and clean stops.
+    /// Writes an empty group, or starts the next segment, if no group follows the last one.
+    /// Afterwards damage in the last group cannot be mistaken for a torn write. For idle times and
+    /// clean stops.
     ///
     /// # Errors
     /// The disk failed.
@@ -219,8 +224,8 @@ impl<F: StorageBackend> Wal<F> {
         })
     }
 
-    /// Creates a free segment if there is none, so that no append waits for it. For idle times. Does nothing
-    /// if the disk is almost full.
+    /// Creates a free segment if there is none, so that no append waits for it. For idle times.
+    /// Does nothing if the disk is almost full.
     ///
     /// # Errors
     /// The disk failed.
@@ -228,8 +233,8 @@ impl<F: StorageBackend> Wal<F> {
         self.stopping(|wal| wal.make_free(disk, wal.options.segment_bytes))
     }
 
-    /// Does the same work in small pieces, after appends, so that the next segment is ready when the active
-    /// one is half full.
+    /// Does the same work in small pieces, after appends, so that the next segment is ready when
+    /// the active one is half full.
     ///
     /// # Errors
     /// The disk failed.
@@ -239,8 +244,8 @@ impl<F: StorageBackend> Wal<F> {
         self.stopping(|wal| wal.make_free(disk, (2 * used).next_multiple_of(piece)))
     }
 
-    /// Frees the segments without records above `replay_from`, as all others are durable in the rows. Removes
-    /// free segments that are too many or have another length.
+    /// Frees the segments without records above `replay_from`, as all others are durable in the
+    /// rows. Removes free segments that are too many or have another length.
     ///
     /// # Errors
     /// The disk failed.
@@ -276,8 +281,9 @@ impl<F: StorageBackend> Wal<F> {
         })
     }
 
-    /// Removes the segments that a quiet WAL does not need. If all records are in the rows, one segment is left,
-    /// as in a new store, and this returns `true`. Otherwise one free segment is kept beside those in use.
+    /// Removes the segments that a quiet WAL does not need. If all records are in the rows, one
+    /// segment is left, as in a new store, and this returns `true`. Otherwise one free segment is
+    /// kept beside those in use.
     ///
     /// # Errors
     /// The disk failed.
@@ -287,7 +293,8 @@ impl<F: StorageBackend> Wal<F> {
             self.active.as_ref().is_some_and(|active| active.segment.records.is_some());
         // Without a free segment, the disk is almost full.
         if is_flushed && has_records && !self.free.is_empty() {
-            // The WAL continues at the start of a segment, so that `keep_ahead` has time to prepare the next one.
+            // The WAL continues at the start of a segment, so that `keep_ahead` has time to prepare
+            // the next one.
             self.stopping(|wal| wal.activate(disk, Lsn(wal.last.0 + 1), BLOCK_BYTES as u64))?;
             self.release(disk, self.released)?;
         }
@@ -328,7 +335,8 @@ impl<F: StorageBackend> Wal<F> {
         (self.options.segment_bytes / PIECES_COUNT).next_multiple_of(BLOCK_BYTES as u64)
     }
 
-    /// Runs `work`. After an error or a panic in it, the WAL refuses everything until it is opened again.
+    /// Runs `work`. After an error or a panic in it, the WAL refuses everything until it is opened
+    /// again.
     fn stopping<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, StoreFailure>,
@@ -344,7 +352,8 @@ impl<F: StorageBackend> Wal<F> {
         worked
     }
 
-    /// Starts a segment with space for a group of `bytes` bytes. Its header names the last record before it.
+    /// Starts a segment with space for a group of `bytes` bytes. Its header names the last record
+    /// before it.
     fn activate<D: Disk<WalFile = F>>(
         &mut self,
         disk: &D,
@@ -519,12 +528,14 @@ fn describe<'a>(
     infos
 }
 
-/// Highest epoch or lsn from which a WAL continues. Real ones begin below 2^63, and never get this far.
+/// Highest epoch or lsn from which a WAL continues. Real ones begin below 2^63, and never get this
+/// far.
 const NUMBER_MAX: u64 = 3 << 62;
-/// Number of pieces in which the next segment is prepared. Each delays appends about as long as a sync.
+/// Number of pieces in which the next segment is prepared. Each delays appends about as long as a
+/// sync.
 const PIECES_COUNT: u64 = 32;
-/// Most bytes of free segments kept. This is about what a flush frees at the default budget. Creating
-/// segments again would delay appends.
+/// Most bytes of free segments kept. This is about what a flush frees at the default budget.
+/// Creating segments again would delay appends.
 const FREE_BYTES_MAX: u64 = 256 << 20;
 /// Most free segments kept, however small they are.
 const FREE_SEGMENTS_MAX: usize = 8;

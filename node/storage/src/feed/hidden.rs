@@ -1,10 +1,12 @@
-//! The recent changes that watches do not report, because a read shows the same before and after them.
+//! The recent changes that watches do not report, because a read shows the same before and after
+//! them.
 //!
-//! Shape: promises, refused writes and intents change the row of a consistent key, and so enter the feed. A *run* is a series of
-//! such changes of one key. Runs are kept in memory; one that is forgotten costs a repeated event.
+//! Shape: promises, refused writes and intents change the row of a consistent key, and so enter the
+//! feed. A *run* is a series of such changes of one key. Runs are kept in memory; one that is
+//! forgotten costs a repeated event.
 //! Source: docs/design/conditional-writes.md#watches.
-//! Invariant: the feed shows only the last change of a key, which stands for the earlier ones. So a run is forgotten as soon as
-//! any watch reads from before the change that precedes it.
+//! Invariant: the feed shows only the last change of a key, which stands for the earlier ones. So a
+//! run is forgotten as soon as any watch reads from before the change that precedes it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -16,7 +18,8 @@ use crate::key::RowKey;
 
 #[derive(Debug, Default)]
 pub(crate) struct HiddenChanges {
-    /// The latest changes that are not in `runs` yet, oldest first. A store without watches thus pays for no search.
+    /// The latest changes that are not in `runs` yet, oldest first. A store without watches thus
+    /// pays for no search.
     queued: VecDeque<QueuedChange>,
     /// The latest run of each row key.
     runs: BTreeMap<Vec<u8>, HiddenRun>,
@@ -43,7 +46,8 @@ struct QueuedChange {
 }
 
 impl Store {
-    /// Lets watches skip the change `lsn`, which was just applied. `previous` is the lsn that the key had before; 0 without a row.
+    /// Lets watches skip the change `lsn`, which was just applied. `previous` is the lsn that the
+    /// key had before; 0 without a row.
     pub fn hide_from_watches(&mut self, key: &RowKey, previous: Lsn, lsn: Lsn) {
         if self.is_serving() {
             self.watches.hidden.add(key, previous, lsn);
@@ -98,7 +102,8 @@ impl HiddenChanges {
     }
 }
 
-/// The latest hidden changes that a store remembers, and a third of the most. Guess: a tenth of a second at full load.
+/// The latest hidden changes that a store remembers, and a third of the most. Guess: a tenth of a
+/// second at full load.
 const KEPT_COUNT_MIN: usize = 1_024;
 
 #[cfg(test)]
@@ -133,7 +138,8 @@ mod tests {
             hidden.add(&key(0), Lsn(7), Lsn(9));
             assert!(!is_reported(hidden, 5, 9) && is_reported(hidden, 5, 10));
 
-            // The first page of a slow watch ends between that write and the change that stands for it.
+            // The first page of a slow watch ends between that write and the change that stands for
+            // it.
             hidden.filter(key(0).scopes()[1], Lsn(4), &mut Vec::new());
             assert!(is_reported(hidden, 8, 9));
         }

@@ -1,7 +1,8 @@
-//! How far each change feed may have intents of transactions. Backups end when none follows their positions.
+//! How far each change feed may have intents of transactions. Backups end when none follows their
+//! positions.
 //!
-//! Shape: one lsn for each partition of a keyspace, in memory. Objects that the store has not decoded count as intents:
-//! ingested ones, and all from before it was opened.
+//! Shape: one lsn for each partition of a keyspace, in memory. Objects that the store has not
+//! decoded count as intents: ingested ones, and all from before it was opened.
 //! Source: docs/design/transactions.md#backups.
 
 use std::collections::BTreeMap;
@@ -28,7 +29,8 @@ impl IntentWatermarks {
 }
 
 impl Store {
-    /// Returns an lsn after which no change of a keyspace in this partition has an intent, synced or not.
+    /// Returns an lsn after which no change of a keyspace in this partition has an intent, synced
+    /// or not.
     #[must_use]
     pub fn intent_watermark(&self, keyspace: KeyspaceId, partition: Partition) -> Lsn {
         self.intents.last.get(&(keyspace, partition)).copied().unwrap_or(self.intents.opened_at)

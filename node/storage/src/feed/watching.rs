@@ -1,13 +1,15 @@
-//! Watches: waiting for the next change of a key, a collection, or a subtree or a keyspace in one partition.
+//! Watches: waiting for the next change of a key, a collection, or a subtree or a keyspace in one
+//! partition.
 //!
-//! Shape: a watch reads the change feed of its partition after an lsn. If there is no change of its key or
-//! collection, it sleeps until a matching delta is joined, and reads the feed again once that delta is
-//! synced. So an idle watch costs no reads, and nothing for the deltas of other places. A delta visits only the watches
-//! that sleep, because its writer pays for that time. A watch ends with the first changes that it finds.
-//! A scope is still followed for a while after an idle watch has ended, so that its renewal needs no read either.
-//! An ingestion can wait for a long flush, so it holds back only the watches of its own rows.
-//! Invariants: reported changes are synced; the report has all changes of the place between the requested lsn
-//! and `through`, except `hidden` ones.
+//! Shape: a watch reads the change feed of its partition after an lsn. If there is no change of its
+//! key or collection, it sleeps until a matching delta is joined, and reads the feed again once
+//! that delta is synced. So an idle watch costs no reads, and nothing for the deltas of other
+//! places. A delta visits only the watches that sleep, because its writer pays for that time. A
+//! watch ends with the first changes that it finds. A scope is still followed for a while after an
+//! idle watch has ended, so that its renewal needs no read either. An ingestion can wait for a long
+//! flush, so it holds back only the watches of its own rows.
+//! Invariants: reported changes are synced; the report has all changes of the place between the
+//! requested lsn and `through`, except `hidden` ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -32,13 +34,15 @@ pub struct WatchId {
 #[derive(Clone, Copy, Debug)]
 pub struct NewWatch<'a> {
     pub partition: Partition,
-    /// A key; its whole collection if the key is empty; the keyspace if the collection is empty, too.
+    /// A key; its whole collection if the key is empty; the keyspace if the collection is empty,
+    /// too.
     pub place: &'a Place,
     /// Whether the collections below that of `place` count, too.
     pub below: bool,
     pub after: Lsn,
     pub tenant: Option<Tenant>,
-    /// Whether to wait if there is no change yet. Otherwise the watch ends when it has read the feed.
+    /// Whether to wait if there is no change yet. Otherwise the watch ends when it has read the
+    /// feed.
     pub waits: bool,
 }
 
@@ -51,7 +55,8 @@ pub struct Changed {
     pub keys: Vec<(RowKey, Lsn)>,
     /// The feed was read up to here.
     pub through: Lsn,
-    /// Whether changes after the requested lsn may be missing because the feed was trimmed, or a changed row was removed.
+    /// Whether changes after the requested lsn may be missing because the feed was trimmed, or a
+    /// changed row was removed.
     pub is_gap: bool,
     /// Whether the feed goes on after `through`.
     pub has_more: bool,
@@ -62,7 +67,8 @@ pub(crate) struct FeedWatches {
     next: u64,
     by_id: BTreeMap<WatchId, FeedWatch>,
     by_scope: BTreeMap<Vec<u8>, ScopeWatches>,
-    /// The scopes of the watches that were last ended in their sleep, oldest first. Each still counts in `by_scope`.
+    /// The scopes of the watches that were last ended in their sleep, oldest first. Each still
+    /// counts in `by_scope`.
     lingering: VecDeque<Vec<u8>>,
     /// Watches that will read their feed once it is complete up to an lsn.
     due: BTreeSet<(Lsn, WatchId)>,
@@ -93,7 +99,8 @@ struct ScopeWatches {
 struct ReadyWatches {
     /// Each watch with the lsn after which it reads.
     by_cursor: BTreeSet<(Lsn, WatchId)>,
-    /// The same watches by partition, in the order in which they came. Entries that are not in `by_cursor` are outdated.
+    /// The same watches by partition, in the order in which they came. Entries that are not in
+    /// `by_cursor` are outdated.
     queues: BTreeMap<Partition, VecDeque<(Lsn, WatchId)>>,
     /// The partition whose queue had the last quantum.
     last_queue: Option<Partition>,
@@ -160,7 +167,8 @@ impl FeedWatches {
         })
     }
 
-    /// Returns the lsn up to which the feed has all changes in `scope`, if the WAL is complete up to `synced`.
+    /// Returns the lsn up to which the feed has all changes in `scope`, if the WAL is complete up
+    /// to `synced`.
     fn limit(&self, scope: &[u8], synced: Lsn) -> Lsn {
         self.first_ingesting(scope).map_or(synced, |first| synced.min(Lsn(first.0 - 1)))
     }
@@ -181,7 +189,8 @@ impl FeedWatches {
         *self = Self { next: self.next, ..Self::default() };
     }
 
-    /// Adds a watch, which reads its feed once that is complete up to `joined`, unless it can have missed nothing.
+    /// Adds a watch, which reads its feed once that is complete up to `joined`, unless it can have
+    /// missed nothing.
     fn add(&mut self, request: NewWatch<'_>, joined: Lsn, feed_end: Lsn) -> WatchId {
         let NewWatch { partition, place, below, after, tenant, waits } = request;
         let id = WatchId { partition, number: self.next };
@@ -290,8 +299,8 @@ impl FeedWatches {
         }
 
         if page.finished && joined > page.next {
-            // An unsynced delta hides an earlier delta of the same key. After a crash only the earlier one
-            // may be left, so this part of the feed must be read again.
+            // An unsynced delta hides an earlier delta of the same key. After a crash only the
+            // earlier one may be left, so this part of the feed must be read again.
             self.due.insert((joined, id));
             return None;
         }
@@ -306,8 +315,9 @@ impl FeedWatches {
 }
 
 impl ReadyWatches {
-    /// Removes and returns the watch that reads next. The watch with the latest cursor has least to read, so it gets every
-    /// second quantum. The other quanta go from partition to partition, so that no watch starves.
+    /// Removes and returns the watch that reads next. The watch with the latest cursor has least to
+    /// read, so it gets every second quantum. The other quanta go from partition to partition, so
+    /// that no watch starves.
     fn take_next(&mut self) -> Option<WatchId> {
         self.are_queues_next = !self.are_queues_next;
         let next =
@@ -340,7 +350,8 @@ impl ReadyWatches {
 impl Store {
     /// Waits for a change. `StoreEvent::Changed` follows once.
     pub fn watch(&mut self, request: NewWatch<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
-        // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
+        // Deltas that are joined but not synced yet would be missing in a page read now, so wait
+        // for them.
         let is_ingesting = self
             .watches
             .first_ingesting(&scope_of(request.partition, request.place, request.below))
@@ -376,8 +387,8 @@ impl Store {
         self.progress.given().max(self.progress.durable())
     }
 
-    /// Starts to read the feeds that are complete enough. Only a few are read at a time, so that other reads
-    /// can run.
+    /// Starts to read the feeds that are complete enough. Only a few are read at a time, so that
+    /// other reads can run.
     pub(crate) fn read_for_watches(&mut self, out: &mut Vec<StoreEffect>) {
         let synced = self.synced();
         while self.watches.reading.len() < READING_MAX {
@@ -419,13 +430,15 @@ fn scope_of(partition: Partition, place: &Place, below: bool) -> Vec<u8> {
     if place.collection.is_empty() && place.key.is_empty() { keyspace } else { whole }.to_vec()
 }
 
-/// Most scopes that are followed without a watch. Guess: the watches that a store renews in a quarter of a second.
+/// Most scopes that are followed without a watch. Guess: the watches that a store renews in a
+/// quarter of a second.
 const LINGERING_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
 /// Most pages read at once for watches.
 const READING_MAX: usize = 2;
 /// Most changes in a page, and so in one report.
 const KEYS_MAX: usize = 256;
-/// Bytes of keys after which a page ends, including those of other places. Guess: a few milliseconds of reading.
+/// Bytes of keys after which a page ends, including those of other places. Guess: a few
+/// milliseconds of reading.
 const PAGE_BYTES: usize = 256 << 10;
 
 #[cfg(test)]
@@ -434,7 +447,8 @@ mod tests {
 
     use super::*;
 
-    /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one tenant.
+    /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one
+    /// tenant.
     fn add(watches: &mut FeedWatches, index: u16, number: u64, through: u64) {
         let partition = Partition { class: ReplicationClass::new(3, 0, 0), index };
         let place = &place("c", "");

@@ -1,7 +1,8 @@
 //! The entries of indexes as bytes, which memtables and rows files share.
 //!
-//! Shape: partition (5), keyspace id (8), index id (8), collection, term, key. With `across`, the term precedes the
-//! collection. Both are escaped like the collection of a row key. Source: docs/formats/rows.md#indexes.
+//! Shape: partition (5), keyspace id (8), index id (8), collection, term, key. With `across`, the
+//! term precedes the collection. Both are escaped like the collection of a row key. Source:
+//! docs/formats/rows.md#indexes.
 //! Invariant: the entries of a row depend on its object alone, and on no clock.
 
 use std::borrow::Cow;
@@ -90,8 +91,8 @@ impl Section {
         entry
     }
 
-    /// Returns the range of the wild rows of a collection. An index across collections has none of its `own`. Rows with
-    /// additions are wild unless the index `lists_sums`.
+    /// Returns the range of the wild rows of a collection. An index across collections has none of
+    /// its `own`. Rows with additions are wild unless the index `lists_sums`.
     pub(crate) fn wild_range(self, own: Option<&[u8]>, lists_sums: bool) -> EntryRange {
         let first = TermKey::WILD;
         let last = if lists_sums { TermKey::WILD } else { TermKey::SUMMED };
@@ -138,7 +139,8 @@ impl Section {
     }
 }
 
-/// Returns the entries of a row or a delta in ascending order. Without an `object`, the row is partial or unreadable.
+/// Returns the entries of a row or a delta in ascending order. Without an `object`, the row is
+/// partial or unreadable.
 pub(crate) fn entries_of(
     specs: Option<&IndexSpecs>,
     row: &RowKey,
@@ -158,7 +160,8 @@ pub(crate) fn entries_of(
     entries
 }
 
-/// Returns whether an entry marks a row with additions. A collection with the same bytes as the mark counts, too, which is safe.
+/// Returns whether an entry marks a row with additions. A collection with the same bytes as the
+/// mark counts, too, which is safe.
 pub(crate) fn is_summed(entry: &[u8]) -> bool {
     let Some((first, rest)) = entry.get(SECTION_BYTES..).and_then(split_escaped) else {
         return false;
@@ -181,5 +184,6 @@ pub(crate) fn weight(entries: &[Vec<u8>]) -> usize {
 }
 
 const SECTION_BYTES: usize = PARTITION_BYTES + 16;
-/// Work for an entry beside its bytes. Guess: it can change a page of its own, like a row of a full chunk.
+/// Work for an entry beside its bytes. Guess: it can change a page of its own, like a row of a full
+/// chunk.
 const ENTRY_WEIGHT: usize = 512;

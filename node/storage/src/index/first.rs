@@ -1,7 +1,9 @@
-//! The first entries of many sorted sources: a top-k selection that is bounded in entries and in bytes.
+//! The first entries of many sorted sources: a top-k selection that is bounded in entries and in
+//! bytes.
 //!
-//! Shape: the sources are each range of each partition, in the postings and in a rows file. One is read until an entry
-//! comes too late for the page. Once the page is full, that is mostly its first one.
+//! Shape: the sources are each range of each partition, in the postings and in a rows file. One is
+//! read until an entry comes too late for the page. Once the page is full, that is mostly its first
+//! one.
 //! Invariant: no entry was dropped before one that is kept.
 
 use std::collections::BTreeMap;

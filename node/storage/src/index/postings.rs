@@ -1,7 +1,8 @@
 //! Postings: the index entries of the deltas in the memtables, in order.
 //!
-//! Shape: a delta adds its own entries. If its key had others, all are computed again from the memtables, so that a hot
-//! key leaves no trail of old terms. For a large object that happens only after many deltas.
+//! Shape: a delta adds its own entries. If its key had others, all are computed again from the
+//! memtables, so that a hot key leaves no trail of old terms. For a large object that happens only
+//! after many deltas.
 //! Source: docs/design/storage.md#indexes. Units: bytes of memory.
 //! Invariant: a key has postings only while a memtable has it.
 
@@ -37,7 +38,8 @@ struct PostingSizes {
     memory: usize,
     /// The number and the length of the postings of each index that has any.
     indexes: BTreeMap<(KeyspaceId, IndexId), [u64; 2]>,
-    /// The indexes that have had a posting of a row with additions, with all these marks until they are taken or too many.
+    /// The indexes that have had a posting of a row with additions, with all these marks until they
+    /// are taken or too many.
     summed: BTreeMap<(KeyspaceId, IndexId), Option<EntrySet>>,
 }
 
@@ -94,7 +96,8 @@ impl Postings {
         self.sizes.summed.len()
     }
 
-    /// Returns the marks of all rows that have had additions in the memtables; `None` if they are no longer known.
+    /// Returns the marks of all rows that have had additions in the memtables; `None` if they are
+    /// no longer known.
     pub(super) fn take_summed(&mut self, index: (KeyspaceId, IndexId)) -> Option<EntrySet> {
         self.sizes.summed.get_mut(&index).map_or_else(|| Some(EntrySet::new()), Option::take)
     }
@@ -182,7 +185,8 @@ impl Memtables {
         bytes
     }
 
-    /// Computes the postings of the next keys. Returns the last of them; `None` if no more are left.
+    /// Computes the postings of the next keys. Returns the last of them; `None` if no more are
+    /// left.
     pub(crate) fn backfill(
         &mut self,
         indexes: &Indexes,
@@ -226,7 +230,8 @@ impl Memtables {
         self.unpost(keys.iter());
     }
 
-    /// Computes the postings of a key from the memtables, and returns their weight. They replace the present ones unless it `keeps` these.
+    /// Computes the postings of a key from the memtables, and returns their weight. They replace
+    /// the present ones unless it `keeps` these.
     fn post_again(&mut self, specs: &IndexSpecs, key: &RowKey, keeps: bool) -> usize {
         let mut entries = Vec::new();
         let mut lsn = Lsn::default();

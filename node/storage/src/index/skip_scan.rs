@@ -1,7 +1,8 @@
 //! Lookups in a subtree: a skip scan of an index whose entries begin with their collections.
 //!
-//! Shape: in each partition and source of entries, one search finds each collection of the subtree. The requested ranges are
-//! repeated for each of these, and the page merges them. Source: docs/design/queries.md#subtrees.
+//! Shape: in each partition and source of entries, one search finds each collection of the subtree.
+//! The requested ranges are repeated for each of these, and the page merges them. Source:
+//! docs/design/queries.md#subtrees.
 //! Invariant: no entry of another collection changes the page, or counts towards a limit.
 
 use std::convert::Infallible;
@@ -23,8 +24,8 @@ pub(super) struct SkipScan {
 }
 
 impl LookupRequest {
-    /// In a subtree, makes the ranges for the collections that a source has in the present section. `seek` returns its first entry
-    /// from a key on.
+    /// In a subtree, makes the ranges for the collections that a source has in the present section.
+    /// `seek` returns its first entry from a key on.
     pub(crate) fn find_collections<E>(
         &mut self,
         mut seek: impl FnMut(&[u8]) -> Result<Option<Vec<u8>>, E>,

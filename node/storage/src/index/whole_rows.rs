@@ -1,8 +1,10 @@
-//! Postings of whole rows, for indexes of merged values. A delta alone gives neither a sum nor a combination of fields.
+//! Postings of whole rows, for indexes of merged values. A delta alone gives neither a sum nor a
+//! combination of fields.
 //!
-//! Shape: the postings of a cached row are computed from its object. Any other row is wild until it is loaded, which no write
-//! waits for. Source: docs/design/storage.md#indexes.
-//! Invariant: unless an index is `backfilling`, each key of the memtables has the postings of its visible object, or is wild.
+//! Shape: the postings of a cached row are computed from its object. Any other row is wild until it
+//! is loaded, which no write waits for. Source: docs/design/storage.md#indexes.
+//! Invariant: unless an index is `backfilling`, each key of the memtables has the postings of its
+//! visible object, or is wild.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -48,7 +50,8 @@ impl WholeRows {
         self.stages.contains_key(&(keyspace, index)) && !self.is_merged(keyspace, index)
     }
 
-    /// Returns the marks of the only sums that a pending index may not list. Later writes have repaired their own rows.
+    /// Returns the marks of the only sums that a pending index may not list. Later writes have
+    /// repaired their own rows.
     pub(super) fn early_sums(&self, keyspace: KeyspaceId, index: IndexId) -> Option<&EntrySet> {
         self.early_sums.get(&(keyspace, index)).filter(|_| self.is_pending(keyspace, index))
     }
@@ -104,7 +107,8 @@ impl WholeRows {
 }
 
 impl Store {
-    /// Sets the stages of the indexes that are not plain. Call it after `set_indexes`, once no write of an earlier view can follow.
+    /// Sets the stages of the indexes that are not plain. Call it after `set_indexes`, once no
+    /// write of an earlier view can follow.
     pub fn set_index_stages(&mut self, stages: &BTreeMap<(KeyspaceId, IndexId), IndexStage>) {
         let whole = &mut self.lookups.whole;
         let new: Vec<_> =
@@ -184,7 +188,8 @@ impl Store {
         }
     }
 
-    /// Gives a key of the memtables the postings of its object, or else makes it wild. Returns the bytes of the new entries.
+    /// Gives a key of the memtables the postings of its object, or else makes it wild. Returns the
+    /// bytes of the new entries.
     fn post_whole_row(&mut self, key: &RowKey) -> usize {
         let whole = &mut self.lookups.whole;
         if whole.older.remove(key) && self.lookups.backfilled.is_none() {
@@ -226,7 +231,8 @@ impl Store {
     }
 }
 
-/// Loads in flight. Guess: half of those that keep a disk busy, so that requests do not queue behind them.
+/// Loads in flight. Guess: half of those that keep a disk busy, so that requests do not queue
+/// behind them.
 const LOADS_COUNT_MAX: usize = 16;
 /// The work of one step, and the least for one key, in bytes. Guess: a few milliseconds.
 const STEP_BYTES_MAX: usize = 1 << 20;

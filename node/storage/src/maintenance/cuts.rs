@@ -1,10 +1,12 @@
 //! Cuts: snapshots of the rows with everything that the store held at one moment, for anti-entropy.
 //!
-//! Shape: a cut freezes the memtable at once, also during a flush. When that memtable is in the rows, and before the next
-//! one follows, the engine holds a snapshot. Pages of the file cannot be reused meanwhile. So a snapshot also ends when it
-//! has cost `GROWTH_BYTES_MAX`, or when space is scarce.
+//! Shape: a cut freezes the memtable at once, also during a flush. When that memtable is in the
+//! rows, and before the next one follows, the engine holds a snapshot. Pages of the file cannot be
+//! reused meanwhile. So a snapshot also ends when it has cost `GROWTH_BYTES_MAX`, or when space is
+//! scarce.
 //! Source: docs/design/repair.md#cuts.
-//! Invariant: no read for a cut sees a state from before the cut. A snapshot only saves work: without it, newer rows are read.
+//! Invariant: no read for a cut sees a state from before the cut. A snapshot only saves work:
+//! without it, newer rows are read.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +22,8 @@ use crate::rules::StorageRule;
 /// What anti-entropy wants of a store.
 #[derive(Clone, Debug)]
 pub enum TreeTask {
-    /// Make a cut, and read its roots. `RepairEvent::Tree` follows, with the number of the cut as its id.
+    /// Make a cut, and read its roots. `RepairEvent::Tree` follows, with the number of the cut as
+    /// its id.
     Cut(CutId, Vec<Partition>),
     /// `RepairEvent::Tree` follows.
     Read(TreeRead),
@@ -53,7 +56,8 @@ pub(crate) struct Cuts {
     waiting: BTreeMap<CutId, (Lsn, Vec<Partition>)>,
     /// Cuts with a snapshot, each with the `growth_bytes` at which it began.
     held: BTreeMap<CutId, u64>,
-    /// The part of the store's writes that went into copies, and has replaced no page of a snapshot.
+    /// The part of the store's writes that went into copies, and has replaced no page of a
+    /// snapshot.
     pub(crate) copied: WriteVolume,
 }
 
@@ -67,7 +71,8 @@ impl TreeRead {
 }
 
 impl Store {
-    /// Begins work for anti-entropy. Does nothing while the store does not serve. A failure of the store ends all cuts.
+    /// Begins work for anti-entropy. Does nothing while the store does not serve. A failure of the
+    /// store ends all cuts.
     pub fn work_on_tree(&mut self, work: TreeTask, out: &mut Vec<StoreEffect>) {
         if !self.progress.serving {
             return;

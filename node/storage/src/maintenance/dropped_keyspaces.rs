@@ -1,6 +1,7 @@
 //! The ids of dropped keyspaces, as ranges.
 //!
-//! Shape: a process gives consecutive ids to the keyspaces that it creates, so a dropped id merges with its neighbors.
+//! Shape: a process gives consecutive ids to the keyspaces that it creates, so a dropped id merges
+//! with its neighbors.
 //! Invariant: ranges neither overlap nor touch, so equal sets have equal ranges.
 
 use std::collections::BTreeMap;

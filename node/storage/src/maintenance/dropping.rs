@@ -1,7 +1,8 @@
 //! Drops: removing the rows of a partition, or delivered hints, for good.
 //!
-//! Shape: a drop is a series of steps of one chunk each, so flushes run between them. Whole partitions are dropped one
-//! after the other. One that takes several steps is noted in a blob, and continues when the store is opened again.
+//! Shape: a drop is a series of steps of one chunk each, so flushes run between them. Whole
+//! partitions are dropped one after the other. One that takes several steps is noted in a blob, and
+//! continues when the store is opened again.
 //! Source: docs/design/storage.md#drops.
 //! Invariant: a drop never removes a change that came after it was requested.
 
@@ -21,8 +22,8 @@ pub struct DropRows {
     /// Repeated in the completion.
     pub id: DropId,
     pub extent: Extent,
-    /// Removes only rows whose newest delta is at or below this lsn, and unreadable rows. The floor of the partition's
-    /// change feed rises at least to here.
+    /// Removes only rows whose newest delta is at or below this lsn, and unreadable rows. The floor
+    /// of the partition's change feed rises at least to here.
     pub through: Lsn,
     /// Where the step before has ended; `None` in the first step.
     pub from: Option<Vec<u8>>,
@@ -42,12 +43,13 @@ pub(crate) struct PartitionDrops {
 }
 
 impl Store {
-    /// Removes every row of `extent` for good, memtables included, if its newest delta is synced and at or
-    /// below `through`, or if it cannot be read. `RepairEvent::Dropped` follows with this id; after it, no
-    /// crash brings the rows back. Until then, reads may or may not show them, and a row that is written may keep its
-    /// old content. If the engine fails before, any part of them may be gone, and the caller must repeat the call
-    /// unless `dropping` names the partition. Readers of the partition's change feed notice a gap. Returns `None`
-    /// while the store does not serve.
+    /// Removes every row of `extent` for good, memtables included, if its newest delta is synced
+    /// and at or below `through`, or if it cannot be read. `RepairEvent::Dropped` follows with this
+    /// id; after it, no crash brings the rows back. Until then, reads may or may not show them, and
+    /// a row that is written may keep its old content. If the engine fails before, any part of them
+    /// may be gone, and the caller must repeat the call unless `dropping` names the partition.
+    /// Readers of the partition's change feed notice a gap. Returns `None` while the store does not
+    /// serve.
     pub fn drop_rows(
         &mut self,
         extent: Extent,
@@ -57,7 +59,8 @@ impl Store {
         self.progress.serving.then(|| self.begin_drop(extent, through.min(self.synced()), out))
     }
 
-    /// Returns the whole partitions that are being dropped. A store that was just opened can have one.
+    /// Returns the whole partitions that are being dropped. A store that was just opened can have
+    /// one.
     pub fn dropping(&self) -> impl Iterator<Item = (DropId, Partition)> {
         self.drops.queue.iter().map(|work| (work.id, work.extent.partition))
     }
@@ -85,8 +88,8 @@ impl Store {
     fn begin_drop(&mut self, extent: Extent, through: Lsn, out: &mut Vec<StoreEffect>) -> DropId {
         let id = DropId(self.drops_count);
         self.drops_count += 1;
-        // All other deltas of the extent are in the rows when the first step begins, because the same I/O thread flushes
-        // them before it.
+        // All other deltas of the extent are in the rows when the first step begins, because the
+        // same I/O thread flushes them before it.
         self.memtables.drop_range(&extent, through);
         self.cache.forget_extent(&extent);
 
@@ -144,7 +147,8 @@ fn note(bytes: Bytes) -> StoreEffect {
     StoreEffect::Wal(WalEffect::Persist { persist_id: UNAWAITED, name: DROP_BLOB.into(), bytes })
 }
 
-/// The blob with the partition (5 bytes) and the lsn (8, big-endian) of the running drop; empty if there is none.
+/// The blob with the partition (5 bytes) and the lsn (8, big-endian) of the running drop; empty if
+/// there is none.
 const DROP_BLOB: &str = "drop";
 /// An id that `Store::persist` never returns.
 const UNAWAITED: PersistId = PersistId(u64::MAX);

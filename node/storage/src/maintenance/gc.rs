@@ -1,10 +1,12 @@
-//! Tombstone garbage collection: the pass in which a store purges the actors that have ended by the horizon.
+//! Tombstone garbage collection: the pass in which a store purges the actors that have ended by the
+//! horizon.
 //!
-//! Shape: sweeps read the due rows of the settled partitions, chunk by chunk. A row of which nothing is left is removed. A row
-//! that becomes smaller is rewritten.
+//! Shape: sweeps read the due rows of the settled partitions, chunk by chunk. A row of which
+//! nothing is left is removed. A row that becomes smaller is rewritten.
 //! Source: docs/design/tombstone-gc.md#the-pass.
-//! Invariant: a pass begins when everything that the store held before is in the rows. A row alone could lack a write that
-//! its floor would then remove, and a memtable could hold a value that only a removed tombstone had hidden.
+//! Invariant: a pass begins when everything that the store held before is in the rows. A row alone
+//! could lack a write that its floor would then remove, and a memtable could hold a value that only
+//! a removed tombstone had hidden.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,7 +62,8 @@ impl Purger {
     }
 }
 
-/// Returns the horizon from which a row is removed only because a test has broken a rule; `None` while all rules hold.
+/// Returns the horizon from which a row is removed only because a test has broken a rule; `None`
+/// while all rules hold.
 #[must_use]
 pub fn hasty_purge_day(object: &Object) -> Option<Day> {
     if StorageRule::RemoversEnd.is_broken() && object.is_vacant() {
@@ -78,7 +81,8 @@ pub fn hasty_purge_day(object: &Object) -> Option<Day> {
 }
 
 impl Store {
-    /// Ends a running pass, and writes everything that the store holds now to the rows; see `is_past_barrier`.
+    /// Ends a running pass, and writes everything that the store holds now to the rows; see
+    /// `is_past_barrier`.
     pub fn set_barrier(&mut self, out: &mut Vec<StoreEffect>) {
         let barrier = (self.flush_all(out), self.last());
         self.sweeper.purger =
@@ -94,8 +98,8 @@ impl Store {
         self.progress.serving && self.sweeper.purger.barrier.is_none_or(is_past)
     }
 
-    /// Begins a pass over partitions that have every write of the actors that ended by `horizon`. A failure of the store
-    /// ends the pass, because the WAL may have lost some of these writes.
+    /// Begins a pass over partitions that have every write of the actors that ended by `horizon`. A
+    /// failure of the store ends the pass, because the WAL may have lost some of these writes.
     pub fn purge(
         &mut self,
         horizon: Day,
@@ -114,7 +118,8 @@ impl Store {
         self.sweeper.purger.finished
     }
 
-    /// Returns the rows that passes have removed since the process began, and the bytes that they have freed.
+    /// Returns the rows that passes have removed since the process began, and the bytes that they
+    /// have freed.
     #[must_use]
     pub const fn freed(&self) -> Amount {
         self.sweeper.purger.freed

@@ -1,8 +1,8 @@
 //! Operations of a store for repair: change feed, digests, verification, and bulk loading.
 //!
 //! Sources: docs/design/storage.md#merkle-tree, docs/design/storage.md#change-feed.
-//! Invariants: a feed shows only synced changes; digests describe exactly the rows, so a caller first flushes
-//! the memtables.
+//! Invariants: a feed shows only synced changes; digests describe exactly the rows, so a caller
+//! first flushes the memtables.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -40,9 +40,10 @@ impl Store {
         }
     }
 
-    /// Joins canonical objects, in row order, into the rows without writing them to the WAL. They are durable
-    /// and visible when `RepairEvent::Ingested` follows with this id. After a failure before that, any part of
-    /// them may be stored. Returns `None` while the store does not serve or the digest key is not set.
+    /// Joins canonical objects, in row order, into the rows without writing them to the WAL. They
+    /// are durable and visible when `RepairEvent::Ingested` follows with this id. After a failure
+    /// before that, any part of them may be stored. Returns `None` while the store does not serve
+    /// or the digest key is not set.
     pub fn ingest(
         &mut self,
         rows: Vec<(RowKey, Bytes)>,
@@ -76,7 +77,8 @@ impl Store {
         Some(id)
     }
 
-    /// Reads a page of all hints kept here, for any node. `StoreEvent::Scanned` follows with this id.
+    /// Reads a page of all hints kept here, for any node. `StoreEvent::Scanned` follows with this
+    /// id.
     pub fn scan_hints(&mut self, after: Option<&RowKey>, out: &mut Vec<StoreEffect>) -> ScanId {
         let mut range = all_hints();
         if let Some(after) = after {
@@ -127,7 +129,8 @@ impl Store {
             let page = join_feed(request, read, self.memtables.tables(), end);
             let floor = if request.after > end { Lsn(u64::MAX) } else { page.floor };
             self.feeds.finish(id);
-            // An unsynced delta hides an earlier one of its key, which a crash would bring back behind the reader.
+            // An unsynced delta hides an earlier one of its key, which a crash would bring back
+            // behind the reader.
             self.feeds.hold(self.progress.visible(), id, FeedPage { floor, ..page });
             return events.extend(self.feeds.release(self.synced()));
         }

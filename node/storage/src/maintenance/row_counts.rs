@@ -63,7 +63,8 @@ pub struct SizedCollection {
     pub bytes: u64,
 }
 
-/// Whether a rows file is copied into smaller ones (docs/design/storage.md#compaction), by ascending priority.
+/// Whether a rows file is copied into smaller ones (docs/design/storage.md#compaction), by
+/// ascending priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Compaction {
     /// Too little would be gained, or the disk has no free space for the copy.

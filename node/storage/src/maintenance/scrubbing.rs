@@ -1,8 +1,11 @@
-//! Finding and repairing damage: steps of the scrub, checks of suspect ranges, and the end of a quarantine.
+//! Finding and repairing damage: steps of the scrub, checks of suspect ranges, and the end of a
+//! quarantine.
 //!
-//! Shape: readers only name *suspects*. The writer checks each again, and repairs the tables or quarantines the range.
+//! Shape: readers only name *suspects*. The writer checks each again, and repairs the tables or
+//! quarantines the range.
 //! Source: docs/design/repair.md#damaged-ranges.
-//! Invariant: a quarantine ends only when the restored objects are in the rows, because anti-entropy reads no memtable.
+//! Invariant: a quarantine ends only when the restored objects are in the rows, because
+//! anti-entropy reads no memtable.
 
 use bytes::Bytes;
 use shoal_protocol::id::Partition;
@@ -58,15 +61,16 @@ pub struct RangesRepaired {
 }
 
 impl Store {
-    /// Verifies about 4 MiB of a partition's rows, and repairs what it can. `RepairEvent::Verified` follows.
+    /// Verifies about 4 MiB of a partition's rows, and repairs what it can. `RepairEvent::Verified`
+    /// follows.
     pub fn verify(&self, request: ScrubRequest, out: &mut Vec<StoreEffect>) {
         if self.progress.serving {
             out.push(StoreEffect::Reads(ReadEffect::Scrub(Box::new(request))));
         }
     }
 
-    /// Checks the ranges in which a read has met damage. `StoreEvent::Damaged` follows for unreadable rows, and
-    /// `RepairEvent::Quarantined` if rows may be missing.
+    /// Checks the ranges in which a read has met damage. `StoreEvent::Damaged` follows for
+    /// unreadable rows, and `RepairEvent::Quarantined` if rows may be missing.
     pub fn check_ranges(
         &self,
         partition: Partition,
@@ -81,8 +85,8 @@ impl Store {
         }
     }
 
-    /// Ends a quarantine except for the spans in `rest`, after a flush. Does nothing if its serial has changed. A store
-    /// that fails before reports the quarantine again.
+    /// Ends a quarantine except for the spans in `rest`, after a flush. Does nothing if its serial
+    /// has changed. A store that fails before reports the quarantine again.
     pub fn release(&mut self, partition: Partition, rest: Quarantine, out: &mut Vec<StoreEffect>) {
         let after = self.flush_all(out);
         self.releases
@@ -122,7 +126,8 @@ impl Store {
         events: &mut Vec<StoreEvent>,
     ) {
         let RangesRepaired { work, damaged, suspects } = done;
-        // A refusal is cached only until now, because the damage may have been that of a neighbor, or be over.
+        // A refusal is cached only until now, because the damage may have been that of a neighbor,
+        // or be over.
         if let RangeRepairTask::Refused(position) = &work.task {
             self.cache.forget(RowKey::at(work.partition, position).iter());
         }

@@ -1,12 +1,14 @@
-//! Sweeps: free the rows of dropped keyspaces, rows that have ended, the bytes of expired values, and what is purged
-//! (`gc`). They also count what is left, and list the rows that a proposer must read.
+//! Sweeps: free the rows of dropped keyspaces, rows that have ended, the bytes of expired values,
+//! and what is purged (`gc`). They also count what is left, and list the rows that a proposer must
+//! read.
 //!
-//! Shape: a sweep is one bounded piece of work for the I/O thread that writes rows. It runs when the rows have changed,
-//! a value has expired or a lock is held, at most once a second. If work is left, the next sweep follows at once. A sweep sees only
-//! the rows, so removals, locks and expiring values stay in a memtable for a few seconds at most.
+//! Shape: a sweep is one bounded piece of work for the I/O thread that writes rows. It runs when
+//! the rows have changed, a value has expired or a lock is held, at most once a second. If work is
+//! left, the next sweep follows at once. A sweep sees only the rows, so removals, locks and
+//! expiring values stay in a memtable for a few seconds at most.
 //! Source: docs/design/storage.md#sweeps.
-//! Invariant: a sweep finds its work in the rows, and needs no note of what has happened. So a crash, a replay of
-//! the WAL, or a late transfer only causes another sweep.
+//! Invariant: a sweep finds its work in the rows, and needs no note of what has happened. So a
+//! crash, a replay of the WAL, or a late transfer only causes another sweep.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +45,8 @@ pub struct Sweep {
     pub may_compact: bool,
     /// The next part of a pass that purges.
     pub pass: Option<Pass>,
-    /// If space is scarce, a row keeps expired values whose removal could take more space than it frees.
+    /// If space is scarce, a row keeps expired values whose removal could take more space than it
+    /// frees.
     pub free_space: DiskSpace,
 }
 
@@ -71,8 +74,8 @@ pub struct Swept {
     pub due: DueRows,
 }
 
-/// Some of the rows of consistent keyspaces that must change although no client asks. Only a proposer can change them.
-/// Successive sweeps list all of them, again and again.
+/// Some of the rows of consistent keyspaces that must change although no client asks. Only a
+/// proposer can change them. Successive sweeps list all of them, again and again.
 #[derive(Clone, Debug, Default)]
 pub struct DueRows {
     /// Locks that are held.
@@ -165,8 +168,9 @@ impl Sweeper {
 }
 
 impl Store {
-    /// Sets the keyspaces that were dropped. Their rows and hints are removed by the next sweeps. Cached objects stay until
-    /// they are evicted: no client can name them again, and a search for them would stall the node.
+    /// Sets the keyspaces that were dropped. Their rows and hints are removed by the next sweeps.
+    /// Cached objects stay until they are evicted: no client can name them again, and a search for
+    /// them would stall the node.
     pub fn set_dropped(&mut self, keyspaces: &Arc<DroppedKeyspaces>) {
         if self.sweeper.dropped != *keyspaces {
             self.sweeper.dropped = Arc::clone(keyspaces);
@@ -200,9 +204,9 @@ impl Store {
             .then_some(*next_at)
     }
 
-    /// Begins a sweep if one is due. Values that have expired by `expired_by` lose their bytes for good, on all
-    /// replicas. So pass only a time that has certainly passed. `is_scheduled` says that no other store of the node
-    /// compacts its file.
+    /// Begins a sweep if one is due. Values that have expired by `expired_by` lose their bytes for
+    /// good, on all replicas. So pass only a time that has certainly passed. `is_scheduled` says
+    /// that no other store of the node compacts its file.
     pub fn sweep(
         &mut self,
         now: Instant,
@@ -215,8 +219,8 @@ impl Store {
             return;
         }
         let entries_count = u32::try_from(self.sweeper.row_stats.entries_count).unwrap_or(u32::MAX);
-        // Writing rows takes free space before it frees any. Without free space the store would fail, and stop its
-        // reads, too.
+        // Writing rows takes free space before it frees any. Without free space the store would
+        // fail, and stop its reads, too.
         let has_free_space = self.free_space < DiskSpace::None;
         let pass = self.next_pass().filter(|_| has_free_space).cloned();
         let period = if pass.is_some() { PASS_PERIOD } else { PERIOD_MIN };
@@ -309,7 +313,8 @@ impl Store {
             self.sweeper.next_at = Instant(0);
         }
 
-        // If rows were dropped after the sweep began, ingesting its objects could bring some of them back.
+        // If rows were dropped after the sweep began, ingesting its objects could bring some of
+        // them back.
         expired
             .retain(|(key, _)| self.dropping().all(|(_, partition)| partition != key.partition()));
         if self.sweeper.running.take() == Some(self.drops_count) && !expired.is_empty() {
@@ -328,10 +333,12 @@ impl Store {
 
 /// Shortest time between two sweeps that have finished their work.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
-/// Time between two sweeps while a pass runs. Guess: several times as long as it takes to read a chunk of rows.
+/// Time between two sweeps while a pass runs. Guess: several times as long as it takes to read a
+/// chunk of rows.
 const PASS_PERIOD: Duration = Duration::from_millis(50);
-/// Time between two sweeps for each stored row count. Guess: a hundred times as long as it takes to read one.
+/// Time between two sweeps for each stored row count. Guess: a hundred times as long as it takes to
+/// read one.
 const PERIOD_PER_ENTRY: Duration = Duration::from_micros(20);
-/// Longest stay of a removal or an expiring value in the active memtable. Guess: a busy store fills a memtable in
-/// this time anyway, and an operator can wait this long for the counts.
+/// Longest stay of a removal or an expiring value in the active memtable. Guess: a busy store fills
+/// a memtable in this time anyway, and an operator can wait this long for the counts.
 const FLUSH_DELAY: Duration = Duration::from_secs(5);

@@ -1,7 +1,8 @@
 //! Measures the stored bytes of keyspaces and collections, for storage quotas.
 //!
 //! Shape: a task is a value that goes to a reader, and comes back after one bounded step.
-//! Units: uncompressed bytes of keys and objects. Memtables are not included. Source: docs/design/quotas.md#measuring.
+//! Units: uncompressed bytes of keys and objects. Memtables are not included. Source:
+//! docs/design/quotas.md#measuring.
 
 use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, Partition};
@@ -47,12 +48,14 @@ impl Store {
         }
     }
 
-    /// Lets a flush begin within a few seconds, so that later measurements include the present memtables.
+    /// Lets a flush begin within a few seconds, so that later measurements include the present
+    /// memtables.
     pub fn flush_soon(&mut self) {
         self.sweeper.want_flush();
     }
 
-    /// Calls `flush_soon` if the memtables are a noticeable part of the data, which `row_stats` would lack.
+    /// Calls `flush_soon` if the memtables are a noticeable part of the data, which `row_stats`
+    /// would lack.
     pub fn refresh_row_stats(&mut self) {
         let counted_bytes: u64 =
             self.row_stats().keyspaces.values().map(|counts| counts.bytes).sum();
@@ -62,5 +65,6 @@ impl Store {
     }
 }
 
-/// Statistics may lack this part of a store. So looking at those of a large one causes no small flushes.
+/// Statistics may lack this part of a store. So looking at those of a large one causes no small
+/// flushes.
 const UNCOUNTED_PART: u64 = 100;

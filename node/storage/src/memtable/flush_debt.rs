@@ -1,9 +1,11 @@
-//! Flush debt: counts the work that a memtable will cause in its flush, beyond the work for its own bytes.
+//! Flush debt: counts the work that a memtable will cause in its flush, beyond the work for its own
+//! bytes.
 //!
-//! A flush decodes the whole row of each entry, so a delta of 40 bytes can cost as much as 4 MB. The size of a memtable
-//! does not show that.
-//! Shape: the first delta of a key counts with the weight of its object, if the object is cached. For the other keys
-//! a sample of the rows is read. A memtable is frozen when its *flush debt* reaches a limit.
+//! A flush decodes the whole row of each entry, so a delta of 40 bytes can cost as much as 4 MB.
+//! The size of a memtable does not show that.
+//! Shape: the first delta of a key counts with the weight of its object, if the object is cached.
+//! For the other keys a sample of the rows is read. A memtable is frozen when its *flush debt*
+//! reaches a limit.
 //! Units: bytes of weight. Source: docs/design/storage.md#flush-debt.
 
 use crate::Store;
@@ -17,13 +19,15 @@ impl Store {
         self.memtables.counted_work()
     }
 
-    /// Returns whether the active memtable has reached its limit of flush debt, and must wait for the flush before it.
+    /// Returns whether the active memtable has reached its limit of flush debt, and must wait for
+    /// the flush before it.
     #[must_use]
     pub fn is_flush_behind(&self) -> bool {
         self.memtables.has_most_work()
     }
 
-    /// Counts the row of `key` for `rows_count` rows whose weight is unknown. Call it before a delta of `bytes` is applied.
+    /// Counts the row of `key` for `rows_count` rows whose weight is unknown. Call it before a
+    /// delta of `bytes` is applied.
     pub fn sample_flush_debt(
         &self,
         key: &RowKey,
@@ -36,7 +40,8 @@ impl Store {
         }
     }
 
-    /// Counts a delta of `bytes` that is about to enter the memtable. `cached_weight` is that of the object without it.
+    /// Counts a delta of `bytes` that is about to enter the memtable. `cached_weight` is that of
+    /// the object without it.
     pub(crate) fn count_flush_debt(
         &mut self,
         key: &RowKey,

@@ -1,9 +1,9 @@
 //! Moving memtables into the rows.
 //!
-//! Shape: a memtable is frozen when it is full or old, or when a caller needs its content in the rows (`flush_all`).
-//! Once everything in it is synced, it is flushed piece by piece.
-//! Invariants: no memtable is flushed before it is synced and the digest key is set; a caller of `flush_all`
-//! waits only for the memtables that exist at its call.
+//! Shape: a memtable is frozen when it is full or old, or when a caller needs its content in the
+//! rows (`flush_all`). Once everything in it is synced, it is flushed piece by piece.
+//! Invariants: no memtable is flushed before it is synced and the digest key is set; a caller of
+//! `flush_all` waits only for the memtables that exist at its call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +17,9 @@ use crate::effect::{Flush, RowsEffect, StoreEffect, WalEffect};
 use crate::key::RowKey;
 
 impl Store {
-    /// Starts to flush the active memtable, however small it is. Used before a stop, and before reads of the
-    /// rows alone. Unsynced deltas follow once they are synced. Does nothing while a flush is running or the
-    /// digest key is not set.
+    /// Starts to flush the active memtable, however small it is. Used before a stop, and before
+    /// reads of the rows alone. Unsynced deltas follow once they are synced. Does nothing while a
+    /// flush is running or the digest key is not set.
     pub fn flush(&mut self, out: &mut Vec<StoreEffect>) {
         if self.progress.serving && self.rules.digest_key.is_some() {
             self.memtables.freeze(self.flushed_through());
@@ -48,7 +48,8 @@ impl Store {
         self.memtables.holds(partition)
     }
 
-    /// Returns the partitions of which a memtable has data, possibly several times. `list_partitions` can lack them.
+    /// Returns the partitions of which a memtable has data, possibly several times.
+    /// `list_partitions` can lack them.
     pub fn unflushed_partitions(&self) -> impl Iterator<Item = Partition> {
         self.memtables
             .tables()
@@ -96,7 +97,8 @@ impl Store {
         }
     }
 
-    /// Flushes a large memtable that fills slowly. Otherwise the next cut would wait for the writes of many minutes.
+    /// Flushes a large memtable that fills slowly. Otherwise the next cut would wait for the writes
+    /// of many minutes.
     pub(crate) fn flush_when_old(&mut self, now: Instant, out: &mut Vec<StoreEffect>) {
         if self.memtables.is_aging()
             && now.since(*self.memtables.aging_since.get_or_insert(now)) >= AGE_MAX
@@ -131,7 +133,8 @@ impl Store {
     }
 }
 
-/// Guess: a store that is short of disk bandwidth fills its memtable sooner, and keeps its large batches.
+/// Guess: a store that is short of disk bandwidth fills its memtable sooner, and keeps its large
+/// batches.
 const AGE_MAX: Duration = Duration::from_mins(1);
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! The order of changes in a memtable, which a reader of the change feed follows.
 //!
-//! Shape: for each partition whose feed was read, the keys by the lsns of their entries. So a page costs what it shows,
-//! and a small partition without readers costs nothing. A large one is kept in order, because sorting it at once would stall the node.
+//! Shape: for each partition whose feed was read, the keys by the lsns of their entries. So a page
+//! costs what it shows, and a small partition without readers costs nothing. A large one is kept in
+//! order, because sorting it at once would stall the node.
 //! Invariant: the order of a partition has exactly one pair for each of its entries.
 
 use std::collections::BTreeMap;
@@ -27,7 +28,8 @@ impl Orders {
         self.by_partition.is_empty()
     }
 
-    /// Returns the approximate memory of all pairs. Their entries have counted the copies of long keys.
+    /// Returns the approximate memory of all pairs. Their entries have counted the copies of long
+    /// keys.
     pub(super) const fn bytes(&self) -> usize {
         self.pair_count * PAIR_BYTES
     }
@@ -37,7 +39,8 @@ impl Orders {
         self.pair_count.saturating_sub(self.built_count) * PAIR_BYTES
     }
 
-    /// Notes that the entry of `key` has this lsn now. `before` is its last lsn, or `None` if the entry is new.
+    /// Notes that the entry of `key` has this lsn now. `before` is its last lsn, or `None` if the
+    /// entry is new.
     pub(super) fn note(&mut self, key: &RowKey, before: Option<Lsn>, lsn: Lsn) {
         if self.is_empty() {
             return;
@@ -87,8 +90,8 @@ impl Memtable {
         self.orders.by_partition.insert(partition, order);
     }
 
-    /// Returns the entries of a partition that changed after an lsn, in the order of their changes; at most
-    /// `count_max`. This is quick after `put_in_order`.
+    /// Returns the entries of a partition that changed after an lsn, in the order of their changes;
+    /// at most `count_max`. This is quick after `put_in_order`.
     pub(crate) fn changes(
         &self,
         partition: Partition,

@@ -1,13 +1,15 @@
-//! The memtables of a store: the active one takes deltas; the frozen one is moved into the rows piece by
-//! piece. A cut does not wait for that, and freezes a further one, which waits for its turn.
+//! The memtables of a store: the active one takes deltas; the frozen one is moved into the rows
+//! piece by piece. A cut does not wait for that, and freezes a further one, which waits for its
+//! turn.
 //!
-//! Shape: `active` is frozen when it reaches its limit in memory, in the WAL, in flush debt or in age. The flush begins once
-//! everything in it is synced, so rows never have data that the WAL lacks. Pieces are taken from the end, and
-//! each is dropped once it is in the rows, so memory becomes free while the flush is running. `replay_from`
-//! is set with the last piece. If the flush of a piece pauses, the remainder of that piece is the next one.
+//! Shape: `active` is frozen when it reaches its limit in memory, in the WAL, in flush debt or in
+//! age. The flush begins once everything in it is synced, so rows never have data that the WAL
+//! lacks. Pieces are taken from the end, and each is dropped once it is in the rows, so memory
+//! becomes free while the flush is running. `replay_from` is set with the last piece. If the flush
+//! of a piece pauses, the remainder of that piece is the next one.
 //! Units: bytes as `Memtable::bytes` counts them, and bytes of the WAL as `Synced` reports them.
-//! Invariant: at most `FROZEN_MAX` memtables are frozen, and at most one piece is being flushed; no key is in
-//! both the piece and the rest.
+//! Invariant: at most `FROZEN_MAX` memtables are frozen, and at most one piece is being flushed; no
+//! key is in both the piece and the rest.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -32,7 +34,8 @@ pub(crate) struct Memtables {
     pub(crate) postings: Postings,
     /// Length of the WAL.
     wal_end: u64,
-    /// The lsn and the memory of each record that waits for the disk. A repeated delta grows no memtable, and its client may have left.
+    /// The lsn and the memory of each record that waits for the disk. A repeated delta grows no
+    /// memtable, and its client may have left.
     unsynced: VecDeque<(Lsn, usize)>,
     unsynced_bytes: usize,
     /// Length of the WAL when `active` began.
@@ -56,7 +59,8 @@ struct FrozenMemtable {
     /// The drops since `piece` was passed to the flush. They apply to its remainder after a pause.
     drops: Vec<(Extent, Lsn)>,
     pieces_count: u64,
-    /// Whether the piece is the last one. An empty `rest` does not tell, because a drop can empty it.
+    /// Whether the piece is the last one. An empty `rest` does not tell, because a drop can empty
+    /// it.
     is_ending: bool,
     wal_from: u64,
     work_before: u64,
@@ -100,7 +104,8 @@ impl Memtables {
         }
     }
 
-    /// Replaces the entry of an object by the whole object. Returns whether the entry was a whole object before.
+    /// Replaces the entry of an object by the whole object. Returns whether the entry was a whole
+    /// object before.
     pub(crate) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) -> bool {
         self.active.hold(key, whole, lsn, heals)
     }
@@ -115,8 +120,8 @@ impl Memtables {
         self.unpost_extent(extent);
     }
 
-    /// Prepares the memtables for readers of a partition's changes. The piece being flushed is small, and is left as it
-    /// is.
+    /// Prepares the memtables for readers of a partition's changes. The piece being flushed is
+    /// small, and is left as it is.
     pub(crate) fn put_in_order(&mut self, partition: Partition) {
         self.active.put_in_order(partition);
         for frozen in &mut self.frozen {
@@ -192,7 +197,8 @@ impl Memtables {
 
     pub(crate) fn wal_ends(&mut self, wal_end: u64) {
         self.wal_end = self.wal_end.max(wal_end);
-        // Records can be synced after their memtable was frozen. An unused memtable is never flushed, so they must not count for it.
+        // Records can be synced after their memtable was frozen. An unused memtable is never
+        // flushed, so they must not count for it.
         if self.active.last() == Lsn::default() {
             self.active_from = self.wal_end;
         }
@@ -218,14 +224,15 @@ impl Memtables {
             && !self.active.is_empty()
     }
 
-    /// Returns whether both memtables together have so much flush debt that the flush must not rest.
+    /// Returns whether both memtables together have so much flush debt that the flush must not
+    /// rest.
     pub(crate) fn is_urgent(&self) -> bool {
         let before = self.frozen.front().map_or(self.work_before, |frozen| frozen.work_before);
         self.work - before >= self.budget.flush_debt_max() as u64 / 4
     }
 
-    /// Returns whether the active memtable should be frozen. While space is scarce, the WAL must not grow into the
-    /// reserve. Without any free space, a flush could fail.
+    /// Returns whether the active memtable should be frozen. While space is scarce, the WAL must
+    /// not grow into the reserve. Without any free space, a flush could fail.
     pub(crate) fn is_big(&self, free_space: DiskSpace) -> bool {
         let wal_bytes_max = match free_space {
             DiskSpace::Enough | DiskSpace::None => self.budget.wal_bytes / 2,
@@ -250,15 +257,17 @@ impl Memtables {
             && self.active.get(key).is_some_and(|entry| entry.is_swollen())
     }
 
-    /// Freezes the active memtable, unless another one is frozen or it has had no delta after `flushed`. One that a drop has
-    /// emptied is frozen, too, because a caller may wait until its last lsn is flushed.
+    /// Freezes the active memtable, unless another one is frozen or it has had no delta after
+    /// `flushed`. One that a drop has emptied is frozen, too, because a caller may wait until its
+    /// last lsn is flushed.
     pub(crate) fn freeze(&mut self, flushed: Lsn) {
         if self.frozen.is_empty() && (!self.active.is_empty() || self.active.last() > flushed) {
             self.freeze_active();
         }
     }
 
-    /// Freezes the active memtable behind the one that is being flushed, unless too many wait there.
+    /// Freezes the active memtable behind the one that is being flushed, unless too many wait
+    /// there.
     pub(crate) fn freeze_behind(&mut self) {
         if (1..FROZEN_MAX).contains(&self.frozen.len()) && !self.active.is_empty() {
             self.freeze_active();
@@ -279,8 +288,8 @@ impl Memtables {
         });
     }
 
-    /// Returns the next piece to flush, if everything in the frozen memtable is synced and no other piece is
-    /// being flushed.
+    /// Returns the next piece to flush, if everything in the frozen memtable is synced and no other
+    /// piece is being flushed.
     pub(crate) fn next_piece(&mut self, synced: Lsn) -> Option<Piece> {
         let budget = self.budget;
         let is_idle = |frozen: &FrozenMemtable| frozen.piece.is_none() || frozen.is_paused;
@@ -327,9 +336,10 @@ impl Memtables {
         keys
     }
 
-    /// Returns 0 while the memtables together hold less than the size at which one is frozen and at most half
-    /// of the WAL is used, 1 when memtables or WAL are full, and more beyond that. Unsynced records count like
-    /// memtables. While space is scarce, a far smaller WAL counts as full, but only for large writers.
+    /// Returns 0 while the memtables together hold less than the size at which one is frozen and at
+    /// most half of the WAL is used, 1 when memtables or WAL are full, and more beyond that.
+    /// Unsynced records count like memtables. While space is scarce, a far smaller WAL counts as
+    /// full, but only for large writers.
     pub(crate) fn pressure(&self, free_space: DiskSpace) -> f32 {
         let wal_from = self.frozen.front().map_or(self.active_from, |frozen| frozen.wal_from);
         let wal = (self.wal_end - wal_from) as f32 / self.budget.wal_bytes as f32;
@@ -372,11 +382,13 @@ impl Memtables {
     }
 }
 
-/// Most frozen memtables: a full one, and the cuts of two own exchanges and of some peers. `pressure` bounds their sum.
+/// Most frozen memtables: a full one, and the cuts of two own exchanges and of some peers.
+/// `pressure` bounds their sum.
 const FROZEN_MAX: usize = 8;
 /// Guess: a smaller memtable is flushed within a second or two, so it may stay.
 const AGING_BYTES_MIN: usize = 8 << 20;
-/// While space is scarce, the WAL is full at its size divided by this: by default a quarter of the disk's reserve.
+/// While space is scarce, the WAL is full at its size divided by this: by default a quarter of the
+/// disk's reserve.
 const LOW_SPACE_WAL_PART: f32 = 8.0;
 /// Memory of a record beside its key and its delta.
 const RECORD_BYTES: usize = size_of::<WalRecord>();

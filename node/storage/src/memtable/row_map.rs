@@ -1,8 +1,9 @@
 //! Values by row key: found by hash, and put in order only when a reader needs that.
 //!
-//! Shape: each partition has a hash table. It becomes a tree when it is prepared for scans, or when it is so large that
-//! growing or sorting it at once would stall the node.
-//! Invariant: the form of a partition changes only the cost of a function, never its result. No partition is empty.
+//! Shape: each partition has a hash table. It becomes a tree when it is prepared for scans, or when
+//! it is so large that growing or sorting it at once would stall the node.
+//! Invariant: the form of a partition changes only the cost of a function, never its result. No
+//! partition is empty.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range, RangeBounds};
@@ -113,7 +114,8 @@ impl<V> RowMap<V> {
         }
     }
 
-    /// Iterates over the entries between two bounds. Partitions that were not put in order are sorted on the way.
+    /// Iterates over the entries between two bounds. Partitions that were not put in order are
+    /// sorted on the way.
     pub(crate) fn range(
         &self,
         bounds: KeyBounds,
@@ -162,8 +164,9 @@ impl<V> RowMap<V> {
         bytes
     }
 
-    /// Removes entries from the end: at least one, at most `count_max`, until their sizes reach `bytes_max`. Returns them, and the
-    /// sum of their sizes. Only a partition that is divided is sorted.
+    /// Removes entries from the end: at least one, at most `count_max`, until their sizes reach
+    /// `bytes_max`. Returns them, and the sum of their sizes. Only a partition that is divided is
+    /// sorted.
     pub(crate) fn split_end(
         &mut self,
         count_max: usize,
@@ -270,14 +273,16 @@ impl<V> PartitionMap<V> {
     }
 }
 
-/// Returns the partition of a bound, which need not be a valid key, and can be shorter than a partition.
+/// Returns the partition of a bound, which need not be a valid key, and can be shorter than a
+/// partition.
 fn partition_of(bound: &Bound<RowKey>) -> Option<Partition> {
     let (Bound::Included(key) | Bound::Excluded(key)) = bound else { return None };
     let byte = |at: usize| key.as_bytes().get(at).copied().unwrap_or(0);
     Some(decode_partition(std::array::from_fn::<_, PARTITION_BYTES, _>(byte)))
 }
 
-/// Returns whether a partition can have keys before `to`. The range of one partition ends with the prefix of the next one.
+/// Returns whether a partition can have keys before `to`. The range of one partition ends with the
+/// prefix of the next one.
 fn begins_before(partition: Partition, to: &Bound<RowKey>) -> bool {
     match to {
         Bound::Included(to) | Bound::Excluded(to) => {
@@ -287,7 +292,8 @@ fn begins_before(partition: Partition, to: &Bound<RowKey>) -> bool {
     }
 }
 
-/// Most entries of a partition in a hash table. They fill a table of 8,192 slots. Guess: sorting them takes two milliseconds.
+/// Most entries of a partition in a hash table. They fill a table of 8,192 slots. Guess: sorting
+/// them takes two milliseconds.
 const HASHED_COUNT_MAX: usize = 7_168;
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
-//! Cache of visible objects: each is the merge of a key's row and its entries in the memtables, and always up to
-//! date.
+//! Cache of visible objects: each is the merge of a key's row and its entries in the memtables, and
+//! always up to date.
 //!
-//! Shape: a map, and a clock hand over its keys (second chance), so that eviction depends only on use. A removed
-//! key stays in the clock until the hand reaches it, or until most of the clock consists of removed keys; so the
-//! cost of removing is in proportion to what is removed.
-//! Objects are held in canonical bytes, the form that rows, WAL and readers use; it takes a third of the memory
-//! of a decoded object. A write decodes the object, unless one value overwrites another. An object with many small writes stays decoded.
+//! Shape: a map, and a clock hand over its keys (second chance), so that eviction depends only on
+//! use. A removed key stays in the clock until the hand reaches it, or until most of the clock
+//! consists of removed keys; so the cost of removing is in proportion to what is removed.
+//! Objects are held in canonical bytes, the form that rows, WAL and readers use; it takes a third
+//! of the memory of a decoded object. A write decodes the object, unless one value overwrites
+//! another. An object with many small writes stays decoded.
 //! Units: bytes, including a flat cost per slot, updated whenever an object changes its form.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -64,16 +65,16 @@ impl CachedForms {
         self.object()
     }
 
-    /// Applies `change` to the object, and copies its values. A value that is a slice of the old bytes would keep all of
-    /// them in memory, which the weight does not count.
+    /// Applies `change` to the object, and copies its values. A value that is a slice of the old
+    /// bytes would keep all of them in memory, which the weight does not count.
     pub(crate) fn change_and_detach(&mut self, change: impl FnOnce(&mut Object)) {
         let object = self.change();
         change(object);
         object.detach();
     }
 
-    /// Returns the canonical bytes. They are kept until the object changes; the decoded form is kept only if
-    /// the object is large.
+    /// Returns the canonical bytes. They are kept until the object changes; the decoded form is
+    /// kept only if the object is large.
     pub(crate) fn bytes(&mut self) -> Bytes {
         let Self { encoded, decoded } = self;
         let bytes = encoded.get_or_insert_with(|| {
@@ -90,7 +91,8 @@ impl CachedForms {
         bytes
     }
 
-    /// Joins a delta of an `lww` keyspace without decoding the object, if one value overwrites another.
+    /// Joins a delta of an `lww` keyspace without decoding the object, if one value overwrites
+    /// another.
     fn overwrite(&mut self, delta: &Object) -> Option<CacheJoin> {
         let is_light = |bytes: &&Bytes| {
             bytes.len() <= WHOLE_WEIGHT_MAX * delta.weight() + OVERWRITTEN_CONTEXT_BYTES
@@ -139,8 +141,8 @@ pub struct ObjectRef<'a> {
 }
 
 impl ObjectRef<'_> {
-    /// Returns the lsn of the newest delta in the object. The object may be shown once `synced` has reached
-    /// it.
+    /// Returns the lsn of the newest delta in the object. The object may be shown once `synced` has
+    /// reached it.
     #[must_use]
     pub const fn lsn(&self) -> Lsn {
         self.visible.lsn
@@ -166,7 +168,8 @@ impl ObjectRef<'_> {
         self.visible.digest
     }
 
-    /// Returns the digest of other canonical bytes at the object's place; `None` until the digest key is set.
+    /// Returns the digest of other canonical bytes at the object's place; `None` until the digest
+    /// key is set.
     #[must_use]
     pub fn digest_of(&self, bytes: &[u8]) -> Option<Digest> {
         Some(Digest::of_encoded(self.digest_key?, &self.key.place(), bytes))
@@ -328,7 +331,8 @@ impl Cache {
         self.sweep(count_before - self.slots.len());
     }
 
-    /// Removes the objects of some keyspaces. Unless all of these are new, that takes a pass over the whole cache.
+    /// Removes the objects of some keyspaces. Unless all of these are new, that takes a pass over
+    /// the whole cache.
     pub(crate) fn forget_keyspaces(&mut self, keyspaces: &BTreeSet<KeyspaceId>) {
         if self.keyspaces.is_disjoint(keyspaces) {
             return;
@@ -339,8 +343,8 @@ impl Cache {
         self.forget(keys.iter());
     }
 
-    /// Removes outdated entries from the clock while most of it is outdated. Looks at a few entries for each changed slot,
-    /// because a pass through a large clock would stall the node.
+    /// Removes outdated entries from the clock while most of it is outdated. Looks at a few entries
+    /// for each changed slot, because a pass through a large clock would stall the node.
     fn sweep(&mut self, changed_count: usize) {
         for _ in 0..SWEPT_PER_CHANGE * changed_count {
             if self.clock.len() <= 2 * self.slots.len() + SWEPT_MIN {
@@ -393,7 +397,8 @@ impl Cache {
         ensure("every cached key can be evicted", current.count() == self.slots.len())
     }
 
-    /// Returns whether the object of `key` is cached without the lsn or the dots of its entry in a memtable.
+    /// Returns whether the object of `key` is cached without the lsn or the dots of its entry in a
+    /// memtable.
     pub(crate) fn lacks(&self, key: &RowKey, entry: &MemtableEntry) -> bool {
         let Some(CacheSlot { cached: Cached::Object(visible), .. }) = self.slots.get(key) else {
             return false;
@@ -410,21 +415,24 @@ impl Cache {
 
 /// Outdated clock entries that are not worth a sweep.
 const SWEPT_MIN: usize = 1_000;
-/// Clock entries that a sweep looks at for each changed slot. At least two of them are outdated on average.
+/// Clock entries that a sweep looks at for each changed slot. At least two of them are outdated on
+/// average.
 const SWEPT_PER_CHANGE: usize = 4;
-/// Used objects that one eviction passes over. If all objects of a large cache were used, a whole round takes seconds.
+/// Used objects that one eviction passes over. If all objects of a large cache were used, a whole
+/// round takes seconds.
 const CHANCES_MAX: usize = 256;
-/// Flat cost of a slot in bytes: its place in a map that is two thirds full, its clock entry, and the
-/// allocator's overhead.
+/// Flat cost of a slot in bytes: its place in a map that is two thirds full, its clock entry, and
+/// the allocator's overhead.
 const SLOT_BYTES: usize =
     (size_of::<RowKey>() + size_of::<CacheSlot>()) * 3 / 2 + size_of::<(RowKey, u64)>() + 96;
-/// An object up to this many times as heavy as the delta is logged as a whole. Guess: the WAL grows by it,
-/// but only by this factor.
+/// An object up to this many times as heavy as the delta is logged as a whole. Guess: the WAL grows
+/// by it, but only by this factor.
 const WHOLE_WEIGHT_MAX: usize = 2;
-/// An object that is overwritten may have this many bytes more. Guess: the context of some 80 sessions.
+/// An object that is overwritten may have this many bytes more. Guess: the context of some 80
+/// sessions.
 const OVERWRITTEN_CONTEXT_BYTES: usize = 1 << 10;
-/// An object up to this weight keeps only its bytes once they were needed. Decoding it again takes one or two
-/// µs.
+/// An object up to this weight keeps only its bytes once they were needed. Decoding it again takes
+/// one or two µs.
 const ENCODED_WEIGHT_MAX: usize = 4 << 10;
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Decides which reads of rows must be repeated, because the rows have changed meanwhile.
 //!
-//! A read sees the rows as they were when it began, and is joined with the memtables as they are when it ends. A flush in between
-//! would hide deltas from both.
-//! Invariant: a read is repeated only if a commit has changed its own part of the rows. Otherwise a client that causes frequent
-//! commits could keep all reads from ending.
+//! A read sees the rows as they were when it began, and is joined with the memtables as they are
+//! when it ends. A flush in between would hide deltas from both.
+//! Invariant: a read is repeated only if a commit has changed its own part of the rows. Otherwise a
+//! client that causes frequent commits could keep all reads from ending.
 //! Source: docs/design/storage.md#the-visible-object.
 
 use std::collections::BTreeSet;
@@ -25,7 +25,8 @@ impl Freshness {
         self.is_touched |= is_touched;
     }
 
-    /// Returns whether the read must be repeated. `is_behind` says that it has not seen the last commit.
+    /// Returns whether the read must be repeated. `is_behind` says that it has not seen the last
+    /// commit.
     pub(crate) const fn must_repeat(&mut self, is_behind: bool) -> bool {
         self.is_repeated = is_behind && self.is_touched;
         self.is_touched = false;
@@ -60,7 +61,8 @@ impl Committed<'_> {
         }
     }
 
-    /// Returns the first changed key of a range in the order of a scan; `None` if that is unknown or there is none.
+    /// Returns the first changed key of a range in the order of a scan; `None` if that is unknown
+    /// or there is none.
     pub(crate) fn first_between(&self, bounds: KeyBounds, reverse: bool) -> Option<RowKey> {
         let Self::Keys(keys) = self else { return None };
         let mut keys = keys.range::<RowKey, _>(bounds).copied();
@@ -82,7 +84,8 @@ impl Store {
         self.feeds.touch(committed);
     }
 
-    /// Returns whether a scan or a page of a feed is being read for the second time. Both can cover the rows of several clients.
+    /// Returns whether a scan or a page of a feed is being read for the second time. Both can cover
+    /// the rows of several clients.
     #[must_use]
     pub fn repeats_a_page(&self) -> bool {
         self.scans.is_repeating() || self.feeds.is_repeating()

@@ -73,9 +73,10 @@ impl Store {
         }
     }
 
-    /// Joins a row with both memtables. In an `lww` keyspace this may drop losing values, which are returned.
-    /// They are dropped after each join, as flushes do: otherwise a loser could reappear until the next flush
-    /// if the value that beat it is deleted by a later delta. Adds the memory of both sides of each join to `joined_bytes`.
+    /// Joins a row with both memtables. In an `lww` keyspace this may drop losing values, which are
+    /// returned. They are dropped after each join, as flushes do: otherwise a loser could reappear
+    /// until the next flush if the value that beat it is deleted by a later delta. Adds the memory
+    /// of both sides of each join to `joined_bytes`.
     fn with_memtables(
         &self,
         key: &RowKey,

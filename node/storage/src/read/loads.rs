@@ -1,8 +1,8 @@
 //! Reads of rows for requests that need their objects.
 //!
-//! Invariant: the number of simultaneous reads is limited so that objects of the largest size still fit into
-//! the store's memory, unless that would leave a disk idle. Other reads wait in order. A key has one read at a time, so
-//! reads can end in any order.
+//! Invariant: the number of simultaneous reads is limited so that objects of the largest size still
+//! fit into the store's memory, unless that would leave a disk idle. Other reads wait in order. A
+//! key has one read at a time, so reads can end in any order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -95,8 +95,9 @@ impl Loads {
 
 /// Largest size of one object by default.
 const OBJECT_BYTES: usize = 4 << 20;
-/// Reads that keep a disk busy. A small store allows them if objects of `USUAL_BYTES` fit. Larger ones do not arrive all at once,
-/// because a load returns only one of them and the host runs few loads.
+/// Reads that keep a disk busy. A small store allows them if objects of `USUAL_BYTES` fit. Larger
+/// ones do not arrive all at once, because a load returns only one of them and the host runs few
+/// loads.
 const QUEUE_DEPTH: usize = 32;
 const USUAL_BYTES: usize = 128 << 10;
 

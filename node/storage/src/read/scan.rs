@@ -1,10 +1,11 @@
 //! Scans: pages of rows joined with the memtables.
 //!
-//! Shape: the engine reads a page of rows, and the core joins it with the memtables' entries in the same key
-//! range. A page that was read before a flush of its keys is read again: the flushed deltas are neither in the
-//! page nor in the memtables.
-//! Invariants: a page is in scan order, has every visible object of its range, and is returned only when
-//! everything in it is synced. An object that lies in one place only keeps its canonical bytes unchanged.
+//! Shape: the engine reads a page of rows, and the core joins it with the memtables' entries in the
+//! same key range. A page that was read before a flush of its keys is read again: the flushed
+//! deltas are neither in the page nor in the memtables.
+//! Invariants: a page is in scan order, has every visible object of its range, and is returned only
+//! when everything in it is synced. An object that lies in one place only keeps its canonical bytes
+//! unchanged.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,8 @@ use crate::{Store, Visible};
 pub(crate) struct Scans {
     next: u64,
     running: BTreeMap<ScanId, (ScanRequest, Freshness)>,
-    /// For running scans: the first key of the range that a commit has changed meanwhile. Most pages end before it.
+    /// For running scans: the first key of the range that a commit has changed meanwhile. Most
+    /// pages end before it.
     first_changed: BTreeMap<ScanId, RowKey>,
     /// Finished pages that may still have unsynced content.
     held: Vec<(Lsn, ScanId, ScanPage)>,
@@ -134,8 +136,8 @@ struct KeyParts<'a> {
     entries: Parts<&'a MemtableEntry>,
 }
 
-/// Builds the page of visible objects from `read` and the memtables. Takes an object that would have to be
-/// joined from the cache, if it is there.
+/// Builds the page of visible objects from `read` and the memtables. Takes an object that would
+/// have to be joined from the cache, if it is there.
 pub(crate) fn join_page(
     request: &ScanRequest,
     read: &ScannedRows,
@@ -173,8 +175,8 @@ pub(crate) fn join_page(
     page
 }
 
-/// Collects the keys in the part of the range that every source covers, in scan order. Also returns whether the range
-/// ends there.
+/// Collects the keys in the part of the range that every source covers, in scan order. Also returns
+/// whether the range ends there.
 fn gather<'a>(
     request: &ScanRequest,
     read: &'a ScannedRows,
@@ -240,8 +242,8 @@ fn at_hand(key: &RowKey, found: &KeyParts<'_>, cache: &mut Cache) -> Option<(Byt
     Some((visible.bytes(), visible.lsn()))
 }
 
-/// Joins a row with its memtable entries and returns canonical bytes. `None` if the row is damaged and no
-/// entry repairs it.
+/// Joins a row with its memtable entries and returns canonical bytes. `None` if the row is damaged
+/// and no entry repairs it.
 fn visible(
     found: &KeyParts<'_>,
     lww: bool,
@@ -268,7 +270,8 @@ fn visible(
     let mut lsn = Lsn::default();
     let mut object = Object::default();
     if let Some((bytes, row_lsn)) = stored {
-        // The checksum was right, so the bytes should decode. If they do not, the row counts as damaged.
+        // The checksum was right, so the bytes should decode. If they do not, the row counts as
+        // damaged.
         object = Object::decode_shared(bytes).ok()?;
         lsn = *row_lsn;
     }
@@ -286,7 +289,8 @@ fn visible(
     Some((object.encode(), lsn))
 }
 
-/// Memory of the objects after which the event loop joins no more rows for one completion. Joining them can take 20 ms.
+/// Memory of the objects after which the event loop joins no more rows for one completion. Joining
+/// them can take 20 ms.
 pub(crate) const JOINED_BYTES_MAX: usize = 4 << 20;
 
 #[cfg(test)]

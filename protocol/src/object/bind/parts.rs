@@ -1,7 +1,7 @@
 //! Binds the parts of a patch, and the operations on fields that have a base.
 //!
-//! Invariant: the dot of a part depends only on its position in the patch. Two nodes that bind one numbered patch to
-//! different reads therefore never put one dot in two places.
+//! Invariant: the dot of a part depends only on its position in the patch. Two nodes that bind one
+//! numbered patch to different reads therefore never put one dot in two places.
 
 use std::sync::Arc;
 
@@ -29,7 +29,8 @@ impl Binding<'_> {
         Ok(blind.fields(&patch.parts, &Body::default())?.joined(self.observed.body.floors()))
     }
 
-    /// Lets a single write into a field replace the edits there, and a reset the written value. Returns the floors for that.
+    /// Lets a single write into a field replace the edits there, and a reset the written value.
+    /// Returns the floors for that.
     pub(super) fn change_other_layer(&mut self, operation: &Operation, here: &Body) -> Body {
         if let Operation::Put { value } | Operation::Replace { value } = operation {
             // A plain counter or set stays, and validation refuses a value of another type.
@@ -58,8 +59,8 @@ impl Binding<'_> {
         Body::default()
     }
 
-    /// Removes what has expired in the fields that get an expiry mark. An old value would hide the mark, and old edits would count
-    /// again. Returns the floors for that.
+    /// Removes what has expired in the fields that get an expiry mark. An old value would hide the
+    /// mark, and old edits would count again. Returns the floors for that.
     pub(super) fn restart_expired(&mut self, operation: &Operation, whole: &Object) -> Body {
         let observed = self.observed;
         let mut all = Body::default();
@@ -82,7 +83,8 @@ impl Binding<'_> {
         all
     }
 
-    /// Binds the `edits` of the current place with their expiry mark, which replaces those that were observed.
+    /// Binds the `edits` of the current place with their expiry mark, which replaces those that
+    /// were observed.
     fn expiring_field(
         &mut self,
         mark: &Value,
@@ -134,7 +136,8 @@ impl Binding<'_> {
         Ok(Body { map: Keyed::from_stores(fields), ..Body::default() })
     }
 
-    /// Binds the parts whose path is the current place: one, or several on a set, of which `SetClear` is the first.
+    /// Binds the parts whose path is the current place: one, or several on a set, of which
+    /// `SetClear` is the first.
     fn field(&mut self, parts: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
         let (_, first) = &parts[0];
         if let Some(mark) = first.value().filter(|_| first.is_expiry_mark() && parts.len() > 1) {
@@ -169,8 +172,9 @@ impl Binding<'_> {
         Ok(body)
     }
 
-    /// Removes the written values of a counter or set that is cleared, which would otherwise show without their edits. If one of
-    /// them `is_latest`, the other values go, too, because under `lww` it has hidden them.
+    /// Removes the written values of a counter or set that is cleared, which would otherwise show
+    /// without their edits. If one of them `is_latest`, the other values go, too, because under
+    /// `lww` it has hidden them.
     fn remove_bases(&mut self, tag: TypeTag, is_latest: bool, here: &Body) {
         let mut bases = Context::default();
         for (dot, entry) in here.register.iter() {
@@ -184,7 +188,8 @@ impl Binding<'_> {
         self.replace(Part::Type(TypeTag::Register), if is_latest { self.seen } else { &bases });
     }
 
-    /// Removes `null` or `{}` from the current place, if no other sibling was seen and the parts bring content.
+    /// Removes `null` or `{}` from the current place, if no other sibling was seen and the parts
+    /// bring content.
     fn remove_placeholder(&mut self, parts: &[(Path, Operation)], here: &Body) {
         // An expired value stays, or the edits that have expired with it would count again.
         let wall = self.mint.hlc.wall();
@@ -201,14 +206,16 @@ impl Binding<'_> {
         }
     }
 
-    /// Removes the other types that were seen at the current place. Returns the floors that reset their counters.
+    /// Removes the other types that were seen at the current place. Returns the floors that reset
+    /// their counters.
     fn remove_types_except(&mut self, kept: TypeTag, here: &Body) -> Body {
         for tag in TypeTag::ALL.into_iter().filter(|tag| *tag != kept) {
             if !here.covered_of_type(tag, self.seen).is_empty() {
                 self.remove(Part::Type(tag));
             }
         }
-        // Cells that are reset already get their floors again, for a replica that has missed that reset.
+        // Cells that are reset already get their floors again, for a replica that has missed that
+        // reset.
         if kept == TypeTag::Map {
             Body { counter: here.counter.floors(), ..Body::default() }
         } else {
@@ -216,8 +223,8 @@ impl Binding<'_> {
         }
     }
 
-    /// Removes the edits of elements that a write has seen. An array also removes those that an earlier write has replaced, for
-    /// a replica that has missed that write.
+    /// Removes the edits of elements that a write has seen. An array also removes those that an
+    /// earlier write has replaced, for a replica that has missed that write.
     fn remove_element_edits(&mut self, write: &Operation, here: &Body) {
         let is_array = write.value().and_then(Value::resembled_type) == Some(TypeTag::Set);
         if is_array || !here.covered_of_type(TypeTag::Set, self.seen).is_empty() {
@@ -231,5 +238,6 @@ impl Binding<'_> {
     }
 }
 
-/// Most ranges in the removals of a patch, each of which repeats the context. A full patch of a crowded key fits.
+/// Most ranges in the removals of a patch, each of which repeats the context. A full patch of a
+/// crowded key fits.
 const GONE_RANGES_MAX: usize = 64 << 10;

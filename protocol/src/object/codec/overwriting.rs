@@ -1,8 +1,9 @@
 //! The usual write of an `lww` keyspace, done on bytes: one value replaces an older one.
 //!
-//! Shape: the stored value is passed over, and the context entries of other actors are copied. So the work hardly grows with the
-//! number of sessions that have written the key.
-//! Invariant: the result is that of `merge_into`, `prune_lww_by` and `encode` (`an_overwrite_equals_a_merge`).
+//! Shape: the stored value is passed over, and the context entries of other actors are copied. So
+//! the work hardly grows with the number of sessions that have written the key.
+//! Invariant: the result is that of `merge_into`, `prune_lww_by` and `encode`
+//! (`an_overwrite_equals_a_merge`).
 
 use bytes::Bytes;
 
@@ -24,10 +25,12 @@ struct SplitHead<'a> {
 }
 
 impl Object {
-    /// Merges this delta into a stored object of an `lww` keyspace. Returns the canonical bytes of the result, and the dot of the
-    /// stored value if that has lost without being removed by the delta. `stored` must be bytes that `decode` accepts.
+    /// Merges this delta into a stored object of an `lww` keyspace. Returns the canonical bytes of
+    /// the result, and the dot of the stored value if that has lost without being removed by the
+    /// delta. `stored` must be bytes that `decode` accepts.
     ///
-    /// Returns `None` unless the delta is one new value, and the object has at most one value, which the delta removes or beats.
+    /// Returns `None` unless the delta is one new value, and the object has at most one value,
+    /// which the delta removes or beats.
     #[must_use]
     pub fn overwrite(&self, stored: &[u8]) -> Option<(Bytes, Context)> {
         self.only_value().filter(|_| self.gone.is_empty() && self.context.floor().is_none())?;
@@ -102,7 +105,8 @@ impl<'a> SplitHead<'a> {
     }
 }
 
-/// Reads the date and the dot of a store's value. Returns `None` if the store is not a register with one value.
+/// Reads the date and the dot of a store's value. Returns `None` if the store is not a register
+/// with one value.
 fn only_value(reader: &mut Reader<'_>, actors: &ActorTable) -> Option<(Hlc, Dot)> {
     if reader.byte().ok()? != TypeTag::Register.number() || reader.array().ok()? != 1 {
         return None;
@@ -134,7 +138,8 @@ mod tests {
     use crate::id::KeyspaceId;
     use crate::object::{Element, Mint, Operation, Totals, Value, bind};
 
-    /// One write: its kind, its session, how many dots it skips, its date, and whether it has read the object.
+    /// One write: its kind, its session, how many dots it skips, its date, and whether it has read
+    /// the object.
     type Step = (u8, u16, u64, u64, bool);
 
     fn delta(object: &Object, n: u64, step: Step) -> Object {
@@ -157,7 +162,8 @@ mod tests {
         bind(&operation, &mint, if has_read { object } else { &unread }).unwrap()
     }
 
-    /// Applies the steps, and compares every shortcut with the long way. Returns the number of overwrites.
+    /// Applies the steps, and compares every shortcut with the long way. Returns the number of
+    /// overwrites.
     fn play(steps: &[Step]) -> usize {
         let keys = ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]);
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };

@@ -1,10 +1,12 @@
 //! Reads what an object shows from its canonical bytes, without decoding all of it.
 //!
-//! Shape: a place is *plain* if it has only one value of a known content type, or only a map. Plain places stay slices
-//! of the input. Any other place is decoded by itself, so the rules for siblings, edits and marks are not repeated here.
+//! Shape: a place is *plain* if it has only one value of a known content type, or only a map. Plain
+//! places stay slices of the input. Any other place is decoded by itself, so the rules for
+//! siblings, edits and marks are not repeated here.
 //! Source: docs/design/queries.md#reading-encoded-rows.
-//! Invariants: for bytes that `decode` accepts, the result is that of `Object::view`. Other bytes give an error or any
-//! content, but no panic. No place is decoded twice, except the fields up to an unusual marker.
+//! Invariants: for bytes that `decode` accepts, the result is that of `Object::view`. Other bytes
+//! give an error or any content, but no panic. No place is decoded twice, except the fields up to
+//! an unusual marker.
 
 use bytes::Bytes;
 
@@ -276,7 +278,8 @@ impl Object {
         Ok(skim.is_absent())
     }
 
-    /// Returns whether any register in these canonical bytes has several entries. If none has, `prune_lww` changes nothing.
+    /// Returns whether any register in these canonical bytes has several entries. If none has,
+    /// `prune_lww` changes nothing.
     ///
     /// # Errors
     /// The bytes are not an object. Not every fault is found.

@@ -1,12 +1,14 @@
 //! The sums of a counter: one cell in the place of the cells of many actors that have ended.
 //!
-//! Shape: a sum's actor is `Actor::sum(since, through)`, with the earliest and the latest last day of the actors in it. A sum
-//! covers a run of days without a gap, so all replicas begin their sums on the same days, and can compare the totals.
-//! A sum has all additions of the actors that ended on its days. So the later of two sums that overlap replaces
-//! the earlier one and the cells that it contains, and takes only their resets.
+//! Shape: a sum's actor is `Actor::sum(since, through)`, with the earliest and the latest last day
+//! of the actors in it. A sum covers a run of days without a gap, so all replicas begin their sums
+//! on the same days, and can compare the totals. A sum has all additions of the actors that ended
+//! on its days. So the later of two sums that overlap replaces the earlier one and the cells that
+//! it contains, and takes only their resets.
 //! A sum that is completely reset is dropped when its run has ended.
 //! Source: docs/design/tombstone-gc.md#counters.
-//! Invariants: a sum never grows in a merge, and never vanishes in one. Resets of a part of a sum are combined by taking the greater one.
+//! Invariants: a sum never grows in a merge, and never vanishes in one. Resets of a part of a sum
+//! are combined by taking the greater one.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -44,7 +46,8 @@ impl Counter {
         Spans::of(self.iter(), |actor| actor.has_ended_by(day))
     }
 
-    /// Returns the counter of a replica that has all additions of the actors that ended by `day`, once it has summed them.
+    /// Returns the counter of a replica that has all additions of the actors that ended by `day`,
+    /// once it has summed them.
     pub(crate) fn purged(&self, day: Day) -> Self {
         let mut sums = self.ended_by(day).runs();
         // Another replica may add the next day to a sum that ends on `day`.
@@ -58,8 +61,9 @@ impl Counter {
         self.with_sums(self.ended_by(day).runs(), day)
     }
 
-    /// Returns whether `delta` resets other amounts than those of the sums at `horizon`. A sum cannot tell which additions
-    /// such a reset has seen: another reset may have seen other ones, and some may be lost.
+    /// Returns whether `delta` resets other amounts than those of the sums at `horizon`. A sum
+    /// cannot tell which additions such a reset has seen: another reset may have seen other ones,
+    /// and some may be lost.
     pub(crate) fn is_sum_split_by(&self, delta: &Self, horizon: Day) -> bool {
         let resets = delta.ended_by(horizon);
         if resets.0.is_empty() {
@@ -73,7 +77,8 @@ impl Counter {
                 .iter()
                 .fold(Cell::default(), |all, part| all.plus(&part.cell));
             let Totals { p, n } = sum.cell.totals();
-            // Equal amounts alone prove nothing: the earlier reset may have taken them from other cells.
+            // Equal amounts alone prove nothing: the earlier reset may have taken them from other
+            // cells.
             let is_repeated =
                 (pr, nr) == (sum.cell.pr, sum.cell.nr) && unknown.ending_in(sum).is_empty();
             sum.cell.is_live() && !is_repeated && ![(0, 0), (p, n)].contains(&(pr, nr))
@@ -182,7 +187,8 @@ impl Span {
         Self { since, through, is_sum: true, cell: self.cell.plus(&other.cell) }
     }
 
-    /// Returns this sum with the resets of `parts`, the cells that another counter has for its days.
+    /// Returns this sum with the resets of `parts`, the cells that another counter has for its
+    /// days.
     fn with_resets_of(mut self, parts: &[Self]) -> Self {
         let last_sum = parts.iter().find(|part| part.is_sum && part.through == self.through);
         if let Some(same) = last_sum.filter(|sum| sum.since == self.since) {
@@ -195,7 +201,8 @@ impl Span {
         let inside = parts.iter().filter(|part| part.since >= self.since);
         let mut seen = inside.fold(Cell::default(), |all, part| all.plus(&part.cell));
         if last_sum.is_some() {
-            // Both have all additions of these days, but the other counter may have dropped some that are reset.
+            // Both have all additions of these days, but the other counter may have dropped some
+            // that are reset.
             seen.pr = p.saturating_sub(seen.p.saturating_sub(seen.pr));
             seen.nr = n.saturating_sub(seen.n.saturating_sub(seen.nr));
         }
@@ -206,8 +213,9 @@ impl Span {
 }
 
 impl Cell {
-    /// Adds the numbers of two cells. A reset proves the total that it has seen. Totals that stayed at their limit would
-    /// swallow all later additions. So in steps of 2^63, totals are cancelled by their resets, and by each other.
+    /// Adds the numbers of two cells. A reset proves the total that it has seen. Totals that stayed
+    /// at their limit would swallow all later additions. So in steps of 2^63, totals are cancelled
+    /// by their resets, and by each other.
     fn plus(&self, other: &Self) -> Self {
         let add = |part: fn(&Self) -> u64| u128::from(part(self)) + u128::from(part(other));
         let live = [

@@ -140,7 +140,8 @@ fn a_patch_is_one_delta_with_a_dot_for_each_part() {
 
 #[test]
 fn of_two_patches_one_wins_all_fields_that_they_share() {
-    // The shared fields have other positions in the two patches, and each writer has seen a later date in one of them.
+    // The shared fields have other positions in the two patches, and each writer has seen a later
+    // date in one of them.
     let dated = |number, field, hlc| {
         let mint = Mint { dot: Dot { actor: writer(number), n: 1 }, prev: 0, hlc, total: None };
         bind(&update(field, put("0")), &mint, &Object::default()).unwrap()

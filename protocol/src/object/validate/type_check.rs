@@ -1,4 +1,5 @@
-//! The check of types: an operation may not put content beside that of another type, unless the two are concurrent.
+//! The check of types: an operation may not put content beside that of another type, unless the two
+//! are concurrent.
 //!
 //! Shape: in a map field, a number and a counter are one type, and so are an array and a set.
 //! Source: docs/design/fields.md#types.
@@ -58,7 +59,8 @@ impl Validation<'_> {
         if is_refused { Err(wrong_type(TypeTag::Register, TypeTag::Set, path)) } else { Ok(()) }
     }
 
-    /// Checks the size of what a read shows of a field with siblings, each of which repeats the added elements.
+    /// Checks the size of what a read shows of a field with siblings, each of which repeats the
+    /// added elements.
     pub(super) fn check_edited_siblings(
         &self,
         current: &Body,
@@ -127,8 +129,8 @@ fn wrong_type(live: TypeTag, wanted: TypeTag, path: &[&String]) -> ValidationErr
     ValidationError::WrongType { live, wanted, field: path.iter().copied().cloned().collect() }
 }
 
-/// Most expired values and marks that are passed over in search of live content of another type. If there are more, none is
-/// found, and the write makes a type conflict, as concurrent writes do.
+/// Most expired values and marks that are passed over in search of live content of another type. If
+/// there are more, none is found, and the write makes a type conflict, as concurrent writes do.
 const HIDDEN_MAX: usize = 1_000;
 /// A read of a field may be this many times as large as its object.
 const UNCHECKED_SIBLINGS_MAX: usize = 4;

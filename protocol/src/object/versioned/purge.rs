@@ -1,7 +1,8 @@
 //! When the row of a deleted consistent key may be removed, and what takes its place.
 //!
-//! Shape: ballots and stamps are both about µs since 1970. The *floor* of a day is its start in that unit. A row may go when it
-//! has only numbers below the floor of the horizon, because a key without a row counts as having used all of these.
+//! Shape: ballots and stamps are both about µs since 1970. The *floor* of a day is its start in
+//! that unit. A row may go when it has only numbers below the floor of the horizon, because a key
+//! without a row counts as having used all of these.
 //! Source: docs/design/conditional-writes.md#purge.
 
 use super::{Ledger, Versioned};
@@ -18,8 +19,8 @@ impl Epoch {
 }
 
 impl Versioned {
-    /// Returns the state of a key that has no row at `horizon`. Its ballot, version and stamps are above those of every row that
-    /// can have been purged.
+    /// Returns the state of a key that has no row at `horizon`. Its ballot, version and stamps are
+    /// above those of every row that can have been purged.
     #[must_use]
     pub fn missing(horizon: Day) -> Self {
         let ballot = Epoch::floor(horizon).start();
@@ -31,8 +32,8 @@ impl Versioned {
 }
 
 impl Object {
-    /// Returns the horizon from which the row of a consistent key can be removed. `None` if the key has a value, a fencing token
-    /// or an open transaction, and for the objects of other keyspaces.
+    /// Returns the horizon from which the row of a consistent key can be removed. `None` if the key
+    /// has a value, a fencing token or an open transaction, and for the objects of other keyspaces.
     pub(in crate::object) fn deleted_key_end(&self) -> Option<Day> {
         if !self.is_vacant() && !self.has_only_ledger() {
             return None;

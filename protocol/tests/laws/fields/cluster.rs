@@ -1,6 +1,7 @@
 //! The replicas of one document, and its online writers.
 //!
-//! Shape: a delta is stored by the replica that validates it. The others get it late, twice or never, or by repair.
+//! Shape: a delta is stored by the replica that validates it. The others get it late, twice or
+//! never, or by repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +80,8 @@ impl Cluster {
         let client = dice.below(3);
         let request = dice.request();
         let replica = &self.replicas[at];
-        // What an addition replaces depends on what its writer is shown, which is not defined in a gap.
+        // What an addition replaces depends on what its writer is shown, which is not defined in a
+        // gap.
         let adds = request
             .parts()
             .iter()
@@ -104,7 +106,8 @@ impl Cluster {
         if is_accepted { self.store(at, session, &dated, delta).map(drop) } else { Ok(()) }
     }
 
-    /// Dates a request by the clock of `client`, and `after` what it has read. No two dates are equal.
+    /// Dates a request by the clock of `client`, and `after` what it has read. No two dates are
+    /// equal.
     pub(super) fn date(
         &mut self,
         client: usize,

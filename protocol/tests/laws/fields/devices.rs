@@ -53,7 +53,8 @@ impl Device {
             let found = &cluster.replicas[at];
             let delta = self.bind(cluster, actor, &dated, found)?;
             if cluster.accepts(at, &delta.object, true) {
-                // The next write was made before this delivery, so it has not seen what this one has overtaken.
+                // The next write was made before this delivery, so it has not seen what this one
+                // has overtaken.
                 let mut preview = cluster.bind(actor, &dated, self.copy.as_ref(), None)?;
                 preview.has = cluster.store(at, actor, &dated, delta)?.has;
                 if let Some(copy) = &mut self.copy {
@@ -108,7 +109,8 @@ impl Device {
             delta.object.merge_into(&overtaken);
             delta.object.authored_by(actor, found.object.context(), cluster.horizon)?;
         } else {
-            // The device has prepared the write for its session, before it learned that the key is crowded.
+            // The device has prepared the write for its session, before it learned that the key is
+            // crowded.
             delta.model.merge(&found.model.expired_totals(
                 &dated.request,
                 write.session.0,

@@ -44,7 +44,8 @@ pub(super) struct Dice {
     state: u64,
     /// The field that most patches of this history change, so that they meet.
     busy: &'static str,
-    /// A history has either lifetimes or placeholders. Whether a late addition replaces a `null` that has expired since depends on sweeps.
+    /// A history has either lifetimes or placeholders. Whether a late addition replaces a `null`
+    /// that has expired since depends on sweeps.
     pub(super) has_lifetimes: bool,
 }
 

@@ -1,7 +1,7 @@
 //! An object beside its model, and their comparison.
 //!
-//! Invariant: only a twin without gaps is compared. One with gaps may show content that a missed change has replaced,
-//! and the rules do not say which other changes repeat that removal.
+//! Invariant: only a twin without gaps is compared. One with gaps may show content that a missed
+//! change has replaced, and the rules do not say which other changes repeat that removal.
 
 use proptest::prelude::*;
 use shoal_protocol::document::Document;
@@ -72,7 +72,8 @@ impl Twin {
                 .collect();
             Document { json: read.value.to_string(), conflicts }
         });
-        // The rules give conflicts no order, and equal values with different expiries are listed apart.
+        // The rules give conflicts no order, and equal values with different expiries are listed
+        // apart.
         for values in shown
             .iter_mut()
             .chain(&mut expected)

@@ -1,7 +1,9 @@
-//! Causes faults in a cluster of real processes, and checks its promises by the responses that clients got.
+//! Causes faults in a cluster of real processes, and checks its promises by the responses that
+//! clients got.
 //!
 //! `chaos --seed 7 --rounds 200` takes an hour or more. `chaos --upgrade-from PROGRAM` is a part of
-//! `scripts/test upgrade`. The exit code is 0 if no promise was broken, 1 if one was, 2 for wrong usage.
+//! `scripts/test upgrade`. The exit code is 0 if no promise was broken, 1 if one was, 2 for wrong
+//! usage.
 #![allow(clippy::disallowed_methods, reason = "the history is a real file")]
 
 use std::path::PathBuf;
@@ -22,8 +24,8 @@ struct Arguments {
     /// Instead of faults, upgrade from this `shoal` program, go back, and upgrade again.
     #[arg(long)]
     upgrade_from: Option<PathBuf>,
-    /// Write the history of the transactions to this file, for tests/porcupine. With more rounds than the default, it has at least
-    /// 70 calls per round.
+    /// Write the history of the transactions to this file, for tests/porcupine. With more rounds
+    /// than the default, it has at least 70 calls per round.
     #[arg(long)]
     history: Option<PathBuf>,
 }

@@ -1,8 +1,8 @@
-//! Writes or reads a collection with a key of every type, with the native client. Clients in other languages
-//! must read the same values.
+//! Writes or reads a collection with a key of every type, with the native client. Clients in other
+//! languages must read the same values.
 //!
-//! Usage: `SHOAL_URL=... fixture write COLLECTION`, or `fixture read COLLECTION`, which prints a line of JSON.
-//! The test is client-wasm/npm/test/languages.test.mjs.
+//! Usage: `SHOAL_URL=... fixture write COLLECTION`, or `fixture read COLLECTION`, which prints a
+//! line of JSON. The test is client-wasm/npm/test/languages.test.mjs.
 
 use std::process::ExitCode;
 

@@ -1,7 +1,8 @@
 //! Clients that transfer amounts between accounts by transactions, and record what they see.
 //!
-//! Shape: all accounts begin at 0, so each snapshot must add up to 0. A transfer also adds 1 to a key of its own, its *receipt*,
-//! which tells at the end whether a failed call has had an effect. tests/porcupine checks the order of the calls.
+//! Shape: all accounts begin at 0, so each snapshot must add up to 0. A transfer also adds 1 to a
+//! key of its own, its *receipt*, which tells at the end whether a failed call has had an effect.
+//! tests/porcupine checks the order of the calls.
 //! Units: µs since the first call, on the clock of this process.
 
 use std::cell::RefCell;
@@ -44,7 +45,8 @@ impl Bank {
         Self { calls: RefCell::default(), start: Instant::now() }
     }
 
-    /// Makes random calls until the work is over: one for each `interval` operations of the workers, at most.
+    /// Makes random calls until the work is over: one for each `interval` operations of the
+    /// workers, at most.
     pub(super) async fn call_randomly(
         &self,
         client: Client,
@@ -70,7 +72,8 @@ impl Bank {
         }
     }
 
-    /// Finds the outcomes of the failed calls, and takes a last snapshot. Returns the broken promises.
+    /// Finds the outcomes of the failed calls, and takes a last snapshot. Returns the broken
+    /// promises.
     pub(super) async fn close(&self, client: &Client) -> Vec<String> {
         let teller = Teller::new(client.clone()).await;
         let mut calls = Vec::new();

@@ -1,4 +1,5 @@
-//! Clients that replace values, move stock and take locks in a consistent keyspace, and record their calls.
+//! Clients that replace values, move stock and take locks in a consistent keyspace, and record
+//! their calls.
 //!
 //! Units: µs since the first call, on the clock of this process.
 

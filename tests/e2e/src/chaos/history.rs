@@ -1,10 +1,13 @@
-//! The requests and responses of all clients, and the check of them. The checker knows nothing else about the cluster.
+//! The requests and responses of all clients, and the check of them. The checker knows nothing else
+//! about the cluster.
 //!
-//! Shape: a place (a register, set, counter or collection) has elements that are added once and removed at most once, or a sum.
-//! Each read is compared with the writes to its place. Units: moments count the events noted so far; clocks are not used.
-//! Source: docs/design/README.md#promises: with r + w > n, a read shows every write that was acknowledged before
-//! the read began.
-//! Invariant: a write with an unknown outcome may have happened or not; every other write has exactly one legal outcome.
+//! Shape: a place (a register, set, counter or collection) has elements that are added once and
+//! removed at most once, or a sum. Each read is compared with the writes to its place. Units:
+//! moments count the events noted so far; clocks are not used.
+//! Source: docs/design/README.md#promises: with r + w > n, a read shows every write that was
+//! acknowledged before the read began.
+//! Invariant: a write with an unknown outcome may have happened or not; every other write has
+//! exactly one legal outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -102,7 +105,8 @@ impl History {
         self.moment
     }
 
-    /// Notes a write that is about to be sent. Its outcome is unknown until `end_write` says otherwise.
+    /// Notes a write that is about to be sent. Its outcome is unknown until `end_write` says
+    /// otherwise.
     pub fn begin_write(&mut self, place: Place, change: Change) -> WriteId {
         let began = self.now();
         let writes = &mut self.places.entry(place).or_default().writes;
@@ -147,8 +151,8 @@ impl History {
         metrics
     }
 
-    /// Compares every read with the writes to its place. If several reads show the same error, only the first one
-    /// is reported.
+    /// Compares every read with the writes to its place. If several reads show the same error, only
+    /// the first one is reported.
     #[must_use]
     pub fn findings(&self) -> Vec<String> {
         let mut findings = Vec::new();
@@ -169,7 +173,8 @@ impl History {
 }
 
 impl Told {
-    /// Returns the elements that are missing or should not be there, each with a description of the error.
+    /// Returns the elements that are missing or should not be there, each with a description of the
+    /// error.
     fn wrong_elements(&self, read: &Read, shown: &BTreeSet<i64>) -> Vec<(i64, String)> {
         let mut written = BTreeMap::<i64, [Option<&Write>; 2]>::new();
         for write in &self.writes {
@@ -213,8 +218,8 @@ impl Told {
         wrong
     }
 
-    /// Returns an error if the sum is impossible. A possible sum contains all acknowledged writes, and any part of
-    /// the open and the unknown ones.
+    /// Returns an error if the sum is impossible. A possible sum contains all acknowledged writes,
+    /// and any part of the open and the unknown ones.
     fn wrong_sum(&self, read: &Read, shown: i64) -> Option<(i64, String)> {
         let mut sums = BTreeSet::from([0]);
         for write in self.writes.iter().filter(|write| write.may_show_in(read)) {

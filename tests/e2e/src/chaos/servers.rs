@@ -1,7 +1,8 @@
-//! The nodes: real `shoal server` processes with their own data, which can be killed, stopped, suspended and wiped.
+//! The nodes: real `shoal server` processes with their own data, which can be killed, stopped,
+//! suspended and wiped.
 //!
-//! Invariants: all processes end when `Servers` is dropped. Access control is on, and clients have a token, as in
-//! production.
+//! Invariants: all processes end when `Servers` is dropped. Access control is on, and clients have
+//! a token, as in production.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,8 +23,8 @@ use tokio::process::{Child, Command};
 /// Some nodes of one cluster, named `node0` and so on.
 #[derive(Debug)]
 pub(super) struct Servers {
-    /// This field comes before the directory, because fields are dropped in this order: no node may write there
-    /// while it is removed.
+    /// This field comes before the directory, because fields are dropped in this order: no node may
+    /// write there while it is removed.
     processes: Vec<Child>,
     pipes: Vec<NodePipe>,
     /// The faults that are not healed yet, by node.
@@ -41,7 +42,8 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Starts `count` nodes of this program at the same time, and waits until a token could be created.
+    /// Starts `count` nodes of this program at the same time, and waits until a token could be
+    /// created.
     pub(super) async fn start(count: usize, program: &Path) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let ports: Vec<_> = (0..count.div_ceil(3)).map(|_| Ports::reserve()).collect();

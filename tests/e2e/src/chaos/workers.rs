@@ -1,8 +1,9 @@
 //! The clients: each writes and reads at random, and records its requests and the responses.
 //!
-//! Shape: all clients share `Work`. Each `Worker` has its own client, and some of these have no session. Without a
-//! session a write cannot be repeated, so an unknown outcome stays unknown. Units: time is counted in completed
-//! operations, so that faults do not depend on the speed of the machine.
+//! Shape: all clients share `Work`. Each `Worker` has its own client, and some of these have no
+//! session. Without a session a write cannot be repeated, so an unknown outcome stays unknown.
+//! Units: time is counted in completed operations, so that faults do not depend on the speed of the
+//! machine.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -72,7 +73,8 @@ impl Work {
         refusals.iter().cloned().chain(self.history().findings()).collect()
     }
 
-    /// Records an error unless the cluster may fail in this way: it may be unavailable, or the outcome may be unknown.
+    /// Records an error unless the cluster may fail in this way: it may be unavailable, or the
+    /// outcome may be unknown.
     pub(super) fn note(&self, error: &Error) {
         if !matches!(error.exit_code(), UNAVAILABLE | TIMEOUT_OR_UNKNOWN) {
             self.wrong_refusals
@@ -97,7 +99,8 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Works until `Work::end`. Then it repeats all writes with an unknown outcome until they are acknowledged.
+    /// Works until `Work::end`. Then it repeats all writes with an unknown outcome until they are
+    /// acknowledged.
     pub(super) async fn run(mut self) {
         while !self.work.is_over.load(Ordering::Relaxed) {
             match self.dice.index(10) {
@@ -203,7 +206,8 @@ async fn apply(keyspace: &Keyspace, place: Place, change: Change) -> Result<Writ
     }
 }
 
-/// Reads a place and records the result. Returns `false` and records nothing if a scan was incomplete.
+/// Reads a place and records the result. Returns `false` and records nothing if a scan was
+/// incomplete.
 pub(super) async fn read(
     keyspace: &Keyspace,
     place: Place,

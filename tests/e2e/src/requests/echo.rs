@@ -1,5 +1,5 @@
-//! A server that returns all bytes over plain QUIC, with one connection and one stream. Messages are as long as
-//! the values of the measured requests.
+//! A server that returns all bytes over plain QUIC, with one connection and one stream. Messages
+//! are as long as the values of the measured requests.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -23,7 +23,8 @@ pub(super) struct Echo {
 }
 
 impl Echo {
-    /// Starts the server in a thread of its own, as a node has one. The thread ends when this value is dropped.
+    /// Starts the server in a thread of its own, as a node has one. The thread ends when this value
+    /// is dropped.
     pub(super) async fn start() -> Outcome<Self> {
         let ca = ClusterCa::derive(&ClusterSecret::new([7; 32]))?;
         let own = ca.issue(Role::Node(NodeId(1)))?;

@@ -1,5 +1,5 @@
-//! Measures the write-ahead log of a store without the rest of the node. Each group has one record for each writer, and
-//! is appended and synced as a whole.
+//! Measures the write-ahead log of a store without the rest of the node. Each group has one record
+//! for each writer, and is appended and synced as a whole.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{KeyspaceId, Lsn, Partition, ReplicationClass};
@@ -27,8 +27,8 @@ impl Syncing {
         Ok(Self { wal, last: 0, released: 0, disk, _directory: directory })
     }
 
-    /// Writes `count` records by `at_once` writers. Each writer waits for the sync of its record before it
-    /// writes the next one.
+    /// Writes `count` records by `at_once` writers. Each writer waits for the sync of its record
+    /// before it writes the next one.
     pub(super) fn run(&mut self, at_once: u64, count: u64) -> Outcome<()> {
         let place =
             Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key-00000000".into() };

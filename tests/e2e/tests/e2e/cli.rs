@@ -1,8 +1,9 @@
 //! The command line from outside: the real binary, real processes, their output and exit codes.
 //!
-//! The tests run the `shoal` binary beside this test binary. `scripts/test` and `cargo build --workspace`
-//! build all binaries; `cargo test --workspace --test e2e` alone does not. No test sleeps: it repeats a
-//! request until the response is as expected, and the test runner ends a test that hangs.
+//! The tests run the `shoal` binary beside this test binary. `scripts/test` and
+//! `cargo build --workspace` build all binaries; `cargo test --workspace --test e2e` alone does
+//! not. No test sleeps: it repeats a request until the response is as expected, and the test runner
+//! ends a test that hangs.
 
 mod access;
 mod attacks;

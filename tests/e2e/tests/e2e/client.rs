@@ -1,5 +1,5 @@
-//! The native client against real nodes: all data types through different nodes, and guarantees that hold
-//! while nodes are killed.
+//! The native client against real nodes: all data types through different nodes, and guarantees
+//! that hold while nodes are killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,8 +18,8 @@ fn spec(layout: KeyspaceLayout, conflict: Conflict) -> KeyspaceSpec {
     KeyspaceSpec { layout, kind: KeyspaceKind::merging(conflict), ..USUAL }
 }
 
-/// Starts three nodes with the keyspaces `app` (siblings, collections) and `cache` (lww, keys), and connects
-/// a client to all of them.
+/// Starts three nodes with the keyspaces `app` (siblings, collections) and `cache` (lww, keys), and
+/// connects a client to all of them.
 async fn start() -> (Cluster, Client) {
     let cluster = Cluster::start_on_processors(3, 2).await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -295,8 +295,8 @@ fn code<T>(result: Result<T, Error>) -> &'static str {
     result.map(|_| "ok").unwrap_or_else(|error| error.code())
 }
 
-/// Follows the watch until the last state of each of these keys is as wanted; `None` stands for a deleted
-/// key.
+/// Follows the watch until the last state of each of these keys is as wanted; `None` stands for a
+/// deleted key.
 async fn watch_until(watch: &mut Watch, wanted: &BTreeMap<String, Option<i64>>) {
     let mut seen = BTreeMap::new();
     while wanted.iter().any(|(key, value)| seen.get(key) != Some(value)) {

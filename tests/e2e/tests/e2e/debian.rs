@@ -1,9 +1,10 @@
 //! The main use case with real data: Debian's package list in a cluster of real processes.
 //!
-//! About 60,000 records are imported twice, as separate keys and as one collection, read through another node
-//! and compared. Then they are imported a third time while one node is killed with SIGKILL. No acknowledged
-//! record may be lost. Once the node is back and all keys were read, each of the three replicas alone must
-//! have all records. The tiers below the release tier use a part of the list.
+//! About 60,000 records are imported twice, as separate keys and as one collection, read through
+//! another node and compared. Then they are imported a third time while one node is killed with
+//! SIGKILL. No acknowledged record may be lost. Once the node is back and all keys were read, each
+//! of the three replicas alone must have all records. The tiers below the release tier use a part
+//! of the list.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,5 @@
-//! End-to-end tests: real sockets, files and processes. They are one program, so that only one has to be linked.
+//! End-to-end tests: real sockets, files and processes. They are one program, so that only one has
+//! to be linked.
 //!
 //! Some need outside tools, so plain `cargo test` leaves them out. `scripts/test` runs them.
 

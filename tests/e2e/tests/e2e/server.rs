@@ -1,4 +1,5 @@
-//! A server as seen from outside: by unauthenticated clients, by clients that break the rules, and by other nodes.
+//! A server as seen from outside: by unauthenticated clients, by clients that break the rules, and
+//! by other nodes.
 
 mod api;
 mod caller;

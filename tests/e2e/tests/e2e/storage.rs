@@ -91,8 +91,8 @@ fn a_failed_store_reopens_and_continues() {
 
     for round in 0..6 {
         while !running.has_seen(|event| matches!(event, StoreEvent::Failed(_))) {
-            // Plan the error again each time: the threads may be past the last one, and redb can sometimes
-            // continue after a failed write.
+            // Plan the error again each time: the threads may be past the last one, and redb can
+            // sometimes continue after a failed write.
             disk.error_at(disk.operations() + 1 + round);
             let (key, delta) = history.next_delta(&mut random);
             let lsn = running.store.apply(&key, &delta, delta.encode(), &mut running.out);
@@ -100,7 +100,8 @@ fn a_failed_store_reopens_and_continues() {
             history.note_synced(running.store.synced());
             running.step();
         }
-        // The records in the WAL are synced again once the first lease after the reopening is durable.
+        // The records in the WAL are synced again once the first lease after the reopening is
+        // durable.
         while !(running.store.is_serving()
             && running.has_seen(|event| matches!(event, StoreEvent::Leased)))
         {

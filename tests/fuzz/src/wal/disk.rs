@@ -1,4 +1,5 @@
-//! A disk in memory that never fails. The simulator has a better one, but would double the time of the build.
+//! A disk in memory that never fails. The simulator has a better one, but would double the time of
+//! the build.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -91,7 +91,8 @@ fn one_writer_sees_plain_json() {
 
 /// Plays `script`, and compares the values of the field `f` in each of [`Mode::ALL`].
 ///
-/// A `racing` or `offline` writer has seen only the first step and its own. An `expiring` value outlives one more step.
+/// A `racing` or `offline` writer has seen only the first step and its own. An `expiring` value
+/// outlives one more step.
 #[track_caller]
 fn check(script: &str, expected: [&str; 3]) {
     let shown = Mode::ALL.map(|mode| {

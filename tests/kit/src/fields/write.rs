@@ -9,7 +9,8 @@ use super::{Change, Event, EventId, History, Json, MARKER, Mode, Path, Request};
 /// The circumstances of one request.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer<'a> {
-    /// The owner of a running total: a session, or a replica. Of two equal dates, that of the greater actor is later.
+    /// The owner of a running total: a session, or a replica. Of two equal dates, that of the
+    /// greater actor is later.
     pub actor: u64,
     /// Later than that of the actor's previous request.
     pub date: u64,
@@ -23,8 +24,8 @@ pub struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Returns the delta of an accepted request. `earlier` has at least the previous deltas of this actor, because an
-    /// addition delivers the actor's earlier ones, too.
+    /// Returns the delta of an accepted request. `earlier` has at least the previous deltas of this
+    /// actor, because an addition delivers the actor's earlier ones, too.
     pub fn bind(&self, request: &Request, earlier: &History) -> History {
         let mut delta = History::new(earlier.mode);
         let mut parts = request.parts();
@@ -64,7 +65,8 @@ impl Writer<'_> {
         delta
     }
 
-    /// Does the same as `bind` for an online request whose additions have its lifetime, too (rule 5).
+    /// Does the same as `bind` for an online request whose additions have its lifetime, too (rule
+    /// 5).
     pub fn bind_with_expiry_marks(&self, request: &Request, earlier: &History) -> History {
         let mut delta = self.bind(request, earlier);
         let parts = request.parts();
@@ -103,7 +105,8 @@ impl Writer<'_> {
 }
 
 impl History {
-    /// Returns the delta that resets the expired totals of `actor` to which `request` adds. They must not count again under the new `date`.
+    /// Returns the delta that resets the expired totals of `actor` to which `request` adds. They
+    /// must not count again under the new `date`.
     pub fn expired_totals(&self, request: &Request, actor: u64, date: u64) -> Self {
         let mut delta = Self::new(self.mode);
         for (path, _) in
@@ -173,7 +176,8 @@ impl History {
         }
     }
 
-    /// Checks that a part of a patch replaces `event`, if its writer has seen this history (rule 1).
+    /// Checks that a part of a patch replaces `event`, if its writer has seen this history (rule
+    /// 1).
     fn replaces(&self, path: &[String], change: &Change, event: &Event, date: u64) -> bool {
         let here = || self.field(&event.path).events.into_iter();
         match change {

@@ -1,4 +1,5 @@
-//! Runs histories of the model of tombstone GC or of conditional writes, and prints each broken rule.
+//! Runs histories of the model of tombstone GC or of conditional writes, and prints each broken
+//! rule.
 //!
 //! The exit code is 0 if no rule was broken, 1 if one was, 2 for wrong usage.
 

@@ -1,8 +1,9 @@
-//! Runs the replay cases of one file on Shoal's own objects. Prints the results of all reads as a JSON
-//! document.
+//! Runs the replay cases of one file on Shoal's own objects. Prints the results of all reads as a
+//! JSON document.
 //!
-//! The format is in `tests/cases/README.md`. The exit code is 0 if every case ran, 1 if the file cannot be read
-//! or a case cannot be run, 2 for wrong usage. With code 1, nothing is printed to stdout.
+//! The format is in `tests/cases/README.md`. The exit code is 0 if every case ran, 1 if the file
+//! cannot be read or a case cannot be run, 2 for wrong usage. With code 1, nothing is printed to
+//! stdout.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

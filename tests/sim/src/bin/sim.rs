@@ -1,8 +1,9 @@
-//! Runs simulated histories. Prints their scenarios, how often which event happened, and every broken rule.
+//! Runs simulated histories. Prints their scenarios, how often which event happened, and every
+//! broken rule.
 //!
-//! `sim 0 --count 10000 --mix` uses all cores, and each history has all kinds of faults at once. Build it with `--profile sim`.
-//! The exit code is 0 if no rule was broken, 1 if one was, 2 for wrong usage. The same seed always gives the
-//! same history.
+//! `sim 0 --count 10000 --mix` uses all cores, and each history has all kinds of faults at once.
+//! Build it with `--profile sim`. The exit code is 0 if no rule was broken, 1 if one was, 2 for
+//! wrong usage. The same seed always gives the same history.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -24,12 +25,13 @@ struct Arguments {
     /// The seed.
     #[arg(required_unless_present = "overload")]
     seed: Option<u64>,
-    /// Measure what honest tenants get beside each hostile workload, and the recovery from spikes, instead of a history. For
-    /// hostile workloads that are named, print details, too. With a small seed, run them only alone, with other start times.
+    /// Measure what honest tenants get beside each hostile workload, and the recovery from spikes,
+    /// instead of a history. For hostile workloads that are named, print details, too. With a small
+    /// seed, run them only alone, with other start times.
     #[arg(long, num_args = 0.., value_name = "NAME", value_parser = workload)]
     overload: Option<Vec<&'static str>>,
-    /// Number of histories, with this seed and those after it. If there are several, only those that break a
-    /// rule are printed, and a sum of all.
+    /// Number of histories, with this seed and those after it. If there are several, only those
+    /// that break a rule are printed, and a sum of all.
     #[arg(long, default_value_t = 1)]
     count: u64,
     /// Number of histories to run at the same time. By default, one for each core.
@@ -44,25 +46,27 @@ struct Arguments {
     /// Build this fault into the system.
     #[arg(long)]
     mutant: Option<Mutant>,
-    /// Use all kinds of faults at once: nodes join and leave, disks are lost or restored, bits flip.
+    /// Use all kinds of faults at once: nodes join and leave, disks are lost or restored, bits
+    /// flip.
     #[arg(long)]
     mix: bool,
-    /// Let a day last seconds and nodes stay away for days, so that nodes purge tombstones. Includes `--mix`.
+    /// Let a day last seconds and nodes stay away for days, so that nodes purge tombstones.
+    /// Includes `--mix`.
     #[arg(long)]
     days: bool,
     /// Let clients write conditionally and take locks, and check that their calls are linearizable.
     #[arg(long, conflicts_with_all = ["days", "watches", "story"])]
     consistent: bool,
-    /// Let a client patch and query documents while indexes come and go. Includes `--mix`. With `--consistent`, it writes
-    /// them to consistent keyspaces, alone and by transactions.
+    /// Let a client patch and query documents while indexes come and go. Includes `--mix`. With
+    /// `--consistent`, it writes them to consistent keyspaces, alone and by transactions.
     #[arg(long, conflicts_with_all = ["watches", "story", "steps"])]
     documents: bool,
-    /// Put the nodes into regions that are cut off, added, removed, wiped and lost. The seed chooses the clients, unless
-    /// `--consistent`, `--days` or `--documents` does.
+    /// Put the nodes into regions that are cut off, added, removed, wiped and lost. The seed
+    /// chooses the clients, unless `--consistent`, `--days` or `--documents` does.
     #[arg(long, conflicts_with_all = ["mix", "watches", "story", "steps"])]
     regions: bool,
-    /// Let clients run transactions, and check that they are strictly serializable. The seed chooses among `--mix`,
-    /// `--regions` and `--days`, unless one is given.
+    /// Let clients run transactions, and check that they are strictly serializable. The seed
+    /// chooses among `--mix`, `--regions` and `--days`, unless one is given.
     #[arg(long, conflicts_with_all = ["consistent", "documents", "watches", "story"])]
     transactions: bool,
     /// Let clients watch collections and keys.

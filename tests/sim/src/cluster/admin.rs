@@ -1,8 +1,9 @@
-//! The administrator: creates and drops keyspaces, makes nodes leave, and sends single requests for other checks.
+//! The administrator: creates and drops keyspaces, makes nodes leave, and sends single requests for
+//! other checks.
 //!
-//! Rules: if two keyspaces are created under one name at the same time, at most one exists. A dropped keyspace
-//! never returns. A keyspace that is created again under the same name has another id and is empty. At the end all
-//! nodes list the same keyspaces.
+//! Rules: if two keyspaces are created under one name at the same time, at most one exists. A
+//! dropped keyspace never returns. A keyspace that is created again under the same name has another
+//! id and is empty. At the end all nodes list the same keyspaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -210,8 +211,8 @@ impl Sim {
         attempt
     }
 
-    /// Tells the node `via` that another one should give up its data and leave. Returns whether that was
-    /// acknowledged.
+    /// Tells the node `via` that another one should give up its data and leave. Returns whether
+    /// that was acknowledged.
     pub(super) fn let_leave(&mut self, via: usize, node: usize) -> bool {
         let role = RoleChange { leaving: Some(true), ..RoleChange::default() };
         let change = LayoutChange::Set { node: self.world.id(node), role, staged: false };

@@ -1,10 +1,13 @@
-//! Browsers in a history: the real `Tab` of the browser client, with its replica, outbox and watches, against real nodes.
+//! Browsers in a history: the real `Tab` of the browser client, with its replica, outbox and
+//! watches, against real nodes.
 //!
-//! Shape: two browsers write to a keyspace of their own while the faults of the history happen. They go offline, also for
-//! days, and reload from their stores, which can be rolled back. `device` is what a browser gives to its tab, `link` is its
-//! connection, and `ledger` has what the pages wrote and were told. When the faults end, both go offline. They return after
-//! all other checks, so in a history of days the cluster has purged the tombstones that they missed.
-//! Rules: those of the ledger. In the end no write is pending, and each copy shows what the cluster shows.
+//! Shape: two browsers write to a keyspace of their own while the faults of the history happen.
+//! They go offline, also for days, and reload from their stores, which can be rolled back. `device`
+//! is what a browser gives to its tab, `link` is its connection, and `ledger` has what the pages
+//! wrote and were told. When the faults end, both go offline. They return after all other checks,
+//! so in a history of days the cluster has purged the tombstones that they missed.
+//! Rules: those of the ledger. In the end no write is pending, and each copy shows what the cluster
+//! shows.
 //! Source: docs/decisions/0103. Invariant: browsers draw their steps from generators of their own.
 
 mod device;
@@ -53,8 +56,9 @@ struct BrowserContext<'a> {
     ledger: &'a mut BrowserLedger,
 }
 
-/// Plays a short history of browsers for each seed, all on one cluster without faults. Stops at the first one with findings.
-/// `is_crowded`: one session crowds a key. Returns the world, which has the findings and the metrics.
+/// Plays a short history of browsers for each seed, all on one cluster without faults. Stops at the
+/// first one with findings. `is_crowded`: one session crowds a key. Returns the world, which has
+/// the findings and the metrics.
 #[must_use]
 pub fn on_a_quiet_cluster(seeds: Range<u64>, is_crowded: bool) -> World {
     let mut sim = quiet_with(3, 0, |scenario| {
@@ -96,8 +100,9 @@ impl Browsers {
         }
     }
 
-    /// Describes a key whose copy differs from its view in `stored`. `may_lose`: a disk was lost, perhaps with the only replica
-    /// of a write that was never acknowledged, and that a browser has seen.
+    /// Describes a key whose copy differs from its view in `stored`. `may_lose`: a disk was lost,
+    /// perhaps with the only replica of a write that was never acknowledged, and that a browser has
+    /// seen.
     fn difference(&self, stored: &[View], may_lose: bool) -> Option<String> {
         for (index, visit) in self.visits.iter().enumerate() {
             for (key, stored) in stored.iter().enumerate() {
@@ -152,7 +157,8 @@ impl Sim {
             Backdrop::Days => self.scenario.tombstone_gc.day_ms as u64,
         };
 
-        // The second browser writes to the last collection without holding it, and holds changing ranges of the first.
+        // The second browser writes to the last collection without holding it, and holds changing
+        // ranges of the first.
         let mut cx = BrowserContext { world: &mut self.world, ledger: &mut ledger };
         let visits = [0, 1].map(|index: usize| {
             let held = collections[..2 - index].to_vec();
@@ -188,7 +194,8 @@ impl Sim {
         }
     }
 
-    /// Waits until no write is pending and the copies equal the cluster. Returns what the cluster shows of each key.
+    /// Waits until no write is pending and the copies equal the cluster. Returns what the cluster
+    /// shows of each key.
     fn await_copies(&mut self) -> Option<Vec<View>> {
         let until = self.world.now + SETTLE_MAX;
         let is_idle = |sim: &Self| {

@@ -1,8 +1,9 @@
 //! A simulated client: it uses the real session and retry code over the simulated network.
 //!
-//! Shape: up to `RUNNING_MAX` operations run at once; `Attempts` decides about each attempt. An operation with an
-//! unknown outcome is kept, and repeated later with the same bytes through other nodes, after other writes. A
-//! counter operation that must wait for an earlier verdict is kept as an intent.
+//! Shape: up to `RUNNING_MAX` operations run at once; `Attempts` decides about each attempt. An
+//! operation with an unknown outcome is kept, and repeated later with the same bytes through other
+//! nodes, after other writes. A counter operation that must wait for an earlier verdict is kept as
+//! an intent.
 
 mod begin;
 mod page;
@@ -61,8 +62,9 @@ pub(super) struct BoundWrite {
     key: usize,
     write: usize,
     bound: BoundOperation,
-    /// Whether the operation is sent without the session if its key is crowded. The oracle needs the delta of every
-    /// write to a key that is not loose, so the writers of such keys behave like clients that cannot fall back.
+    /// Whether the operation is sent without the session if its key is crowded. The oracle needs
+    /// the delta of every write to a key that is not loose, so the writers of such keys behave like
+    /// clients that cannot fall back.
     can_fall_back: bool,
 }
 
@@ -361,7 +363,8 @@ impl Client {
         let session = match &task {
             Task::Write(write) => write.bound.grant.actor,
             Task::Read { .. } | Task::Operate { .. } | Task::Scan { .. } | Task::Batch(_) => {
-                // All of these use the current session, and a client without a session begins nothing.
+                // All of these use the current session, and a client without a session begins
+                // nothing.
                 self.current.expect("a client begins only with a session")
             }
         };

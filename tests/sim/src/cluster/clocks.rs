@@ -1,8 +1,10 @@
-//! Wrong clocks in random histories: one, most or all nodes start with clocks that are wrong by years, and are corrected soon.
+//! Wrong clocks in random histories: one, most or all nodes start with clocks that are wrong by
+//! years, and are corrected soon.
 //!
-//! Shape: a keyspace of its own gets values before, while and after the clocks are wrong. The other faults go on meanwhile.
-//! Rules, once the faults have ended: no value has lost its bytes early; no day and no actor lies years ahead; a blind
-//! put is read afterwards; a reset by a context keeps a later addition or is refused.
+//! Shape: a keyspace of its own gets values before, while and after the clocks are wrong. The other
+//! faults go on meanwhile. Rules, once the faults have ended: no value has lost its bytes early; no
+//! day and no actor lies years ahead; a blind put is read afterwards; a reset by a context keeps a
+//! later addition or is refused.
 //! Source: docs/design/membership.md#trusted-time. Units: virtual time.
 
 use std::time::Duration;
@@ -32,8 +34,9 @@ pub(super) struct WrongClocks {
 }
 
 impl Sim {
-    /// Starts some nodes with wrong clocks, lets `work` go on for some seconds, and corrects the clocks. They are behind
-    /// only if they `may_lag`, because nodes then refuse the dates of simulated clients.
+    /// Starts some nodes with wrong clocks, lets `work` go on for some seconds, and corrects the
+    /// clocks. They are behind only if they `may_lag`, because nodes then refuse the dates of
+    /// simulated clients.
     pub(super) fn start_with_wrong_clocks(
         &mut self,
         may_lag: bool,

@@ -1,7 +1,9 @@
-//! Histories of real nodes in which clients write conditionally and take locks while all faults happen.
+//! Histories of real nodes in which clients write conditionally and take locks while all faults
+//! happen.
 //!
 //! Shape: the callers of `crate::conditional` work in a consistent keyspace, through any node.
-//! Rules: the calls of each key are linearizable. When the faults have ended, every key can be read.
+//! Rules: the calls of each key are linearizable. When the faults have ended, every key can be
+//! read.
 
 use std::time::Duration;
 
@@ -62,7 +64,8 @@ impl Sim {
         }
 
         self.calm();
-        // A store that crashes while it returns cannot show that it is intact. All disks are back, so accepting loses nothing.
+        // A store that crashes while it returns cannot show that it is intact. All disks are back,
+        // so accepting loses nothing.
         if self.scenario.script.iter().any(|(_, act)| matches!(act, Act::Unmount(_))) {
             self.run_for(RETURN_MAX);
             if self.sum("lost_votes_partitions") > 0 && self.accept_data_loss().is_ok() {

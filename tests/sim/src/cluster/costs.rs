@@ -1,9 +1,9 @@
-//! The costs of operations that do not depend on the machine. They are counted, not timed, in a simulated cluster
-//! of three idle nodes.
+//! The costs of operations that do not depend on the machine. They are counted, not timed, in a
+//! simulated cluster of three idle nodes.
 //!
-//! Units: sums over all three nodes (N = 3, R = W = 2) for each operation of a client that sends one request at a
-//! time: messages between nodes and their bytes (without frames and gossip), syncs and written bytes of all disks,
-//! and allocations of the nodes' cores.
+//! Units: sums over all three nodes (N = 3, R = W = 2) for each operation of a client that sends
+//! one request at a time: messages between nodes and their bytes (without frames and gossip), syncs
+//! and written bytes of all disks, and allocations of the nodes' cores.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -22,7 +22,8 @@ use super::paper::{is_at_rest, quiet_with};
 use super::stage::USUAL;
 use super::world::client_clock;
 
-/// Returns the costs as a table. `allocations` returns the number of allocations of this process so far.
+/// Returns the costs as a table. `allocations` returns the number of allocations of this process so
+/// far.
 ///
 /// # Panics
 /// Panics if the cluster refuses a request.
@@ -71,7 +72,8 @@ pub fn table(allocations: fn() -> u64) -> String {
     out
 }
 
-/// Returns the messages between event loops for each of some puts and gets, on nodes with so many loops and stores.
+/// Returns the messages between event loops for each of some puts and gets, on nodes with so many
+/// loops and stores.
 ///
 /// # Panics
 /// Panics if the cluster refuses a request.
@@ -90,8 +92,8 @@ pub fn mail_counts(loops_count: u8) -> Vec<u64> {
     (0..KEYS).map(count).collect()
 }
 
-/// Returns the bytes of all messages between so many nodes with so many empty keyspaces: while one more keyspace is
-/// created, and while one more node joins.
+/// Returns the bytes of all messages between so many nodes with so many empty keyspaces: while one
+/// more keyspace is created, and while one more node joins.
 ///
 /// # Panics
 /// Panics if the cluster refuses a request, or does not come to rest.

@@ -1,7 +1,8 @@
 //! A crowd: visitors that each write once to the same key, in a session of their own.
 //!
-//! Shape: a quiet cluster of five nodes, which alternate as coordinators. So replicas both mint and bind for others. A
-//! visitor that the key refuses as crowded writes without its session, by the code of the native client.
+//! Shape: a quiet cluster of five nodes, which alternate as coordinators. So replicas both mint and
+//! bind for others. A visitor that the key refuses as crowded writes without its session, by the
+//! code of the native client.
 
 use std::time::Duration;
 
@@ -128,7 +129,8 @@ impl Crowd {
 }
 
 impl Sim {
-    /// Writes in a new session, as a native client whose clock is wrong by `skew_ms`. Each form is sent once.
+    /// Writes in a new session, as a native client whose clock is wrong by `skew_ms`. Each form is
+    /// sent once.
     pub(super) fn write_as_visitor(
         &mut self,
         node: usize,

@@ -1,9 +1,12 @@
-//! Histories of real nodes in which a day lasts seconds, so that the nodes purge tombstones while all faults happen.
+//! Histories of real nodes in which a day lasts seconds, so that the nodes purge tombstones while
+//! all faults happen.
 //!
-//! Shape: the users of `crate::days` work for some weeks. In addition to the faults of the scenario, nodes stay away for
-//! days, or the network is split for days while both sides take sloppy writes and writes with one ack.
-//! Then the faults end, some keys are deleted, and all actors end.
-//! Rules: those of the ledger. At the end the horizon moves again, the replicas are equal, and no tombstone is left.
+//! Shape: the users of `crate::days` work for some weeks. In addition to the faults of the
+//! scenario, nodes stay away for days, or the network is split for days while both sides take
+//! sloppy writes and writes with one ack. Then the faults end, some keys are deleted, and all
+//! actors end.
+//! Rules: those of the ledger. At the end the horizon moves again, the replicas are equal, and no
+//! tombstone is left.
 
 use std::time::Duration;
 
@@ -63,7 +66,8 @@ impl Scenario {
         pairs.filter(|(one, other)| side.contains(one) != side.contains(other)).collect()
     }
 
-    /// Returns whether no disk loses data. Otherwise a write with one ack, or with the acks of fallbacks, can be lost.
+    /// Returns whether no disk loses data. Otherwise a write with one ack, or with the acks of
+    /// fallbacks, can be lost.
     fn keeps_disks(&self) -> bool {
         self.loser.is_none() && self.duplicates.is_empty() && self.doomed_region().is_none()
     }
@@ -101,7 +105,8 @@ impl Sim {
         self.world.inspect();
     }
 
-    /// Runs until the horizon of every member has passed the day that is `days` from today. Returns whether it has.
+    /// Runs until the horizon of every member has passed the day that is `days` from today. Returns
+    /// whether it has.
     pub(super) fn await_horizon(&mut self, days: u16) -> bool {
         let reports = |sim: &Self| {
             let members =
@@ -130,8 +135,8 @@ impl Sim {
         true
     }
 
-    /// Splits the network for a week without other faults, which could hold the horizon up by chance.
-    /// Returns whether the horizon moves afterwards.
+    /// Splits the network for a week without other faults, which could hold the horizon up by
+    /// chance. Returns whether the horizon moves afterwards.
     fn split_for_days(&mut self, users: &mut Users) -> bool {
         let GcConfig { day_ms } = self.scenario.tombstone_gc;
         let node = self.world.dice.index(self.scenario.nodes);

@@ -1,16 +1,16 @@
-//! A disk in memory that can lose power, tear writes, report errors, run full and flip bits. Its random choices
-//! come from a seed.
+//! A disk in memory that can lose power, tear writes, report errors, run full and flip bits. Its
+//! random choices come from a seed.
 //!
-//! Shape: a file has its bytes on stable storage, and the changes since its last sync. Reads see both. After a
-//! crash, the stable bytes are left, and those changes that `Survival` lets survive. Writes can be torn at
-//! sectors of 512 bytes, the largest unit that disks write as a whole.
-//! A machine has one disk with a directory for each store. Power, free space and faults are common to all of
-//! them.
-//! Models: a failed sync loses the changes that it should have made durable, and later syncs do not bring them
-//! back (as on Linux). `rename` and `remove` are durable when they return, because the host syncs the
-//! directory. A file that was never synced may be empty after a crash.
-//! Units: an operation is one write, `set_len`, sync, rename or remove. Operations are counted from 1, over all
-//! files of a disk.
+//! Shape: a file has its bytes on stable storage, and the changes since its last sync. Reads see
+//! both. After a crash, the stable bytes are left, and those changes that `Survival` lets survive.
+//! Writes can be torn at sectors of 512 bytes, the largest unit that disks write as a whole.
+//! A machine has one disk with a directory for each store. Power, free space and faults are common
+//! to all of them.
+//! Models: a failed sync loses the changes that it should have made durable, and later syncs do not
+//! bring them back (as on Linux). `rename` and `remove` are durable when they return, because the
+//! host syncs the directory. A file that was never synced may be empty after a crash.
+//! Units: an operation is one write, `set_len`, sync, rename or remove. Operations are counted from
+//! 1, over all files of a disk.
 
 mod file;
 mod wal_file;
@@ -66,8 +66,8 @@ pub enum Space {
     Enough,
     /// Limit on the length of all files together. `set_len` fails beyond it.
     Reserve(u64),
-    /// Greatest offset that can be written in a file. `set_len` succeeds beyond it (sparse files), but writes
-    /// fail.
+    /// Greatest offset that can be written in a file. `set_len` succeeds beyond it (sparse files),
+    /// but writes fail.
     Write(u64),
 }
 
@@ -78,7 +78,8 @@ struct State {
     /// The present name of each open file, by its number.
     open: BTreeMap<u64, String>,
     opened_count: u64,
-    /// Files that are still open after they were removed or replaced, under names that no other file has.
+    /// Files that are still open after they were removed or replaced, under names that no other
+    /// file has.
     unlinked: BTreeMap<String, Content>,
     /// By directory. A crash ends them, because it empties the page cache.
     doubts: BTreeMap<String, FileDoubts>,
@@ -113,7 +114,8 @@ enum Change {
 }
 
 impl SimDisk {
-    /// Loses power during operation `n`. That operation may be partly done, and all later ones fail.
+    /// Loses power during operation `n`. That operation may be partly done, and all later ones
+    /// fail.
     pub fn crash_at(&self, n: u64) {
         self.state().faults.crash_at = Some(n);
     }
@@ -170,8 +172,8 @@ impl SimDisk {
         self.state().dead
     }
 
-    /// Loses power now. Returns the disk as a machine finds it after the restart, without planned faults. The
-    /// old disk no longer works.
+    /// Loses power now. Returns the disk as a machine finds it after the restart, without planned
+    /// faults. The old disk no longer works.
     #[must_use]
     pub fn crash(&self, survival: Survival, seed: u64) -> Self {
         self.state().dead = true;
@@ -190,8 +192,8 @@ impl SimDisk {
         Self::of(files.collect())
     }
 
-    /// Returns an independent copy of all files, as a copy of the data directory has them. All its bytes are
-    /// durable.
+    /// Returns an independent copy of all files, as a copy of the data directory has them. All its
+    /// bytes are durable.
     #[must_use]
     pub fn copy(&self) -> Self {
         let state = self.state();
@@ -460,7 +462,8 @@ impl Disk for SimDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.barrier()?;
         let crashes = state.crashes_now();
-        // In a crash, the rename may have reached the disk or not. Half of the crashes have each result.
+        // In a crash, the rename may have reached the disk or not. Half of the crashes have each
+        // result.
         if !crashes || state.operations.is_multiple_of(2) {
             state.rename(&self.full(from), &self.full(to))?;
         }
@@ -484,8 +487,8 @@ fn coin(random: &mut ChaCha8Rng) -> bool {
     random.next_u32() & 1 == 1
 }
 
-/// Truncates `bytes`, or appends zeros. `Vec::resize` writes them one by one in a dev build, which took most of the
-/// time of storage tests.
+/// Truncates `bytes`, or appends zeros. `Vec::resize` writes them one by one in a dev build, which
+/// took most of the time of storage tests.
 fn set_len(bytes: &mut Vec<u8>, len: usize) {
     const ZEROS: &[u8] = &[0; 16 << 10];
     bytes.truncate(len);

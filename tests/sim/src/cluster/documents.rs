@@ -1,8 +1,11 @@
-//! Histories of real nodes in which an application writes and queries documents, and changes indexes, while all faults happen.
+//! Histories of real nodes in which an application writes and queries documents, and changes
+//! indexes, while all faults happen.
 //!
-//! Shape: requests overlap, and each goes to a random node. When the faults have ended, every index must be built, and is
-//! read whole. Then all responses are checked, because only then is the outcome of each write known.
-//! Rules: those of `ledger` for reads, those of `search` for queries, and those of `hot` for numbers and arrays with edits.
+//! Shape: requests overlap, and each goes to a random node. When the faults have ended, every index
+//! must be built, and is read whole. Then all responses are checked, because only then is the
+//! outcome of each write known.
+//! Rules: those of `ledger` for reads, those of `search` for queries, and those of `hot` for
+//! numbers and arrays with edits.
 
 mod consistent;
 mod filter;
@@ -44,7 +47,8 @@ use super::stage::CONSISTENT;
 use super::world::{ClientMessage, Outcome};
 
 impl Scenario {
-    /// Keeps one keyspace of each layout, adds one for hot documents, and lets replicas stay different for longer.
+    /// Keeps one keyspace of each layout, adds one for hot documents, and lets replicas stay
+    /// different for longer.
     pub(super) fn hold_documents(&mut self, dice: &mut Dice, is_consistent: bool) {
         self.limits = Limits::default();
         self.skew_ms = self.skew_ms.min(SKEW_MS_MAX.unsigned_abs());
@@ -186,7 +190,8 @@ enum Awaited {
     /// A read of this document, which a write follows.
     Read(usize),
     Write(Unsettled),
-    /// A write to a consistent keyspace: the indexes of its document and of its entry in the ledger.
+    /// A write to a consistent keyspace: the indexes of its document and of its entry in the
+    /// ledger.
     Decision(usize, usize),
     /// A read of a hot document. Writes follow all but the last.
     HotRead {
@@ -253,13 +258,14 @@ impl Application<'_> {
         }
     }
 
-    /// A scanned page of a whole keyspace costs as much as a hundred others. So they are rare, and only odd seeds without
-    /// regions have any.
+    /// A scanned page of a whole keyspace costs as much as a hundred others. So they are rare, and
+    /// only odd seeds without regions have any.
     fn searches_keyspaces(&self) -> bool {
         self.sim.scenario.seed % 2 == 1 && self.sim.scenario.regions.is_empty()
     }
 
-    /// Returns whether such pages must succeed in the end. Each horizon makes a page begin again, so it must fit into a day.
+    /// Returns whether such pages must succeed in the end. Each horizon makes a page begin again,
+    /// so it must fit into a day.
     fn must_read_keyspaces(&self) -> bool {
         let storage = &self.sim.scenario.storage;
         let day_ms = self.sim.scenario.tombstone_gc.day_ms;
@@ -335,7 +341,8 @@ impl Application<'_> {
                 let is_served = search.is_finished()
                     && search.pages.iter().all(|(_, page)| page.index.is_some());
                 if level.is_some() {
-                    // The ledger expects the writes of all regions, which this level does not promise.
+                    // The ledger expects the writes of all regions, which this level does not
+                    // promise.
                     search.pages.clear();
                 }
                 is_served
@@ -464,7 +471,8 @@ impl Application<'_> {
         }
     }
 
-    /// Counts what a page has met, so that tests can check the reach of their histories. No checker uses this.
+    /// Counts what a page has met, so that tests can check the reach of their histories. No checker
+    /// uses this.
     fn count_circumstances(&mut self, search: usize, page: &Page) {
         let world = &mut self.sim.world;
         let search = &self.searches[search];
@@ -512,7 +520,8 @@ impl Application<'_> {
     }
 }
 
-/// Documents are dealt to these collections. The empty name stands for the keyspace with layout `key`.
+/// Documents are dealt to these collections. The empty name stands for the keyspace with layout
+/// `key`.
 const COLLECTIONS: [&str; 8] = ["room", "", "room", "room:a", "room", "", "room", "hall"];
 const DOCUMENTS_COUNT: usize = 24;
 const HOT_COUNT: usize = 2;
@@ -522,7 +531,8 @@ const HOT_PERCENT: u32 = 8;
 const STEPS_COUNT: u32 = 800;
 const WORK: Duration = Duration::from_secs(20);
 const DEADLINE: Duration = Duration::from_secs(2);
-/// Time for a page of a whole keyspace that must succeed. The slowest simulated store needs 2 s for its 256 lookups alone.
+/// Time for a page of a whole keyspace that must succeed. The slowest simulated store needs 2 s for
+/// its 256 lookups alone.
 const WIDE_DEADLINE: Duration = Duration::from_secs(10);
 /// The final errors that a correct application can get for its data.
 const REFUSALS: [&str; 5] =

@@ -1,9 +1,9 @@
-//! The end of a history: the faults stop, operations with unknown outcomes are repeated, and every key is read
-//! once from all replicas. Then the replicas are compared.
+//! The end of a history: the faults stop, operations with unknown outcomes are repeated, and every
+//! key is read once from all replicas. Then the replicas are compared.
 //!
-//! Rules: all nodes serve again and believe each other alive. Every repeated operation gets a definite outcome.
-//! All replicas of a key have equal bytes. Nothing is missing that was acknowledged or shown. A final loss of
-//! power changes nothing.
+//! Rules: all nodes serve again and believe each other alive. Every repeated operation gets a
+//! definite outcome. All replicas of a key have equal bytes. Nothing is missing that was
+//! acknowledged or shown. A final loss of power changes nothing.
 
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ impl Sim {
         if !self.see_leavers_off() || !self.wait_until_serving() {
             return;
         }
-        // After this time every earlier message has arrived or is lost, and every deadline has passed.
+        // After this time every earlier message has arrived or is lost, and every deadline has
+        // passed.
         self.run_for(Duration::from_secs(10));
         self.world.inspect();
         if !self.settle_unknown() {
@@ -115,8 +116,8 @@ impl Sim {
         }
     }
 
-    /// Returns whether a node that lost its disk has since compared each of its partitions with all other
-    /// holders, and found no difference.
+    /// Returns whether a node that lost its disk has since compared each of its partitions with all
+    /// other holders, and found no difference.
     fn is_refilled(&self) -> bool {
         let status = self.scenario.loser.and_then(|node| self.world.status(node));
         status.is_none_or(|status| {
@@ -243,8 +244,8 @@ impl Sim {
         Some(objects)
     }
 
-    /// Reads a key, and tries again after errors. By now every replica must respond, also one that lost its
-    /// disk.
+    /// Reads a key, and tries again after errors. By now every replica must respond, also one that
+    /// lost its disk.
     pub(super) fn read_patiently(&mut self, get: Get) -> Option<(Get, Got)> {
         let mut last: Option<Result<ClientResponse, RequestError>> = None;
         let nodes = if self.scenario.is_confined() {
@@ -433,5 +434,6 @@ pub(super) fn metric(status: &Status, name: &str) -> u64 {
 
 /// Time after the last fault in which all nodes must serve again.
 const SERVE_MAX: Duration = Duration::from_secs(120);
-/// Limit on the rounds in which unknown operations are repeated. A round leaves time for every attempt.
+/// Limit on the rounds in which unknown operations are repeated. A round leaves time for every
+/// attempt.
 const ROUNDS_MAX: usize = 12;

@@ -1,8 +1,9 @@
-//! Hinted handoff: two of three primaries fail, a fallback holds a write for them, and they get it when they return.
+//! Hinted handoff: two of three primaries fail, a fallback holds a write for them, and they get it
+//! when they return.
 //!
-//! Rules: with one primary left, a sloppy write succeeds, and its response says how many acks came from
-//! fallbacks. Long after the faults, no node keeps a hint or a pending handoff. Every primary then holds the write,
-//! byte for byte, although no client has read the key.
+//! Rules: with one primary left, a sloppy write succeeds, and its response says how many acks came
+//! from fallbacks. Long after the faults, no node keeps a hint or a pending handoff. Every primary
+//! then holds the write, byte for byte, although no client has read the key.
 //! Source: Dynamo §4.6. Units: virtual time.
 
 use std::time::Duration;
@@ -29,8 +30,8 @@ impl Sim {
         self.admin.forget_session();
         let Some(info) = self.demand_keyspace(0) else { return };
         let place = Place { keyspace: info.id, collection: COLLECTION.into(), key: "key".into() };
-        // Until then all nodes have heard of the keyspace. Hints that are left from earlier faults would take
-        // the space of new ones.
+        // Until then all nodes have heard of the keyspace. Hints that are left from earlier faults
+        // would take the space of new ones.
         self.run_for(Duration::from_secs(5));
         if !self.await_handoff() {
             return;

@@ -1,7 +1,8 @@
 //! The faults of a scenario's nemesis, as data.
 //!
-//! Shape: `begin` draws one fault and schedules its steps. The last step undoes the fault, so any number of faults
-//! can overlap. Sources: the simulation of FoundationDB (swizzle-clogging); docs/design/README.md#failures.
+//! Shape: `begin` draws one fault and schedules its steps. The last step undoes the fault, so any
+//! number of faults can overlap. Sources: the simulation of FoundationDB (swizzle-clogging);
+//! docs/design/README.md#failures.
 
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ pub enum Act {
     Restore(usize),
     /// A machine loses power, and the files of its write-ahead logs.
     LoseWal(usize),
-    /// A machine loses its first rows file. A running node notices that when it opens the store again.
+    /// A machine loses its first rows file. A running node notices that when it opens the store
+    /// again.
     LoseRows(usize),
     /// A copy of a machine's disk is set aside.
     Snapshot(usize),
@@ -75,7 +77,8 @@ pub enum Talk {
     Repair,
     /// The delivery of hints and pending handoffs.
     Handoff,
-    /// All that copies data between regions in the background: relays, handoffs and walks. Reads still cross.
+    /// All that copies data between regions in the background: relays, handoffs and walks. Reads
+    /// still cross.
     FarCopies,
 }
 

@@ -1,8 +1,8 @@
 //! The requests of all clients and the responses that they got. The checkers know nothing else.
 //!
-//! Shape: for each key its writes with their outcomes, the contexts of acknowledged writes (by number of acks),
-//! and every context that a read showed. Invariant: only clients add to it, from the messages that they sent
-//! and received.
+//! Shape: for each key its writes with their outcomes, the contexts of acknowledged writes (by
+//! number of acks), and every context that a read showed. Invariant: only clients add to it, from
+//! the messages that they sent and received.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,8 @@ pub(super) struct Key {
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) operation: Operation,
-    /// The object that the client had read. If the client kept only its context, the object has no content.
+    /// The object that the client had read. If the client kept only its context, the object has no
+    /// content.
     pub(super) observed: Object,
     /// The dot and the delta, if a session bound the write.
     pub(super) bound: Option<(Dot, Object)>,
@@ -60,9 +61,9 @@ pub(super) struct Write {
 }
 
 impl Write {
-    /// Returns whether the write acts on content with this dot. An operation that removes acts on everything
-    /// that its client's context covers. An operation that adds replaces only content that the client was
-    /// shown.
+    /// Returns whether the write acts on content with this dot. An operation that removes acts on
+    /// everything that its client's context covers. An operation that adds replaces only content
+    /// that the client was shown.
     pub(super) fn has_seen(&self, dot: Dot) -> bool {
         let is_shown = |live: Live<'_>| matches!(live.by, Writer::Write(by) if by == dot);
         if removes(&self.operation) {
@@ -105,7 +106,8 @@ pub(super) enum Fate {
     Unknown,
 }
 
-/// A write that a client has sent: the index of its key, its index among the key's writes, and the acks it asked for.
+/// A write that a client has sent: the index of its key, its index among the key's writes, and the
+/// acks it asked for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SentWrite {
     pub(super) key: usize,
@@ -173,8 +175,8 @@ impl History {
         self.keys[key].writes.len() - 1
     }
 
-    /// Returns the events that a read must show if it begins now and waits for `r` replies: the acknowledged
-    /// writes that at least one of any `r` replicas has.
+    /// Returns the events that a read must show if it begins now and waits for `r` replies: the
+    /// acknowledged writes that at least one of any `r` replicas has.
     #[must_use]
     pub(super) fn floor(&self, key: usize, r: Option<u8>) -> Context {
         let space = self.space_of(key);
@@ -222,7 +224,8 @@ impl History {
             world.find("honest acks", "the context of an ack is not its delta's");
         }
 
-        // An ack of a fallback does not ensure that reads show the write, only that the write is not lost.
+        // An ack of a fallback does not ensure that reads show the write, only that the write is
+        // not lost.
         key.acked.entry(written.acks.saturating_sub(written.fallbacks)).or_default().join(&context);
     }
 
@@ -249,7 +252,8 @@ impl History {
         if *object.context() != opened(&got.context) {
             world.find("honest reads", "the sealed context is not the object's");
         }
-        // Even a write with all acks can be missing on an older disk (docs/reference/guarantees.md#without-a-majority).
+        // Even a write with all acks can be missing on an older disk
+        // (docs/reference/guarantees.md#without-a-majority).
         let is_relaxed = weak || get.r == Some(1) || (space.w == 1 && needed == 1);
         let nothing = Context::default();
         let floor = if is_relaxed && world.has_unchecked_disk() { &nothing } else { read.floor };
@@ -265,8 +269,8 @@ impl History {
         object
     }
 
-    /// Records an object that a client was shown, and checks that it covers the read's floor. `how` says how the client
-    /// read it.
+    /// Records an object that a client was shown, and checks that it covers the read's floor. `how`
+    /// says how the client read it.
     pub(super) fn shown(
         &mut self,
         world: &mut World,
@@ -295,7 +299,7 @@ pub(super) fn opened(sealed: &EncodedContext) -> Context {
         .expect("nodes seal canonical contexts")
 }
 
-/// Bytes before and after the context in a sealed context: version and hash of the place; id of the key and
-/// MAC.
+/// Bytes before and after the context in a sealed context: version and hash of the place; id of the
+/// key and MAC.
 const SEAL_HEAD: usize = 9;
 const SEAL_TAIL: usize = 17;

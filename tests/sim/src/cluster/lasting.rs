@@ -1,8 +1,9 @@
-//! Lasting faults: one node of three stays away for good, and the two others must continue to serve.
+//! Lasting faults: one node of three stays away for good, and the two others must continue to
+//! serve.
 //!
-//! Rules: every request that needs two replicas succeeds at both remaining nodes, within `TOGETHER_MAX` and
-//! `TRIES_MAX` attempts. A request that needs the third node never reports success. Why: if all faults end, a
-//! history cannot show that a system waits for ever.
+//! Rules: every request that needs two replicas succeeds at both remaining nodes, within
+//! `TOGETHER_MAX` and `TRIES_MAX` attempts. A request that needs the third node never reports
+//! success. Why: if all faults end, a history cannot show that a system waits for ever.
 //! Units: virtual time. Source: the liveness mode of VOPR, TigerBeetle's simulator.
 
 use std::time::Duration;
@@ -22,8 +23,8 @@ use super::history::BegunRead;
 use super::scenario::COLLECTION;
 
 impl Sim {
-    /// Ends all faults, except that one node stays away. Between the random faults and this one there is little or
-    /// no time without faults.
+    /// Ends all faults, except that one node stays away. Between the random faults and this one
+    /// there is little or no time without faults.
     pub(super) fn demand_progress_of_two(&mut self) {
         let third = self.world.dice.index(3);
         self.calm();
@@ -143,8 +144,8 @@ impl Sim {
         });
         let made = match self.insist(node, &create) {
             Some(Err(RequestError::KeyspaceExists { .. })) => {
-                // An open request to a peer can delay the first creation by two seconds. That is longer than a client
-                // insists.
+                // An open request to a peer can delay the first creation by two seconds. That is
+                // longer than a client insists.
                 let show = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
                 self.insist(node, &show).and_then(Result::ok).or_else(|| self.demand(node, &show))
             }
@@ -180,7 +181,8 @@ impl Sim {
         }
     }
 
-    /// Repeats a request until another attempt would not change the response. Returns the last response.
+    /// Repeats a request until another attempt would not change the response. Returns the last
+    /// response.
     pub(super) fn insist(&mut self, node: usize, request: &ClientRequest) -> Response {
         let mut last = None;
         for _ in 0..TRIES_MAX {
@@ -207,8 +209,9 @@ impl Sim {
 /// The response of a node; `None` if there was none.
 type Response = Option<Result<ClientResponse, RequestError>>;
 
-/// Time after which two nodes must serve. Messages, disks and repeated openings from earlier faults may take three
-/// seconds each. Then each node waits two seconds for the third one, which might know more of its data.
+/// Time after which two nodes must serve. Messages, disks and repeated openings from earlier faults
+/// may take three seconds each. Then each node waits two seconds for the third one, which might
+/// know more of its data.
 const TOGETHER_MAX: Duration = Duration::from_secs(12);
 /// Attempts for one request, each with its own deadline.
 const TRIES_MAX: usize = 4;

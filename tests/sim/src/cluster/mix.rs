@@ -1,10 +1,11 @@
-//! The mix: a history with all kinds of faults at once, in addition to the random events of its seed.
+//! The mix: a history with all kinds of faults at once, in addition to the random events of its
+//! seed.
 //!
-//! What: nodes join and leave; one machine loses its disk or its WAL, gets back an older copy of it, or runs next to a
-//! copy of itself; nodes run twice; processes stand still; bits flip. All other faults happen as well, in strict and sloppy
-//! keyspaces.
-//! Rule: the faults stay within the promises (docs/design/README.md#promises). Only one machine at a time loses
-//! data, and every write is on two others or is repeated.
+//! What: nodes join and leave; one machine loses its disk or its WAL, gets back an older copy of
+//! it, or runs next to a copy of itself; nodes run twice; processes stand still; bits flip. All
+//! other faults happen as well, in strict and sloppy keyspaces.
+//! Rule: the faults stay within the promises (docs/design/README.md#promises). Only one machine at
+//! a time loses data, and every write is on two others or is repeated.
 
 use shoal_core::repair::HandoffLimits;
 use shoal_protocol::id::ReplicationClass;
@@ -21,8 +22,8 @@ impl Scenario {
         self.nodes = if grows { dice.pick(&[3, 3, 4, 5]) } else { self.nodes.max(3) };
         self.rots = dice.percent(25);
         let with_one_write = if loses || self.rots { (3, 0, 0) } else { (3, 3, 1) };
-        // Use one replication class for all keyspaces, because repairing and moving the partitions of several classes
-        // would take most of the time.
+        // Use one replication class for all keyspaces, because repairing and moving the partitions
+        // of several classes would take most of the time.
         let (n, r, w) = dice.pick(&[(3, 0, 0), (3, 0, 0), (3, 2, 2), (3, 1, 3), with_one_write]);
         for (_, spec) in self.keyspaces.iter_mut() {
             spec.class = ReplicationClass::new(n, r, w);
@@ -44,7 +45,8 @@ impl Scenario {
         self.lasting_fault &= !grows && !loses;
         self.tighten_repair();
 
-        // Use another generator, so that seeds without duplicate nodes give the same histories as before.
+        // Use another generator, so that seeds without duplicate nodes give the same histories as
+        // before.
         let mut apart = Dice::new(!self.seed);
         if loses {
             self.empty_copies(&mut apart);
@@ -55,7 +57,8 @@ impl Scenario {
     }
 
     pub(super) fn tighten_repair(&mut self) {
-        // In some of the histories with sloppy keyspaces, the space for hints is full after a few writes.
+        // In some of the histories with sloppy keyspaces, the space for hints is full after a few
+        // writes.
         if self.seed % 6 == 3 {
             self.handoff = HandoffLimits {
                 hint_bytes_per_target_max: 200,
@@ -82,7 +85,8 @@ impl Scenario {
         }
     }
 
-    /// Lets one machine lose its disk, get an older one, or run next to a copy, perhaps several times.
+    /// Lets one machine lose its disk, get an older one, or run next to a copy, perhaps several
+    /// times.
     pub(super) fn lose_disks(&mut self, dice: &mut Dice, node: usize) {
         self.loser = Some(node);
         let times = if dice.percent(30) { 1 } else { dice.between(1, 3) };
@@ -108,7 +112,8 @@ impl Scenario {
         }
     }
 
-    /// Lets some of the wiped machines lose only their WAL, or start from a snapshot as the runbook says.
+    /// Lets some of the wiped machines lose only their WAL, or start from a snapshot as the runbook
+    /// says.
     pub(super) fn vary_wipes(&mut self, dice: &mut Dice) {
         let is_only_loss =
             self.script.iter().filter(|(_, act)| !matches!(act, Act::Boot(_))).count() == 1;
@@ -128,9 +133,10 @@ impl Scenario {
         self.script.extend(before);
     }
 
-    /// Runs some or all nodes a second time, with empty or copied disks. These processes start, restart and end.
-    /// The original processes can always be reached, never stand still and have working disks, because a second
-    /// process takes the place of an original that does not respond.
+    /// Runs some or all nodes a second time, with empty or copied disks. These processes start,
+    /// restart and end. The original processes can always be reached, never stand still and have
+    /// working disks, because a second process takes the place of an original that does not
+    /// respond.
     fn run_twice(&mut self, dice: &mut Dice) {
         self.network = NetworkProfile::CALM;
         self.faults.kinds.retain(|kind| matches!(kind, FaultKind::SlowDisk | FaultKind::ClockJump));

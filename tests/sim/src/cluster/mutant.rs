@@ -1,5 +1,5 @@
-//! Mutants: systems with a built-in fault. Either the world changes a message or an effect between the real
-//! parts, or the nodes break one of their rules. The checkers must notice each mutant.
+//! Mutants: systems with a built-in fault. Either the world changes a message or an effect between
+//! the real parts, or the nodes break one of their rules. The checkers must notice each mutant.
 
 use std::str::FromStr;
 
@@ -17,7 +17,8 @@ pub enum Mutant {
     FreshDot,
     /// Nodes acknowledge read repairs without applying them, and run no anti-entropy.
     NoRepair,
-    /// Nodes acknowledge handed-off writes without applying them, so their hints are deleted too early.
+    /// Nodes acknowledge handed-off writes without applying them, so their hints are deleted too
+    /// early.
     HintDropped,
     /// A walk skips a level.
     SkipLevel,
@@ -37,7 +38,8 @@ pub enum Mutant {
     ReadUnderAnyView,
     /// A replica accepts writes although their sender lacks a layout that the replica knows.
     WriteUnderAnyView,
-    /// A node keeps its links with a process after it has accepted another process of the same node.
+    /// A node keeps its links with a process after it has accepted another process of the same
+    /// node.
     LinksToBoth,
     /// An offline write replaces only what its device has seen.
     NothingOvertaken,

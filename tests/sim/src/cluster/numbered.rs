@@ -1,8 +1,9 @@
 //! Clients that number their writes, as those of the HTTP API do.
 //!
-//! Shape: each client has two writers. One changes a document of its own, and the other adds to a counter that all share. A writer
-//! repeats its write at random nodes, also while attempts are in flight, and now and then sends an acknowledged one again.
-//! At the end, each key must be as if every write had been sent once. Only a crowded counter may count a write for each attempt.
+//! Shape: each client has two writers. One changes a document of its own, and the other adds to a
+//! counter that all share. A writer repeats its write at random nodes, also while attempts are in
+//! flight, and now and then sends an acknowledged one again. At the end, each key must be as if
+//! every write had been sent once. Only a crowded counter may count a write for each attempt.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -149,7 +150,8 @@ impl NumberedClients {
 }
 
 impl NumberedWriter {
-    /// Chooses a place in the keyspace of the key `beside`, in a partition that no other client scans.
+    /// Chooses a place in the keyspace of the key `beside`, in a partition that no other client
+    /// scans.
     fn new(history: &History, beside: usize, owner: Option<usize>) -> Self {
         let key = &history.keys[beside];
         let spec = history.space_of(beside).spec;
@@ -201,8 +203,9 @@ impl NumberedWriter {
 }
 
 impl Sim {
-    /// Repeats the numbered writes that have no ack. Only the limits of an object may refuse one for ever, or the
-    /// date that it got while most clocks were far ahead (docs/reference/guarantees.md).
+    /// Repeats the numbered writes that have no ack. Only the limits of an object may refuse one
+    /// for ever, or the date that it got while most clocks were far ahead
+    /// (docs/reference/guarantees.md).
     pub(super) fn settle_numbered(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let waiting = self.numbered.waiting();
@@ -291,5 +294,6 @@ const DAY_MS: u64 = 86_400_000;
 const ADD: Operation = Operation::CounterAdd { by: 1 };
 /// Keeps the ids of attempts apart from those of the other clients.
 const FIRST_ATTEMPT: u64 = 0x4e << 48;
-/// Attempts after the faults have stopped. Repair may first have to spread a weak write with the previous number.
+/// Attempts after the faults have stopped. Repair may first have to spread a weak write with the
+/// previous number.
 const ROUNDS_MAX: usize = 24;

@@ -1,12 +1,14 @@
-//! The oracle: computes what a key must hold at the end, from the requests and responses of its clients.
+//! The oracle: computes what a key must hold at the end, from the requests and responses of its
+//! clients.
 //!
-//! It makes three checks. *Contexts*: the final object covers everything that was acknowledged or shown.
-//! *Items*: an added item is there, unless an operation whose client had seen it removed it. This is computed
-//! from causal histories, without any merge. *Counters*: a counter is the sum of its additions, less what the
-//! resets had seen.
-//! If all writes of a key came from sessions, the final object must also be, byte by byte, the merge of all
-//! their deltas.
-//! Source: Shapiro et al. (2011), the specification of add-wins sets; docs/design/data-model.md#types.
+//! It makes three checks. *Contexts*: the final object covers everything that was acknowledged or
+//! shown. *Items*: an added item is there, unless an operation whose client had seen it removed it.
+//! This is computed from causal histories, without any merge. *Counters*: a counter is the sum of
+//! its additions, less what the resets had seen.
+//! If all writes of a key came from sessions, the final object must also be, byte by byte, the
+//! merge of all their deltas.
+//! Source: Shapiro et al. (2011), the specification of add-wins sets;
+//! docs/design/data-model.md#types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,8 +69,9 @@ pub(super) fn judge(world: &mut World, history: &History, key: usize, object: &O
     }
 }
 
-/// Returns the events that may be missing although a read showed them. A read can show writes that are not
-/// acknowledged; if the only disk with such a write is lost and its client does not repeat it, it is gone.
+/// Returns the events that may be missing although a read showed them. A read can show writes that
+/// are not acknowledged; if the only disk with such a write is lost and its client does not repeat
+/// it, it is gone.
 fn may_be_lost(world: &World, record: &Key) -> Context {
     let mut lost = Context::default();
     if world.is_risky() {
@@ -94,8 +97,8 @@ fn view_is_over(view: &View, world: &World) -> bool {
     matches!(view, View::Register { values } if values.len() > world.siblings_max())
 }
 
-/// Returns whether a write took effect: it was acknowledged, or its outcome is unknown and the object has its
-/// dot.
+/// Returns whether a write took effect: it was acknowledged, or its outcome is unknown and the
+/// object has its dot.
 fn stands(write: &Write, object: &Object) -> bool {
     match write.fate {
         Fate::Applied => true,
@@ -106,8 +109,8 @@ fn stands(write: &Write, object: &Object) -> bool {
     }
 }
 
-/// Checks that the object equals the merge of all deltas, byte by byte. In an `lww` keyspace only the contexts
-/// must be equal, because replicas may drop values that lost.
+/// Checks that the object equals the merge of all deltas, byte by byte. In an `lww` keyspace only
+/// the contexts must be equal, because replicas may drop values that lost.
 fn joined(standing: &[&Write], conflict: Conflict, object: &Object) -> Option<String> {
     let deltas = standing.iter().filter_map(|write| write.bound.as_ref()).map(|(_, delta)| delta);
     let expected = deltas.fold(Object::default(), |joined, delta| merge(&joined, delta));
@@ -191,7 +194,8 @@ impl Meaning<'_> {
         }
     }
 
-    /// Returns whether the operation resets the counter at `path`, up to the total that its client had seen.
+    /// Returns whether the operation resets the counter at `path`, up to the total that its client
+    /// had seen.
     fn resets(&self, path: &[String]) -> bool {
         match &self.leaf {
             Leaf::RemoveAll => path.starts_with(&self.path),
@@ -202,8 +206,8 @@ impl Meaning<'_> {
     }
 }
 
-/// Checks that the view shows exactly the items that were added, and not removed by an operation that had seen
-/// them.
+/// Checks that the view shows exactly the items that were added, and not removed by an operation
+/// that had seen them.
 fn items(writes: &[Write], standing: &[&Write], conflict: Conflict, view: &View) -> Option<String> {
     let removed = |dot: Dot, located: &Located| {
         standing.iter().any(|write| {
@@ -242,7 +246,8 @@ fn items(writes: &[Write], standing: &[&Write], conflict: Conflict, view: &View)
     (shown != expected).then(|| format!("shows {shown:?}, expected {expected:?}"))
 }
 
-/// If `write` adds an element to a field, returns the first addition of that element that it has seen, which stays.
+/// If `write` adds an element to a field, returns the first addition of that element that it has
+/// seen, which stays.
 fn kept_addition(writes: &[Write], write: &Write) -> Option<Dot> {
     let adds = |write: &Write| meaning(&write.operation).adds();
     let added =
@@ -253,11 +258,12 @@ fn kept_addition(writes: &[Write], write: &Write) -> Option<Dot> {
     seen.map(|(dot, delta)| (delta.hlc_max(), *dot)).min().map(|(_, dot)| dot)
 }
 
-/// Checks the register values of an `lww` keyspace: each register shows the value with the greatest (hlc, dot).
+/// Checks the register values of an `lww` keyspace: each register shows the value with the greatest
+/// (hlc, dot).
 ///
-/// There is one exception. A replica may drop a losing value before the winning one is removed. So if a value
-/// was deleted, or replaced by a client that knew only its context and not its hlc, the register may show any
-/// of the values, or none.
+/// There is one exception. A replica may drop a losing value before the winning one is removed. So
+/// if a value was deleted, or replaced by a client that knew only its context and not its hlc, the
+/// register may show any of the values, or none.
 fn losers(
     standing: &[&Write],
     shown: &BTreeSet<Located>,
@@ -320,9 +326,9 @@ fn flatten(view: &View, path: &[String], shown: &mut BTreeSet<Located>) {
     }
 }
 
-/// Checks that each counter is the sum of the additions of its sessions, less what the resets had seen of them.
-/// An addition with an unknown outcome counts if its session made a later one, because that carries the running
-/// total.
+/// Checks that each counter is the sum of the additions of its sessions, less what the resets had
+/// seen of them. An addition with an unknown outcome counts if its session made a later one,
+/// because that carries the running total.
 fn counters(writes: &[Write], standing: &[&Write], view: &View) -> Option<String> {
     let addition = |write: &Write| {
         let path = write.operation.counter_path()?;
@@ -374,8 +380,8 @@ fn counted(view: &View, path: &[String]) -> i64 {
     }
 }
 
-/// Checks a set to which each element was added once. An element must be there unless an operation removed it,
-/// and may be there or not if an outcome is unknown.
+/// Checks a set to which each element was added once. An element must be there unless an operation
+/// removed it, and may be there or not if an outcome is unknown.
 fn loose_set(key: &Key, view: &View) -> Option<String> {
     let mut shown = BTreeSet::new();
     flatten(view, &[], &mut shown);
@@ -385,7 +391,8 @@ fn loose_set(key: &Key, view: &View) -> Option<String> {
         let removed =
             |fate: Fate| key.writes.iter().filter(is_removal).any(|other| other.fate == fate);
         let is_there = shown.contains(&(Vec::new(), Item::Element(element.clone())));
-        // An addition that fell back is in the history twice. If both forms were stored, a removal may have seen one.
+        // An addition that fell back is in the history twice. If both forms were stored, a removal
+        // may have seen one.
         let forms = key
             .writes
             .iter()
@@ -407,8 +414,8 @@ fn loose_set(key: &Key, view: &View) -> Option<String> {
     None
 }
 
-/// Checks a counter for which some outcomes are unknown: its value must be between the least and the greatest
-/// possible sum.
+/// Checks a counter for which some outcomes are unknown: its value must be between the least and
+/// the greatest possible sum.
 fn loose_counter(key: &Key, view: &View) -> Option<String> {
     let mut low = 0;
     let mut high = 0;

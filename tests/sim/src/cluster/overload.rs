@@ -1,9 +1,11 @@
 //! Overload: what honest tenants get beside a hostile one, on three nodes whose work takes time.
 //!
-//! Shape: a hostile workload runs alone, then beside a light client, and then beside a busy honest tenant. Each has a
-//! credential of its own. The honest ones use node 0. At the end all clients stop, and the nodes must come to rest.
-//! `spikes` has the workloads of clients that time out and retry.
-//! Units: virtual time. The figures compare schedulers; they do not predict the speed of a real node.
+//! Shape: a hostile workload runs alone, then beside a light client, and then beside a busy honest
+//! tenant. Each has a credential of its own. The honest ones use node 0. At the end all clients
+//! stop, and the nodes must come to rest. `spikes` has the workloads of clients that time out and
+//! retry.
+//! Units: virtual time. The figures compare schedulers; they do not predict the speed of a real
+//! node.
 //! Source: docs/decisions/0083.
 
 mod driver;
@@ -30,7 +32,8 @@ pub struct Figures {
     pub alone: Phase,
     pub beside_light: Phase,
     pub beside_busy: Phase,
-    /// The throughput of the busy honest tenant, divided by its weighted share of what it gets alone.
+    /// The throughput of the busy honest tenant, divided by its weighted share of what it gets
+    /// alone.
     pub share: f64,
     /// Broken rules, such as memory that is still reserved at rest.
     pub findings: Vec<String>,
@@ -43,7 +46,8 @@ pub struct Phase {
     pub honest: Served,
     /// The busiest processor, I/O thread or link.
     pub bottleneck: String,
-    /// The part of the time in which even the bottleneck was idle, although the hostile tenant always has requests.
+    /// The part of the time in which even the bottleneck was idle, although the hostile tenant
+    /// always has requests.
     pub idle: f64,
 }
 
@@ -98,7 +102,8 @@ impl Workload {
         driver.measure(self.period)
     }
 
-    /// Returns `Figures::share` for an honest credential of this weight. The hostile one has the default weight.
+    /// Returns `Figures::share` for an honest credential of this weight. The hostile one has the
+    /// default weight.
     ///
     /// # Panics
     /// As `measure`.
@@ -112,7 +117,8 @@ impl Workload {
         driver.measure(self.period).honest.per_s / (self.honest_alone_per_s() * due)
     }
 
-    /// Returns the throughput of the honest tenant in a cluster of its own. Most workloads have the same one.
+    /// Returns the throughput of the honest tenant in a cluster of its own. Most workloads have the
+    /// same one.
     fn honest_alone_per_s(&self) -> f64 {
         static KNOWN: Mutex<BTreeMap<(Load, Duration), f64>> = Mutex::new(BTreeMap::new());
         *KNOWN

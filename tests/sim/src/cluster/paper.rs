@@ -1,12 +1,12 @@
-//! Tales: scenes from the literature, played by real nodes and written down so that they can be read beside the
-//! papers.
+//! Tales: scenes from the literature, played by real nodes and written down so that they can be
+//! read beside the papers.
 //!
-//! Shape: a `Tale` is a script without random faults. After each step it writes down the requests between
-//! nodes that concern one key, and what every node then holds of that key. Some kinds of requests are always
-//! left out: gossip, directory checks, votes, and all about other keys. The text is in `tests/traces/`. If it changes,
-//! the nodes behave differently.
-//! Invariant: all messages take equally long, and so do all disks, so that the order of events hardly depends
-//! on random numbers.
+//! Shape: a `Tale` is a script without random faults. After each step it writes down the requests
+//! between nodes that concern one key, and what every node then holds of that key. Some kinds of
+//! requests are always left out: gossip, directory checks, votes, and all about other keys. The
+//! text is in `tests/traces/`. If it changes, the nodes behave differently.
+//! Invariant: all messages take equally long, and so do all disks, so that the order of events
+//! hardly depends on random numbers.
 
 mod tales;
 mod words;
@@ -53,8 +53,8 @@ struct Tale {
 }
 
 impl Tale {
-    /// Starts a cluster of the first `founders` machines of `cast`, and waits until it is at rest. Creates a
-    /// keyspace, and chooses a key whose partition `suits`.
+    /// Starts a cluster of the first `founders` machines of `cast`, and waits until it is at rest.
+    /// Creates a keyspace, and chooses a key whose partition `suits`.
     fn begin(
         head: &str,
         cast: &'static [&'static str],
@@ -225,7 +225,8 @@ fn replace(place: Place, value: &str, read: Option<&EncodedContext>, w: u8) -> O
     Operate { place, operation, context: read.cloned(), w: Some(w), quorum: None, level: None }
 }
 
-/// Returns whether a node serves, reaches all running nodes, and has nothing left to pull or to hand off.
+/// Returns whether a node serves, reaches all running nodes, and has nothing left to pull or to
+/// hand off.
 pub(super) fn is_at_rest(status: &Status, running_count: usize) -> bool {
     let well = status
         .members
@@ -239,7 +240,8 @@ pub(super) fn is_at_rest(status: &Status, running_count: usize) -> bool {
         && metric(status, "layouts") == 1
 }
 
-/// Creates a cluster without clients and faults, in which all messages and all disks take equally long.
+/// Creates a cluster without clients and faults, in which all messages and all disks take equally
+/// long.
 pub(super) fn quiet(nodes: usize, newcomers: usize) -> Sim {
     quiet_with(nodes, newcomers, |_| ())
 }

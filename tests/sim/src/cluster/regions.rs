@@ -1,8 +1,9 @@
 //! Histories with two or three regions.
 //!
-//! Shape: `plan` draws the cluster, its faults and the steps that change whole regions. The seed also chooses the clients:
-//! `users` of all levels, or those of consistent keys, days or documents.
-//! Rules: those of the clients' ledgers, and of `world::residency`. Source: docs/design/regions.md#simulation.
+//! Shape: `plan` draws the cluster, its faults and the steps that change whole regions. The seed
+//! also chooses the clients: `users` of all levels, or those of consistent keys, days or documents.
+//! Rules: those of the clients' ledgers, and of `world::residency`. Source:
+//! docs/design/regions.md#simulation.
 
 mod ledger;
 mod plan;
@@ -114,7 +115,8 @@ impl Sim {
         }
     }
 
-    /// Repeats the removal of a lost region until it is confirmed, because the faults may have prevented it.
+    /// Repeats the removal of a lost region until it is confirmed, because the faults may have
+    /// prevented it.
     pub(super) fn give_up_lost_region(&mut self) {
         let is_lost =
             |region: &&'static str| self.admin.region_steps.contains(&RegionStep::Lose(region));

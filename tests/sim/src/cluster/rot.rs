@@ -1,8 +1,8 @@
 //! Rot: bits flip on the disk of one machine while it is off.
 //!
-//! Rule: damaged rows are never shown, and reads continue without them. Within a scrub period the node restores
-//! them from the other replicas. Only bits in objects and keys are flipped; the tests of storage cover damage in redb's own
-//! data.
+//! Rule: damaged rows are never shown, and reads continue without them. Within a scrub period the
+//! node restores them from the other replicas. Only bits in objects and keys are flipped; the tests
+//! of storage cover damage in redb's own data.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use super::faults::Act;
 use super::history::BegunRead;
 
 impl Sim {
-    /// Flips bits on one machine, and checks that its rows are restored. `objects` are what all replicas hold.
+    /// Flips bits on one machine, and checks that its rows are restored. `objects` are what all
+    /// replicas hold.
     pub(super) fn rot(&mut self, objects: &[Object]) {
         // A node that has left drops its rows, and does not restore any.
         let leavers = &self.scenario.leavers;
@@ -66,7 +67,8 @@ impl Sim {
         }
     }
 
-    /// Does the same with regions. One that has no other copy may refuse reads until the row is back.
+    /// Does the same with regions. One that has no other copy may refuse reads until the row is
+    /// back.
     pub(super) fn rot_in_a_region(&mut self, objects: &[Object]) {
         let owners = self.world.owners(&self.history.keys[0].place);
         if owners.len() < 2 {
@@ -108,7 +110,8 @@ impl Sim {
     }
 }
 
-/// Flips a bit of a key in each leaf that has it: in its row, in the ranges that it begins, and in its other entries.
+/// Flips a bit of a key in each leaf that has it: in its row, in the ranges that it begins, and in
+/// its other entries.
 fn flip_key(disk: &SimDisk, place: &Place) {
     // The position is the same in every partition.
     let key = RowKey::new(place.partition(ReplicationClass::new(1, 0, 0)), place);
@@ -128,6 +131,6 @@ fn flip_key(disk: &SimDisk, place: &Place) {
 /// The size of redb's pages, and the first byte of a leaf.
 const PAGE_BYTES: usize = 4096;
 const LEAF: u8 = 1;
-/// Time to restore a row after the scrub found it: a round of requests, a sync, and a pause after a failed
-/// attempt.
+/// Time to restore a row after the scrub found it: a round of requests, a sync, and a pause after a
+/// failed attempt.
 pub(super) const HEAL_MAX: Duration = Duration::from_secs(10);

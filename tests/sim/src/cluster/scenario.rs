@@ -77,7 +77,8 @@ pub struct Scenario {
     /// Limits on the pages and cuts of walks.
     pub repair: RepairConfig,
     pub tombstone_gc: GcConfig,
-    /// Whether the nodes get thousands of requests. Then they have large WAL segments, and the usual period of anti-entropy.
+    /// Whether the nodes get thousands of requests. Then they have large WAL segments, and the
+    /// usual period of anti-entropy.
     pub is_loaded: bool,
 }
 
@@ -239,8 +240,9 @@ impl Scenario {
         }
     }
 
-    /// Returns how many of the first machines are seeds for all. If one machine may lose its disk, there is a
-    /// second seed that still knows the cluster. With regions, all founders are seeds, because a whole region may lose its disks.
+    /// Returns how many of the first machines are seeds for all. If one machine may lose its disk,
+    /// there is a second seed that still knows the cluster. With regions, all founders are seeds,
+    /// because a whole region may lose its disks.
     #[must_use]
     pub fn seeds(&self) -> usize {
         if !self.regions.is_empty() {

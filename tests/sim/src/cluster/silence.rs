@@ -1,8 +1,9 @@
 //! Writes without a session while a replica does not respond.
 //!
-//! What: a node that does not hold a counter adds to it. Meanwhile each of the three replicas is silent in turn:
-//! its process stands still, it cannot be reached, or it receives everything and its responses are lost. Rules: every
-//! addition is acknowledged, and the counter shows each of them once.
+//! What: a node that does not hold a counter adds to it. Meanwhile each of the three replicas is
+//! silent in turn: its process stands still, it cannot be reached, or it receives everything and
+//! its responses are lost. Rules: every addition is acknowledged, and the counter shows each of
+//! them once.
 //! Source: docs/decisions/0042. Units: virtual time.
 
 use std::time::Duration;

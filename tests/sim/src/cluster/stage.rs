@@ -1,4 +1,5 @@
-//! The stage: a simulated cluster without clients and random faults, on which a test plays its own script.
+//! The stage: a simulated cluster without clients and random faults, on which a test plays its own
+//! script.
 //!
 //! Units: virtual time.
 
@@ -38,7 +39,8 @@ use super::sweeps::place;
 use super::world::Outcome as Ending;
 use crate::days::{Cluster, Outcome};
 
-/// A quiet cluster for scripted histories. All functions panic if the cluster does not do what they ask for.
+/// A quiet cluster for scripted histories. All functions panic if the cluster does not do what they
+/// ask for.
 #[derive(Debug)]
 pub struct Stage(pub(super) Sim);
 
@@ -128,7 +130,8 @@ impl Stage {
         assert!(is_done, "no node grants a session");
     }
 
-    /// Creates a keyspace in which each write needs three acks, so that a fallback keeps a hint for an absent replica.
+    /// Creates a keyspace in which each write needs three acks, so that a fallback keeps a hint for
+    /// an absent replica.
     pub fn create(&mut self, name: &str, conflict: Conflict) -> KeyspaceId {
         let class = ReplicationClass::new(3, 1, 3);
         self.create_as(
@@ -210,7 +213,8 @@ impl Stage {
         self.response_to(node, &ClientRequest::Data(request))
     }
 
-    /// Sends a request for data once, and lets a tenth of a second pass. `finish` takes the returned attempt.
+    /// Sends a request for data once, and lets a tenth of a second pass. `finish` takes the
+    /// returned attempt.
     pub fn begin(&mut self, node: usize, request: DataRequest) -> u64 {
         let attempt = self.send_in_background(node, ClientRequest::Data(request));
         self.0.run_for(Duration::from_millis(100));
@@ -239,7 +243,8 @@ impl Stage {
         self.response_to(node, &self.0.write(&place(keyspace, key), None)).map(drop)
     }
 
-    /// Puts a number through a node, as a client with a session does whose clock is wrong by `skew_ms`.
+    /// Puts a number through a node, as a client with a session does whose clock is wrong by
+    /// `skew_ms`.
     ///
     /// # Errors
     /// The node's response.
@@ -284,7 +289,8 @@ impl Stage {
         self.0.add_watcher(place, (node, 0));
     }
 
-    /// Returns what `act` and the second after it cause: events of watchers, messages between nodes, and their bytes.
+    /// Returns what `act` and the second after it cause: events of watchers, messages between
+    /// nodes, and their bytes.
     pub fn traffic(&mut self, act: impl FnOnce(&mut Self)) -> [u64; 3] {
         let counts = |Self(Sim { world, .. }): &Self| {
             [

@@ -1,11 +1,11 @@
-//! The stories: one for each promise about failures that a script can show. `sim --mix` covers the rest with
-//! random faults.
+//! The stories: one for each promise about failures that a script can show. `sim --mix` covers the
+//! rest with random faults.
 //!
 //! `sim SEED --story NAME` runs one story.
-//! Source: docs/design/README.md#failures. The table in tests/sim/tests/sim/stories.rs says which story covers which
-//! failure.
-//! With three replicas, three nodes hold every key. So a story with three nodes, or with three that are left,
-//! can name the holders of its key.
+//! Source: docs/design/README.md#failures. The table in tests/sim/tests/sim/stories.rs says which
+//! story covers which failure.
+//! With three replicas, three nodes hold every key. So a story with three nodes, or with three that
+//! are left, can name the holders of its key.
 
 use shoal_protocol::client::QuorumMode;
 
@@ -28,8 +28,8 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["1"],
         ..THREE
     }),
-    // Node 0 has the write but goes away, and node 2 has an older value. The wiped node must not form a quorum
-    // with node 2.
+    // Node 0 has the write but goes away, and node 2 has an older value. The wiped node must not
+    // form a quorum with node 2.
     ("a_wiped_node_serves_no_reads_before_it_has_its_acknowledged_writes", Story {
         loser: Some(1),
         steps: &[
@@ -41,7 +41,8 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["2"],
         ..THREE
     }),
-    // A coordinator would not ask a node that is catching up. So the test asks its replica directly.
+    // A coordinator would not ask a node that is catching up. So the test asks its replica
+    // directly.
     ("a_wiped_node_reports_no_key_as_absent_before_it_has_caught_up", Story {
         loser: Some(1),
         steps: &[
@@ -109,8 +110,8 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["3"],
         ..THREE
     }),
-    // When the primaries return, the node that acknowledged the write is away. Only a fallback has a hint, and
-    // has lost power since.
+    // When the primaries return, the node that acknowledged the write is away. Only a fallback has
+    // a hint, and has lost power since.
     ("hints_survive_the_restart_of_their_holder_and_are_handed_on", Story {
         steps: &[
             Off(1), Off(2), Pause(10), Add(0, "1"), Off(3), Off(4), On(3), On(4), Pause(2),
@@ -119,7 +120,8 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["1"],
         ..SLOPPY_FIVE
     }),
-    // Either of the other two nodes can be the fallback. The one that stays must have the hint in the end.
+    // Either of the other two nodes can be the fallback. The one that stays must have the hint in
+    // the end.
     ("hints_are_handed_on_when_their_holder_is_stopped_while_their_target_is_away", Story {
         steps: &[
             Off(1), Off(2), Pause(10), Add(0, "1"), Drain(3), Pause(10), Off(3), Off(0), On(1), On(2), Pause(20), Shows(1, &["1"]),
@@ -197,8 +199,8 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["2"],
         ..THREE
     }),
-    // Only node 0 has the second write. The new node must not replace it after pulling from a wiped node and an
-    // outdated one.
+    // Only node 0 has the second write. The new node must not replace it after pulling from a wiped
+    // node and an outdated one.
     ("a_new_node_pulls_nothing_from_a_node_that_is_catching_up", Story {
         newcomers: 1,
         loser: Some(1),

@@ -1,9 +1,11 @@
-//! Stories: scripted histories, each of which shows that one promise is kept, while clients work as usual.
+//! Stories: scripted histories, each of which shows that one promise is kept, while clients work as
+//! usual.
 //!
-//! Shape: the steps run in order, and concern one key of the story's own. A step names a machine by its part:
-//! first come the machines that hold the key, then the others, then those that join later. After the last step
-//! all faults end. Then all holders must hold the same object, and reads through every node must show the
-//! values in `ends`. The usual end of a history follows. Source: docs/design/README.md#failures.
+//! Shape: the steps run in order, and concern one key of the story's own. A step names a machine by
+//! its part: first come the machines that hold the key, then the others, then those that join
+//! later. After the last step all faults end. Then all holders must hold the same object, and reads
+//! through every node must show the values in `ends`. The usual end of a history follows. Source:
+//! docs/design/README.md#failures.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -99,8 +101,8 @@ pub enum Step {
     ServesOnce(usize, u64),
     /// Wait for this number of seconds.
     Pause(u64),
-    /// Wait until all nodes serve, hold all their partitions under one layout, and have no writes left for each
-    /// other.
+    /// Wait until all nodes serve, hold all their partitions under one layout, and have no writes
+    /// left for each other.
     Settle,
 }
 
@@ -120,7 +122,8 @@ impl Story {
         ends: &[],
     };
 
-    /// Adapts a random scenario to the story: it gets the story's cluster, no other faults, and a calm network.
+    /// Adapts a random scenario to the story: it gets the story's cluster, no other faults, and a
+    /// calm network.
     pub(super) fn set(&self, scenario: &mut Scenario) {
         scenario.nodes = self.nodes;
         scenario.newcomers = self.newcomers;
@@ -243,8 +246,8 @@ impl Sim {
         self.world.act(act);
     }
 
-    /// Asks a node to remove another one, until this succeeds or the node asked has seen the removal in its
-    /// layouts.
+    /// Asks a node to remove another one, until this succeeds or the node asked has seen the
+    /// removal in its layouts.
     fn demand_leave(&mut self, via: usize, node: usize) {
         let id = self.world.id(node);
         let leaves = |known: &LayoutNode| {

@@ -1,7 +1,8 @@
 //! Space that comes back: expired values and dropped keyspaces, in random histories.
 //!
-//! Rules: once the faults have ended, no replica has the bytes of an expired value, and no node has a row or a hint
-//! of a dropped keyspace. A value that has not expired keeps its bytes, even if one clock is far ahead.
+//! Rules: once the faults have ended, no replica has the bytes of an expired value, and no node has
+//! a row or a hint of a dropped keyspace. A value that has not expired keeps its bytes, even if one
+//! clock is far ahead.
 //! Source: docs/design/storage.md#sweeps. Units: virtual time.
 
 use std::time::Duration;
@@ -107,5 +108,6 @@ pub(super) fn place(keyspace: KeyspaceId, key: u32) -> Place {
 }
 
 pub(super) const VALUE: &str = "\"a value that takes space\"";
-/// Time in which a node flushes, sweeps, and sweeps again, also on a slow disk. After a start of all nodes it doubts the clocks first.
+/// Time in which a node flushes, sweeps, and sweeps again, also on a slow disk. After a start of
+/// all nodes it doubts the clocks first.
 const SWEPT_WITHIN: Duration = Duration::from_secs(700);

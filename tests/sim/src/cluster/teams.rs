@@ -1,6 +1,8 @@
-//! Users of an issuer and their groups, in a simulated cluster. Tests play scripts on it, and `churn` random histories.
+//! Users of an issuer and their groups, in a simulated cluster. Tests play scripts on it, and
+//! `churn` random histories.
 //!
-//! Shape: a user is a number. Each request is sent once, and the caller decides when to wait for its response.
+//! Shape: a user is a number. Each request is sent once, and the caller decides when to wait for
+//! its response.
 //! Units: virtual time.
 
 pub mod churn;
@@ -250,7 +252,8 @@ pub fn invitation(secret: InvitationSecret, role: &str) -> GroupChange {
     }
 }
 
-/// Returns a read that a node can serve alone, so that only the check of the group needs other nodes.
+/// Returns a read that a node can serve alone, so that only the check of the group needs other
+/// nodes.
 #[must_use]
 pub const fn local_get(place: Place) -> Get {
     Get { place, r: Some(1), min_ctx: None, level: None }

@@ -1,7 +1,7 @@
 //! The trace of a history: a hash over all events and, on request, their text.
 //!
-//! Invariant: equal seeds give equal traces, in every process and on every machine. If two traces differ, some code
-//! depends on a real clock, on other randomness, or on the order of a hash map.
+//! Invariant: equal seeds give equal traces, in every process and on every machine. If two traces
+//! differ, some code depends on a real clock, on other randomness, or on the order of a hash map.
 
 use std::hash::{DefaultHasher, Hasher};
 

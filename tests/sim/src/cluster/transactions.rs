@@ -1,9 +1,10 @@
 //! Histories of real nodes in which clients run transactions while all faults happen.
 //!
-//! Shape: the cluster is small, and calls come in bursts, in the middle of which faults begin. With short days, the clients
-//! also delete all keys and pause, so that the next burst meets a purge.
-//! Rules: those of `crate::conditional::transactions`. When the faults have ended, all intents and open records go without any
-//! request, and a transaction on all keys commits. Source: docs/design/transactions.md#simulation.
+//! Shape: the cluster is small, and calls come in bursts, in the middle of which faults begin. With
+//! short days, the clients also delete all keys and pause, so that the next burst meets a purge.
+//! Rules: those of `crate::conditional::transactions`. When the faults have ended, all intents and
+//! open records go without any request, and a transaction on all keys commits. Source:
+//! docs/design/transactions.md#simulation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +42,8 @@ impl Options {
 }
 
 impl Scenario {
-    /// Draws a small cluster with the faults of the mix or of regions, and two consistent keyspaces.
+    /// Draws a small cluster with the faults of the mix or of regions, and two consistent
+    /// keyspaces.
     pub(super) fn of_transactions(seed: u64, dice: &mut Dice, options: Options) -> Self {
         let hosts_max = dice.pick(&[4, 4, 4, 5]);
         let grows = dice.percent(40);
@@ -118,7 +120,8 @@ impl Sim {
         self.world.inspect();
     }
 
-    /// Returns the newest state that an owner of a key stores; `None` unless all respond in time. No proposer learns of it.
+    /// Returns the newest state that an owner of a key stores; `None` unless all respond in time.
+    /// No proposer learns of it.
     pub(super) fn newest_state(&mut self, place: &Place, wait: Duration) -> Option<Versioned> {
         let probes: Vec<_> = self
             .world
@@ -307,7 +310,8 @@ impl TransactingClients<'_> {
         }
     }
 
-    /// Draws a node. If the keys are confined, only a few attempts during the faults may go to one that refuses them.
+    /// Draws a node. If the keys are confined, only a few attempts during the faults may go to one
+    /// that refuses them.
     fn coordinator(&mut self) -> Option<usize> {
         if self.sim.scenario.is_confined()
             && (!self.sim.is_stormy || self.sim.world.dice.percent(80))

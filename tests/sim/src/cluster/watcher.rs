@@ -1,7 +1,9 @@
-//! Watchers: clients that follow a collection or a key through any node, and the check of what they have seen.
+//! Watchers: clients that follow a collection or a key through any node, and the check of what they
+//! have seen.
 //!
-//! Rule: some time after the faults have ended, each watcher has received the current state of every key. A watcher
-//! begins with the current content, and continues with its cursor after every failure.
+//! Rule: some time after the faults have ended, each watcher has received the current state of
+//! every key. A watcher begins with the current content, and continues with its cursor after every
+//! failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -124,7 +126,8 @@ impl Watcher {
 }
 
 impl Sim {
-    /// Starts three watchers for every collection, and for every key without a collection. Two of them mostly share a node.
+    /// Starts three watchers for every collection, and for every key without a collection. Two of
+    /// them mostly share a node.
     pub(super) fn begin_watches(&mut self) {
         let mut places = BTreeSet::new();
         for key in &self.history.keys {
@@ -185,5 +188,6 @@ impl Sim {
 
 /// Time in which every open request of a watcher ends, and the next one is served.
 const SETTLE: Duration = Duration::from_secs(8);
-/// The same for the round of a shared poll whose messages were lost. Unlike QUIC, this network loses some without a notice.
+/// The same for the round of a shared poll whose messages were lost. Unlike QUIC, this network
+/// loses some without a notice.
 const SETTLE_MAX: Duration = Duration::from_secs(260);

@@ -1,9 +1,10 @@
-//! The simulated world: machines, disks, network and time are simulated; nodes and storage engines are the real
-//! ones.
+//! The simulated world: machines, disks, network and time are simulated; nodes and storage engines
+//! are the real ones.
 //!
-//! Shape: an agenda holds the planned events. `next` performs them in order, until one concerns a client or the
-//! simulation itself, and returns that. The world checks the rules that need no history: every request gets one
-//! response by its deadline, only one first layout is formed, and data is damaged only where a test flips bits.
+//! Shape: an agenda holds the planned events. `next` performs them in order, until one concerns a
+//! client or the simulation itself, and returns that. The world checks the rules that need no
+//! history: every request gets one response by its deadline, only one first layout is formed, and
+//! data is damaged only where a test flips bits.
 
 mod agenda;
 mod bandwidth;
@@ -81,7 +82,8 @@ pub struct World {
     residency: Option<residency::Residency>,
     /// The principal of each client that is no operator.
     pub principals: BTreeMap<usize, Arc<Principal>>,
-    /// Whether inputs take processor time, and disks and links have a finite bandwidth. Once set, it must stay so.
+    /// Whether inputs take processor time, and disks and links have a finite bandwidth. Once set,
+    /// it must stay so.
     pub is_timed: bool,
     /// Whether each request counts for a random tenant.
     pub draws_tenants: bool,
@@ -98,7 +100,8 @@ pub struct World {
     exchanges: MutantExchanges,
     /// Whether clients keep their connections open.
     pub calm: bool,
-    /// The latest deadline of a request of repair that was sent during faults. If it was lost, its sender waits until then.
+    /// The latest deadline of a request of repair that was sent during faults. If it was lost, its
+    /// sender waits until then.
     pub repair_deadline: Instant,
     pub work: Work,
     stale: Stale,
@@ -271,8 +274,8 @@ impl World {
         self.events_max = self.trace.events() + EVENTS_MAX;
     }
 
-    /// Performs the planned events, until one is for the caller. Returns `None` if there is none before
-    /// `until`.
+    /// Performs the planned events, until one is for the caller. Returns `None` if there is none
+    /// before `until`.
     pub fn next(&mut self, until: Instant) -> Option<Outside> {
         while self.agenda.next_at().is_some_and(|at| at <= until) {
             let (at, event) = self.agenda.pop()?;
@@ -344,8 +347,8 @@ impl World {
             .map(|process| process.node.status(self.clock(node).instant))
     }
 
-    /// Returns whether a node loses its disk in this history. Writes that fewer than W replicas acknowledged
-    /// may be lost with the disk.
+    /// Returns whether a node loses its disk in this history. Writes that fewer than W replicas
+    /// acknowledged may be lost with the disk.
     #[must_use]
     pub fn is_risky(&self) -> bool {
         self.profile.loser.is_some() || self.profile.doomed_region().is_some()
@@ -492,8 +495,8 @@ impl World {
         }
     }
 
-    /// Ends a node that asks for its next tick at once, again and again. A real host would use all of a
-    /// processor for it.
+    /// Ends a node that asks for its next tick at once, again and again. A real host would use all
+    /// of a processor for it.
     fn watch_ticks(&mut self, node: usize) {
         let now = self.now;
         let Some(process) = &mut self.hosts[node].process else { return };
@@ -514,8 +517,8 @@ impl World {
         self.hosts[node].clock(self.now)
     }
 
-    /// Returns the machine that `from` means by a node's id. If two processes have this id, it is the one to
-    /// which `from` is connected.
+    /// Returns the machine that `from` means by a node's id. If two processes have this id, it is
+    /// the one to which `from` is connected.
     fn machine_of(&self, from: usize, id: NodeId) -> Option<usize> {
         let all = || (0..self.hosts.len()).filter(|node| self.hosts[*node].config.node == id);
         all()
@@ -524,10 +527,11 @@ impl World {
     }
 }
 
-/// Time between two anti-entropy exchanges of the same replicas. After the faults end, replicas get twice this time to
-/// become equal without reads.
+/// Time between two anti-entropy exchanges of the same replicas. After the faults end, replicas get
+/// twice this time to become equal without reads.
 pub const ANTI_ENTROPY_PERIOD: Duration = Duration::from_secs(20);
 /// Limit on the events of a history. All histories need fewer, unless there is an endless loop.
 const EVENTS_MAX: u64 = 3_000_000;
-/// Limit on ticks in a row that ask for another one at once. A few are normal, more are an endless loop.
+/// Limit on ticks in a row that ask for another one at once. A few are normal, more are an endless
+/// loop.
 const VAIN_TICKS_MAX: u32 = 1_000;

@@ -1,9 +1,10 @@
-//! Impatient clients in virtual time. Each has one open call, and repeats it while earlier attempts are still in
-//! flight.
+//! Impatient clients in virtual time. Each has one open call, and repeats it while earlier attempts
+//! are still in flight.
 //!
-//! Shape: the world sends what `due` returns to any node, and passes the responses to `on_response`.
-//! Rule: as in the real clients, a write gets a new idempotency key only if no attempt with the old one can have been
-//! applied.
+//! Shape: the world sends what `due` returns to any node, and passes the responses to
+//! `on_response`.
+//! Rule: as in the real clients, a write gets a new idempotency key only if no attempt with the old
+//! one can have been applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,9 +1,10 @@
-//! Decides whether the calls of one key are linearizable: whether some order of them explains all responses, and keeps
-//! a call that has ended before every call that began later.
+//! Decides whether the calls of one key are linearizable: whether some order of them explains all
+//! responses, and keeps a call that has ended before every call that began later.
 //!
-//! Shape: a search through all orders, which visits each pair of linearized calls and state once. `State::after` is the
-//! specification. It shares no code with the nodes.
-//! Source: Wing and Gong (1993), "Testing and verifying concurrent objects"; Lowe (2017), "Testing for linearizability".
+//! Shape: a search through all orders, which visits each pair of linearized calls and state once.
+//! `State::after` is the specification. It shares no code with the nodes.
+//! Source: Wing and Gong (1993), "Testing and verifying concurrent objects"; Lowe (2017), "Testing
+//! for linearizability".
 //! Units: µs of one clock.
 
 pub(super) mod serial;
@@ -20,7 +21,8 @@ pub struct Call {
     /// `None` for a read.
     pub change: Option<Change>,
     pub fence: Option<Version>,
-    /// The time and the content of the response. A write without one may happen at any time, or never.
+    /// The time and the content of the response. A write without one may happen at any time, or
+    /// never.
     pub response: Option<(u64, Response)>,
 }
 
@@ -125,7 +127,8 @@ impl State {
         }
     }
 
-    /// Takes the version and the fencing token that a response shows. Returns `None` if they contradict the state.
+    /// Takes the version and the fencing token that a response shows. Returns `None` if they
+    /// contradict the state.
     fn learn(&mut self, version: Option<Version>, fence: Option<Version>) -> Option<()> {
         version.map_or(Some(()), |version| self.version.settle(version))?;
         fence.map_or(Some(()), |fence| self.lease.as_mut()?.0.settle(fence))
@@ -216,7 +219,8 @@ pub fn number_in(value: &Value) -> i64 {
     only_number(&value.bytes)
 }
 
-/// Returns the number in a value, `7` or `{"n":7}`, or the lower bound in a filter, `{"n":{"ge":7}}`.
+/// Returns the number in a value, `7` or `{"n":7}`, or the lower bound in a filter,
+/// `{"n":{"ge":7}}`.
 fn only_number(json: &[u8]) -> i64 {
     let is_around = |character: char| character != '-' && !character.is_ascii_digit();
     String::from_utf8_lossy(json).trim_matches(is_around).parse().expect("callers write numbers")

@@ -1,7 +1,7 @@
 //! Draws calls for a few contended keys, and records their responses.
 //!
-//! Shape: a register, a stock and a lock are in use at a time. Each is replaced by a new key before its calls become too many for
-//! the checker. Old keys are still read.
+//! Shape: a register, a stock and a lock are in use at a time. Each is replaced by a new key before
+//! its calls become too many for the checker. Old keys are still read.
 //! Units: µs of one clock.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,8 @@ use crate::cluster::dice::Dice;
 #[derive(Debug, Default)]
 pub struct Calls {
     keys: Vec<Vec<Call>>,
-    /// The key that is in use for each purpose, and the latest version or fencing token that a response has shown.
+    /// The key that is in use for each purpose, and the latest version or fencing token that a
+    /// response has shown.
     in_use: BTreeMap<Purpose, (usize, Version)>,
 }
 

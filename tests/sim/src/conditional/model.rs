@@ -1,7 +1,9 @@
-//! The model of conditional writes: the real proposers and votes of three nodes, without storage, gossip and layouts.
+//! The model of conditional writes: the real proposers and votes of three nodes, without storage,
+//! gossip and layouts.
 //!
-//! Shape: all three nodes propose for the same keys. Messages are late, lost and repeated, rows are copied as repair does, nodes
-//! restart, and one node at a time loses its rows and pulls them from the others. Keys keep few stored results.
+//! Shape: all three nodes propose for the same keys. Messages are late, lost and repeated, rows are
+//! copied as repair does, nodes restart, and one node at a time loses its rows and pulls them from
+//! the others. Keys keep few stored results.
 //! Invariant: one seed gives one history.
 
 pub mod purges;

@@ -1,7 +1,9 @@
-//! Records transactions and plain requests on the same keys, with the responses to all their attempts.
+//! Records transactions and plain requests on the same keys, with the responses to all their
+//! attempts.
 //!
-//! Rules: the calls are strictly serializable. All attempts of a write get one outcome, also long after it has ended. A write
-//! whose attempts were all refused has no effect. Source: docs/design/transactions.md#simulation. Units: µs of one clock.
+//! Rules: the calls are strictly serializable. All attempts of a write get one outcome, also long
+//! after it has ended. A write whose attempts were all refused has no effect. Source:
+//! docs/design/transactions.md#simulation. Units: µs of one clock.
 
 mod workload;
 
@@ -124,7 +126,8 @@ impl TransactionLog {
         }))
     }
 
-    /// Takes the response to an attempt. Returns whether the call has a new idempotency key, and is to be sent again.
+    /// Takes the response to an attempt. Returns whether the call has a new idempotency key, and is
+    /// to be sent again.
     pub(crate) fn on_response(
         &mut self,
         now: Instant,
@@ -189,7 +192,8 @@ impl LoggedCall {
         self.actions.writes() && self.outcome.is_none() && self.doubtful_count > 0
     }
 
-    /// Returns whether an outcome is complete, and agrees with the first one. Only the gets of a write may lack values.
+    /// Returns whether an outcome is complete, and agrees with the first one. Only the gets of a
+    /// write may lack values.
     fn admits(&self, outcome: &TransactionOutcome) -> bool {
         let accesses = &self.actions.accesses;
         let is_complete = |(access, result): (&KeyAccess, &ActionResult)| {

@@ -1,7 +1,7 @@
 //! The ledger of one key.
 //!
-//! Shape: every write brings an *item* of its own, which is one bit of `Items`. A counter adds the value of the bit, so an
-//! addition that counts twice shows as a wrong item, too.
+//! Shape: every write brings an *item* of its own, which is one bit of `Items`. A counter adds the
+//! value of the bit, so an addition that counts twice shows as a wrong item, too.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::KeyspaceSpec;

@@ -1,7 +1,9 @@
-//! A model of tombstone GC: three replicas of one key, with real objects and sessions, and without nodes.
+//! A model of tombstone GC: three replicas of one key, with real objects and sessions, and without
+//! nodes.
 //!
-//! Shape: a round is one step, and so is each anti-entropy exchange. Writes can arrive late, and each replica purges at
-//! a time of its own. A replica can be restored from a copy, which is set aside if it is from before the horizon.
+//! Shape: a round is one step, and so is each anti-entropy exchange. Writes can arrive late, and
+//! each replica purges at a time of its own. A replica can be restored from a copy, which is set
+//! aside if it is from before the horizon.
 
 use shoal_client::session::{BoundOperation, Observed};
 use shoal_protocol::address::Place;
@@ -82,7 +84,8 @@ struct Model {
     /// Writes that are on their way to a replica.
     late: Vec<(usize, Object)>,
     last_dot: u64,
-    /// If so, each removal reaches two replicas. A reset that only one has is not exact (docs/design/tombstone-gc.md#counters).
+    /// If so, each removal reaches two replicas. A reset that only one has is not exact
+    /// (docs/design/tombstone-gc.md#counters).
     has_counters: bool,
 }
 
@@ -132,7 +135,8 @@ impl Model {
         self.calendar.horizon = self.calendar.closed();
     }
 
-    /// Starts a replica from its last copy, lets it catch up, and copies it again. It has no write that the others lack.
+    /// Starts a replica from its last copy, lets it catch up, and copies it again. It has no write
+    /// that the others lack.
     fn restore(&mut self, at: usize) {
         self.exchange_all();
         let (copy, horizon) = std::mem::take(&mut self.replicas[at].copy);

@@ -1,4 +1,5 @@
-//! The users of a history: their sessions, their old copies, and the writes that they may send again.
+//! The users of a history: their sessions, their old copies, and the writes that they may send
+//! again.
 
 use shoal_client::session::{BoundOperation, Intent, Observed, Session, Verdict};
 use shoal_protocol::client::{Operate, SessionGrant};
@@ -88,7 +89,8 @@ impl Users {
         }
     }
 
-    /// Reads a key, and checks the response. Some responses are merged into the copy, which is checked, too.
+    /// Reads a key, and checks the response. Some responses are merged into the copy, which is
+    /// checked, too.
     pub(crate) fn read(&mut self, cluster: &mut impl Cluster, key: usize) -> Option<Observed> {
         let (observed, horizon) = cluster.read(&self.keys[key].place)?;
         self.findings.extend(self.keys[key].check(&observed.object).err());
@@ -126,8 +128,9 @@ impl Users {
         }
     }
 
-    /// Returns whether a reset by this read is exact however late it arrives: the read shows no addition that can still be
-    /// lost, or be missing in a later read (docs/design/tombstone-gc.md#counters).
+    /// Returns whether a reset by this read is exact however late it arrives: the read shows no
+    /// addition that can still be lost, or be missing in a later read
+    /// (docs/design/tombstone-gc.md#counters).
     fn is_exact(&self, key: usize, observed: &Observed) -> bool {
         let key = &self.keys[key];
         key.are_acked(key.items(&observed.object) & key.counted())
@@ -146,7 +149,8 @@ impl Users {
         outcome
     }
 
-    /// Gives a write the next number at its key, or a new session if the last number has no ack. It is usually sent at once.
+    /// Gives a write the next number at its key, or a new session if the last number has no ack. It
+    /// is usually sent at once.
     fn number(
         &mut self,
         cluster: &mut impl Cluster,

@@ -1,13 +1,13 @@
-//! The ledger of a history: its operations, and the operations that each binding had seen. It computes what any
-//! set of bindings must show.
+//! The ledger of a history: its operations, and the operations that each binding had seen. It
+//! computes what any set of bindings must show.
 //!
-//! Shape: a binding names the operations that it replaces, and the counter additions that its totals include. A
-//! removal replaces every operation at its place that its actor had seen, even those replaced before. An
-//! operation is visible in a history that contains one of its bindings, but no binding that replaces it. A
-//! counter is the sum of all additions that the history contains, directly or in totals, without the replaced
-//! ones.
-//! Invariant: the ledger never reads the context or content of an object. Dots only identify operations, and
-//! hlcs only put them in order.
+//! Shape: a binding names the operations that it replaces, and the counter additions that its
+//! totals include. A removal replaces every operation at its place that its actor had seen, even
+//! those replaced before. An operation is visible in a history that contains one of its bindings,
+//! but no binding that replaces it. A counter is the sum of all additions that the history
+//! contains, directly or in totals, without the replaced ones.
+//! Invariant: the ledger never reads the context or content of an object. Dots only identify
+//! operations, and hlcs only put them in order.
 
 use std::collections::BTreeSet;
 
@@ -55,8 +55,8 @@ enum Effect {
     Nothing,
 }
 
-/// A bound operation. `op` is `None` for the pruning of `lww` values, which a replica does without an
-/// operation.
+/// A bound operation. `op` is `None` for the pruning of `lww` values, which a replica does without
+/// an operation.
 pub(super) struct Binding {
     pub(super) op: Option<usize>,
     pub(super) delta: Object,
@@ -217,7 +217,8 @@ impl Ledger {
             .fold(Marks::default(), |all, marks| all | marks)
     }
 
-    /// Returns whether a replica with this history has seen every operation that the history's removals list.
+    /// Returns whether a replica with this history has seen every operation that the history's
+    /// removals list.
     fn is_settled(&self, history: History) -> bool {
         let known = self.known(history);
         history.iter().all(|binding| (self.bindings[binding].reach.states - known).is_empty())
@@ -274,7 +275,8 @@ impl Ledger {
         self.those(live, |fact| !matches!(fact.effect, Effect::Nothing | Effect::Count(_)))
     }
 
-    /// Returns all counter additions in `history`: direct ones, those included in totals, and replaced ones.
+    /// Returns all counter additions in `history`: direct ones, those included in totals, and
+    /// replaced ones.
     fn counted(&self, history: History) -> Marks {
         let known = self.present(history) | self.replaced(history);
         self.those(known, |fact| matches!(fact.effect, Effect::Count(_)))

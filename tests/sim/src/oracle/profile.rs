@@ -37,8 +37,8 @@ impl Profile {
         Self::Mixed,
     ];
 
-    /// Returns a random operation. A `blind` one removes nothing that it could have seen. `number` is the
-    /// written value, so that all values differ.
+    /// Returns a random operation. A `blind` one removes nothing that it could have seen. `number`
+    /// is the written value, so that all values differ.
     pub(super) fn draw(self, dice: &mut Dice, number: usize, blind: bool) -> Operation {
         match self {
             Self::Siblings => register(dice, number, blind),

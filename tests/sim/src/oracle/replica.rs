@@ -54,8 +54,8 @@ impl Replica {
         self.catching_up = true;
     }
 
-    /// Gives the replica a new actor. After a crash or a lost row it must not mint under the old one
-    /// (docs/design/data-model.md#actors).
+    /// Gives the replica a new actor. After a crash or a lost row it must not mint under the old
+    /// one (docs/design/data-model.md#actors).
     pub(super) fn renew(&mut self, actor: Actor) {
         self.actor = actor;
         self.minted = 0;

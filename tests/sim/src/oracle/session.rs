@@ -24,8 +24,8 @@ pub(super) struct Course {
     pub(super) invoked_at: usize,
     pub(super) verdict: Verdict,
     pub(super) attempts: usize,
-    /// A coordinator has accepted the operation. From then on it may have an effect, even if another
-    /// coordinator refuses it.
+    /// A coordinator has accepted the operation. From then on it may have an effect, even if
+    /// another coordinator refuses it.
     pub(super) validated: bool,
 }
 
@@ -58,7 +58,8 @@ impl Session {
         }
     }
 
-    /// Returns what the session shows its user: the results of its reads, merged with its open operations.
+    /// Returns what the session shows its user: the results of its reads, merged with its open
+    /// operations.
     pub(super) fn local(&self, ledger: &Ledger, courses: &[Course]) -> State {
         let mut local = self.read.clone();
         for op in &self.outbox {

@@ -131,7 +131,8 @@ impl World {
         self.check("the read of a session", &read);
     }
 
-    /// Sends an operation again to any replica. Acknowledged operations are sent again too, as late duplicates.
+    /// Sends an operation again to any replica. Acknowledged operations are sent again too, as late
+    /// duplicates.
     fn retry(&mut self) {
         let sent = |course: &Course| course.session.is_some() && course.verdict != Verdict::Refused;
         let ops: Vec<usize> =
@@ -151,7 +152,8 @@ impl World {
         self.network.push(Message::Request { to, op });
     }
 
-    /// Picks a message at random, and delivers or loses it. A delivered message may arrive again later.
+    /// Picks a message at random, and delivers or loses it. A delivered message may arrive again
+    /// later.
     fn deliver(&mut self) {
         if self.network.is_empty() {
             return;
@@ -221,8 +223,8 @@ impl World {
         }
     }
 
-    /// Refuses an operation. The session may rely on the refusal only if no coordinator can have accepted the
-    /// operation, so only for its first and only attempt.
+    /// Refuses an operation. The session may rely on the refusal only if no coordinator can have
+    /// accepted the operation, so only for its first and only attempt.
     fn refuse(&mut self, at: usize, op: usize) {
         let course = &self.courses[op];
         let lost = self.dice.chance(20);
@@ -339,8 +341,8 @@ impl World {
         self.replicas[at].catching_up = false;
     }
 
-    /// Loses the replica's row. Only one replica at a time does so, because acknowledged writes survive w - 1
-    /// losses. Acks that the replica gave before no longer count.
+    /// Loses the replica's row. Only one replica at a time does so, because acknowledged writes
+    /// survive w - 1 losses. Acks that the replica gave before no longer count.
     fn lose_row(&mut self, at: usize) {
         if self.replicas.iter().any(|replica| replica.catching_up) {
             return;
@@ -361,8 +363,8 @@ impl World {
         }
     }
 
-    /// Replaces a session whose client restarted. A client that lost its running totals must not mint in the
-    /// old session.
+    /// Replaces a session whose client restarted. A client that lost its running totals must not
+    /// mint in the old session.
     fn lose_session(&mut self, session: usize) {
         let next = self.sessions.len();
         self.say(|_| format!("s{session} is lost, s{next} takes its place"));

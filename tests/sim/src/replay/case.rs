@@ -136,8 +136,8 @@ impl Write {
         }
     }
 
-    /// Returns the operation of Shoal that this write stands for. A put without a context adds a sibling,
-    /// because its client has seen no value.
+    /// Returns the operation of Shoal that this write stands for. A put without a context adds a
+    /// sibling, because its client has seen no value.
     pub(super) fn operation(&self, has_context: bool) -> Operation {
         let in_field = |field: &String, operation| Operation::MapUpdate {
             field: field.clone(),

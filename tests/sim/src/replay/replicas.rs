@@ -24,8 +24,8 @@ impl Replica {
         })
     }
 
-    /// Binds and applies `operation`. Its client has seen `observed`; `None` stands for the replica's own
-    /// object.
+    /// Binds and applies `operation`. Its client has seen `observed`; `None` stands for the
+    /// replica's own object.
     pub(super) fn apply(
         &mut self,
         operation: &Operation,
@@ -78,8 +78,8 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Returns what the client of `operation` has seen. A register write sends only the context to the replica.
-    /// Other operations need the client's copy of the object as well.
+    /// Returns what the client of `operation` has seen. A register write sends only the context to
+    /// the replica. Other operations need the client's copy of the object as well.
     pub(super) fn observed(&self, operation: &Operation) -> Result<Object, String> {
         if matches!(operation, Operation::Replace { .. }) {
             let context =

@@ -1,8 +1,8 @@
 //! Values in the form that the case files use.
 //!
-//! Shape: a set element is a string, a 64-bit integer, or any other JSON value, which is stored as its JSON
-//! text. Order of values: null, booleans, numbers, strings, arrays, objects. Numbers are sorted by size,
-//! strings by their bytes, and all others by their JSON text.
+//! Shape: a set element is a string, a 64-bit integer, or any other JSON value, which is stored as
+//! its JSON text. Order of values: null, booleans, numbers, strings, arrays, objects. Numbers are
+//! sorted by size, strings by their bytes, and all others by their JSON text.
 
 use std::cmp::Ordering;
 
@@ -50,7 +50,8 @@ fn value(view: View) -> Value {
     }
 }
 
-/// Returns the content of a map field; `None` if it is only a counter at zero, which the case files leave out.
+/// Returns the content of a map field; `None` if it is only a counter at zero, which the case files
+/// leave out.
 fn field_value(mut views: Vec<View>) -> Option<Value> {
     views.retain(|view| *view != View::Counter(0));
     match views.len() {

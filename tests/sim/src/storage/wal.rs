@@ -1,7 +1,7 @@
 //! A WAL and the history of the operations on it.
 //!
-//! `History` outlives the WAL: it knows the appended records, how many of them are synced, and which are in
-//! the rows.
+//! `History` outlives the WAL: it knows the appended records, how many of them are synced, and
+//! which are in the rows.
 
 use crate::cluster::disk::{SimDisk, SimWalFile};
 use rand_chacha::ChaCha8Rng;

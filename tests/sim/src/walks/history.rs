@@ -1,9 +1,11 @@
 //! Histories of one walk, with ranges of two rows and tiny pages.
 //!
-//! Shape: side 0 walks a partition with side 1. Between its steps both sides take writes, flush, purge tombstones and
-//! lose their snapshots, and messages get lost. At a random page an `Incident` happens.
-//! Rule: at the moment at which the walk is reported as clean, the disk of each side has all that it is *owed*: what the
-//! other had synced when the walk was asked for, unless that was lost or deleted.
+//! Shape: side 0 walks a partition with side 1. Between its steps both sides take writes, flush,
+//! purge tombstones and lose their snapshots, and messages get lost. At a random page an `Incident`
+//! happens.
+//! Rule: at the moment at which the walk is reported as clean, the disk of each side has all that
+//! it is *owed*: what the other had synced when the walk was asked for, unless that was lost or
+//! deleted.
 
 use std::time::Duration;
 

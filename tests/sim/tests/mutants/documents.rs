@@ -1,4 +1,5 @@
-//! One mutant for each checker of the histories of documents. `sim/queries.rs` has a script for each rule of queries.
+//! One mutant for each checker of the histories of documents. `sim/queries.rs` has a script for
+//! each rule of queries.
 
 use shoal_core::rules::Rule;
 use shoal_sim::cluster::mutant::Mutant;

@@ -1,4 +1,5 @@
-//! One mutant for each checker of the histories of groups. `sim/groups.rs` has a script for each rule of groups.
+//! One mutant for each checker of the histories of groups. `sim/groups.rs` has a script for each
+//! rule of groups.
 
 use shoal_core::rules::Rule;
 use shoal_sim::cluster::teams::churn;

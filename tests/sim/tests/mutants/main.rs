@@ -1,6 +1,8 @@
-//! Mutation tests: each breaks one rule on purpose, and searches for a history in which a checker notices.
+//! Mutation tests: each breaks one rule on purpose, and searches for a history in which a checker
+//! notices.
 //!
-//! A search cannot be sampled, so plain `cargo test` leaves this program out. `scripts/test` runs it.
+//! A search cannot be sampled, so plain `cargo test` leaves this program out. `scripts/test` runs
+//! it.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -22,8 +24,8 @@ use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io::Write;
 
-/// Checks that one of the first `seeds_count` seeds exposes `mutant`. A recorded seed is tried first. It is only a
-/// shortcut, because any change of the code can change all histories.
+/// Checks that one of the first `seeds_count` seeds exposes `mutant`. A recorded seed is tried
+/// first. It is only a shortcut, because any change of the code can change all histories.
 fn search(mutant: impl Debug, seeds_count: u64, exposes: impl Fn(u64) -> bool) {
     let name = format!("{mutant:?} ");
     let lines = fs::read_to_string(SEEDS_FILE).unwrap();

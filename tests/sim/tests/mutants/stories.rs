@@ -57,6 +57,7 @@ rules! {
         Mutant::LinksToBoth, only_one_process_of_a_node_serves_after_a_loss_of_power_that_spared_its_copy;
 }
 
-/// Limit on the seeds with which a mutant must be noticed. One seed may not be enough, because the holders of a key
-/// are random in a layout with more than three nodes. The rarest mutant also needs a race, and shows in about one run of 25.
+/// Limit on the seeds with which a mutant must be noticed. One seed may not be enough, because the
+/// holders of a key are random in a layout with more than three nodes. The rarest mutant also needs
+/// a race, and shows in about one run of 25.
 const MUTANT_SEEDS: u64 = 200;

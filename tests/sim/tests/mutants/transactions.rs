@@ -1,4 +1,5 @@
-//! One mutant for each checker of the histories of transactions. `sim/transactions.rs` has the scripts for their rules.
+//! One mutant for each checker of the histories of transactions. `sim/transactions.rs` has the
+//! scripts for their rules.
 
 use shoal_core::rules::Rule;
 use shoal_sim::cluster::mutant::Mutant;

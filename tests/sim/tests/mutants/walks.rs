@@ -1,4 +1,5 @@
-//! Mutants of the walk over Merkle trees, each with the incident that needs its rule (docs/design/repair.md#what-a-walk-proves).
+//! Mutants of the walk over Merkle trees, each with the incident that needs its rule
+//! (docs/design/repair.md#what-a-walk-proves).
 
 use shoal_core::rules::Rule;
 use shoal_sim::walks::history::{Incident, run};

@@ -1,4 +1,5 @@
-//! Accidents beyond the promises: a wrong clock while a node is down, and several lost stores. All times are virtual.
+//! Accidents beyond the promises: a wrong clock while a node is down, and several lost stores. All
+//! times are virtual.
 
 use std::time::Duration;
 
@@ -67,8 +68,8 @@ fn two_nodes_that_start_with_different_clocks_refuse_dated_writes_until_the_thir
     assert_eq!(dated.map(|keyspace| stage.write_through(2, keyspace, 1)), [Ok(()), Ok(())]);
 }
 
-/// Wipes the first nodes after node 0, takes the next ones away for good, and removes these. Then all nodes that are
-/// left must serve.
+/// Wipes the first nodes after node 0, takes the next ones away for good, and removes these. Then
+/// all nodes that are left must serve.
 fn recovers(nodes_count: usize, wiped_count: usize, gone_count: usize) {
     let case = format!("{wiped_count} wiped and {gone_count} gone of {nodes_count}");
     let mut stage = Stage::new(nodes_count);

@@ -1,4 +1,5 @@
-//! Incremental backups have every write that was acknowledged before they began. All times are virtual.
+//! Incremental backups have every write that was acknowledged before they began. All times are
+//! virtual.
 
 mod transactions;
 
@@ -76,7 +77,8 @@ impl BackedUp {
         self
     }
 
-    /// Makes a backup, and returns the number of keys that have changed; `None` if it has saved the whole partition.
+    /// Makes a backup, and returns the number of keys that have changed; `None` if it has saved the
+    /// whole partition.
     fn back_up(&mut self) -> Option<usize> {
         let present = self.list(None).unwrap().next;
         let changes = self.list(Some(self.positions.clone())).unwrap();

@@ -1,4 +1,5 @@
-//! Many short histories of browsers on a quiet cluster. The histories of the mix and of days have browsers, too.
+//! Many short histories of browsers on a quiet cluster. The histories of the mix and of days have
+//! browsers, too.
 
 use shoal_sim::cluster::browsers::on_a_quiet_cluster;
 use shoal_testkit::tier;

@@ -33,7 +33,8 @@ fn restart(stage: &mut Stage, nodes: &[usize], days: u32) {
     stage.pause(10);
 }
 
-/// Deletes a key, restarts all nodes on each of the next days, and returns whether the tombstone is gone.
+/// Deletes a key, restarts all nodes on each of the next days, and returns whether the tombstone is
+/// gone.
 fn is_purged(stage: &mut Stage, keyspace: KeyspaceId) -> bool {
     stage.operate(0, keyspace, 0, Operation::Delete).unwrap();
     for day in 1..=3 {

@@ -1,6 +1,8 @@
-//! Rows that a disk has lost together with their keys, and the mutants of the rules for damaged ranges.
+//! Rows that a disk has lost together with their keys, and the mutants of the rules for damaged
+//! ranges.
 //!
-//! In most tests, nodes 1 and 2 give out the first number of a sequence while node 0 is down. Then node 1 loses that row.
+//! In most tests, nodes 1 and 2 give out the first number of a sequence while node 0 is down. Then
+//! node 1 loses that row.
 
 mod stores;
 

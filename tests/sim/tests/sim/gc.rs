@@ -1,4 +1,5 @@
-//! Tombstones and ended actors are purged, and nothing is lost, comes back or counts twice. All times are virtual.
+//! Tombstones and ended actors are purged, and nothing is lost, comes back or counts twice. All
+//! times are virtual.
 //!
 //! More histories: `cargo run -p shoal-sim --bin model -- 0 --count 1000000`, and the same with
 //! `--bin sim -- 0 --count 1000 --days`.
@@ -146,8 +147,8 @@ fn partitions_that_were_given_away_stay_away_at_later_horizons() {
     assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
 }
 
-/// Lets a node leave, whose partitions differ from those of the owners when it compares them. Returns whether it
-/// got rows again after it had dropped them. Either way, it has none in the end.
+/// Lets a node leave, whose partitions differ from those of the owners when it compares them.
+/// Returns whether it got rows again after it had dropped them. Either way, it has none in the end.
 fn rows_return_after_a_late_handover() -> bool {
     let (mut stage, keyspace) = cluster(4, USUAL);
     stage.write(keyspace, KEYS, None);

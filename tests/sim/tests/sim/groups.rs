@@ -1,4 +1,5 @@
-//! Attacks on groups (docs/design/login.md#attacks). Each script must pass, and must fail without each rule that it names.
+//! Attacks on groups (docs/design/login.md#attacks). Each script must pass, and must fail without
+//! each rule that it names.
 
 mod checks;
 mod restricted;

@@ -26,7 +26,8 @@ const MIX: Options = Options {
     story: None,
 };
 
-/// Runs the histories of these seeds, none of which may break a rule. Returns how often each event happened.
+/// Runs the histories of these seeds, none of which may break a rule. Returns how often each event
+/// happened.
 fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'static str, u64> {
     let mut metrics = BTreeMap::new();
     for seed in seeds {
@@ -64,8 +65,8 @@ fn explain(report: &Report) -> String {
     format!("{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"))
 }
 
-/// Runs the first of `seeds`, as many as `counts` has for this tier. The coverage check then continues with the others
-/// until each of `events` has occurred.
+/// Runs the first of `seeds`, as many as `counts` has for this tier. The coverage check then
+/// continues with the others until each of `events` has occurred.
 fn cover(
     mut seeds: impl Iterator<Item = u64>,
     counts: [usize; 3],
@@ -89,8 +90,8 @@ fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
     cover(0..1_000, [1, 4, 20], MIX, CHANGES);
 }
 
-/// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes stay away
-/// until the end.
+/// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes
+/// stay away until the end.
 #[test]
 fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
     cover(0..200, [1, 8, 25], Options::default(), FAULTS);
@@ -130,13 +131,15 @@ fn regions_keep_their_promises_in_histories_which_see_every_fault() {
     cover(0..300, [1, 4, 20], Options { regions: true, ..Options::default() }, REGIONS);
 }
 
-/// In this history the nodes of a lost region once stayed members, because gossip declared them down after their removal.
+/// In this history the nodes of a lost region once stayed members, because gossip declared them
+/// down after their removal.
 #[test]
 fn removed_nodes_are_forgotten_whenever_they_are_declared_down() {
     play([538], Options { regions: true, ..Options::default() });
 }
 
-/// In these histories a browser moves to a region that lacks one of its patches, and adds to the same counter before a put.
+/// In these histories a browser moves to a region that lacks one of its patches, and adds to the
+/// same counter before a put.
 #[test]
 fn a_put_after_a_failover_halves_no_patch() {
     let seeds = [1614, 1872, 2447, 2474];
@@ -156,7 +159,8 @@ fn browsers_return_to_a_cluster_that_has_purged_what_they_missed() {
     tier::coverage(|| cover(100..140, [1, 1, 1], Options { days: true, ..MIX }, &events));
 }
 
-/// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
+/// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join
+/// and leave.
 #[test]
 fn watchers_have_seen_the_final_state_of_every_key() {
     let count = tier::count("triples of seeds", [1, 1, 8]);
@@ -164,8 +168,8 @@ fn watchers_have_seen_the_final_state_of_every_key() {
     let mut restarts = 0;
     for (options, how, seeds) in [
         (Options { watches: true, ..Options::default() }, "--watches", (0..2 * count).collect()),
-        // Seed 66 once failed: a hint reached a node that had given its partition away, and was dropped with
-        // the node's rows.
+        // Seed 66 once failed: a hint reached a node that had given its partition away, and was
+        // dropped with the node's rows.
         (
             Options { watches: true, ..MIX },
             "--watches --mix",
@@ -237,28 +241,30 @@ fn seeds_that_once_broke_a_rule_keep_all_rules() {
     play(tier::sample("seeds", 2, REGRESSIONS.iter().map(|(seed, _)| *seed)), Options::default());
 }
 
-/// In these histories a strict read once missed a write that a node had acknowledged while a copy of it was
-/// running.
+/// In these histories a strict read once missed a write that a node had acknowledged while a copy
+/// of it was running.
 #[test]
 fn reads_show_the_writes_of_a_node_with_a_running_copy() {
     let seeds = [1_018, 1_343, 1_456, 1_644, 3_065];
     play(seeds.into_iter().take(tier::count("seeds", [1, 1, seeds.len()])), MIX);
 }
 
-/// In this history a client was once shown a keyspace that only one node had stored, and that was lost with
-/// this node's disk.
+/// In this history a client was once shown a keyspace that only one node had stored, and that was
+/// lost with this node's disk.
 #[test]
 fn a_keyspace_that_was_shown_survives_the_loss_of_its_creators_disk() {
     play([3_849], MIX);
 }
 
-/// In this history a write waited for its coordinator's disk while two nodes joined, and was acknowledged by the old holders alone.
+/// In this history a write waited for its coordinator's disk while two nodes joined, and was
+/// acknowledged by the old holders alone.
 #[test]
 fn a_write_that_waits_while_the_layout_changes_needs_the_new_quorum() {
     play([91], Options { tenants: true, ..MIX });
 }
 
-/// In this history the hints of earlier faults once left no space for those of a write that had to succeed.
+/// In this history the hints of earlier faults once left no space for those of a write that had to
+/// succeed.
 #[test]
 fn old_hints_are_handed_off_before_their_space_is_needed() {
     play([9_225], MIX);
@@ -348,8 +354,8 @@ const QUERIES: &[&str] = &[
     "indexed pages during rebalancing",
     "indexed pages while a node catches up",
 ];
-/// Events that must happen in a few hundred histories. `limits_in_merge_are_seen` shows that keys also exceed
-/// limits.
+/// Events that must happen in a few hundred histories. `limits_in_merge_are_seen` shows that keys
+/// also exceed limits.
 const FAULTS: &[&str] = &[
     "acks",
     "acks of fallbacks",

@@ -25,7 +25,8 @@ impl Sequences {
         Self::begun_on(3, &[Crash(0), Snapshot(1)])
     }
 
-    /// Starts so many nodes, each a replica of every sequence, and takes the first numbers after `acts`.
+    /// Starts so many nodes, each a replica of every sequence, and takes the first numbers after
+    /// `acts`.
     fn begun_on(n: u8, acts: &[Act]) -> Self {
         let mut stage = Stage::new(n.into());
         let class = ReplicationClass::new(n, 0, 0);
@@ -47,7 +48,8 @@ impl Sequences {
         self
     }
 
-    /// Asks a node for the next number of each sequence, and returns the least one; `None` if it gives out none.
+    /// Asks a node for the next number of each sequence, and returns the least one; `None` if it
+    /// gives out none.
     fn next(&mut self, node: usize) -> Option<i64> {
         let increment = Change::Add { by: 1, least: None, most: None };
         (0..4)

@@ -1,4 +1,5 @@
-//! Simulated histories, crash images, models and golden traces. They are one program, so that only one has to be linked.
+//! Simulated histories, crash images, models and golden traces. They are one program, so that only
+//! one has to be linked.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,4 +1,5 @@
-//! Nodes without a majority take weak and sloppy writes, also after a restart. All times are virtual.
+//! Nodes without a majority take weak and sloppy writes, also after a restart. All times are
+//! virtual.
 
 use shoal_core::rules::Rule;
 use shoal_protocol::client::{DataRequest, Get, KeyspaceKind, KeyspaceSpec, Operate, QuorumMode};

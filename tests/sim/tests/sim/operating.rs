@@ -1,4 +1,5 @@
-//! What an operator sees of redundancy, of long and of failing repairs, and the rate limit of a running cluster.
+//! What an operator sees of redundancy, of long and of failing repairs, and the rate limit of a
+//! running cluster.
 
 use shoal_protocol::healing::RateOverride;
 use shoal_protocol::time::WallTime;
@@ -108,7 +109,8 @@ fn all_nodes_count_the_partitions_of_a_holder_that_is_down_or_incomplete() {
 fn every_node_warns_of_a_failed_store_and_counts_its_partitions() {
     let mut stage = Stage::new(3);
     let app = stage.create_as("app", USUAL);
-    // The disk fails at each attempt to reopen the store. Being slow, it makes at most one between two writes.
+    // The disk fails at each attempt to reopen the store. Being slow, it makes at most one between
+    // two writes.
     stage.act(Disk(2, DiskAct::Slow(1_000)));
     for key in 0..20 {
         stage.act(Disk(2, DiskAct::ErrorIn(1)));

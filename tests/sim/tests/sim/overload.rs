@@ -1,4 +1,5 @@
-//! Fairness under overload, in virtual time. `cargo run -p shoal-sim --bin sim -- --overload NAME` shows the details of a workload.
+//! Fairness under overload, in virtual time. `cargo run -p shoal-sim --bin sim -- --overload NAME`
+//! shows the details of a workload.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ const FIRST: [&str; 8] = [
     "watches",
     "hang-ups",
 ];
-/// The most idle time of the workloads that keep no single device 95 % busy; see docs/decisions/0083.
+/// The most idle time of the workloads that keep no single device 95 % busy; see
+/// docs/decisions/0083.
 const UNSATURATED: [(&str, f64); 4] =
     [("merges", 0.2), ("queries", 0.15), ("amplified-deletes", 0.15), ("conditional", 0.2)];
 

@@ -1,4 +1,5 @@
-//! Queries while replicas differ. Each script needs one rule of docs/design/queries.md. All times are virtual.
+//! Queries while replicas differ. Each script needs one rule of docs/design/queries.md. All times
+//! are virtual.
 //!
 //! Random histories: `cargo run -p shoal-sim --bin sim -- 0 --count 100 --documents`.
 
@@ -23,8 +24,8 @@ use shoal_sim::cluster::stage::{Stage, USUAL};
 
 use crate::gc::scripts;
 
-/// Three replicas of a collection with an index on `a`, without anti-entropy. Node 0 coordinates, and prefers to ask
-/// itself and node 1. Each write reaches a quorum.
+/// Three replicas of a collection with an index on `a`, without anti-entropy. Node 0 coordinates,
+/// and prefers to ask itself and node 1. Each write reaches a quorum.
 struct Replicas {
     stage: Stage,
     keyspace: KeyspaceId,
@@ -70,7 +71,8 @@ impl Replicas {
         Self { stage, keyspace, writes_count: 0 }
     }
 
-    /// Lets a write to `KEY.FIELD` arrive at these nodes. It has an actor of its own, and the latest date.
+    /// Lets a write to `KEY.FIELD` arrive at these nodes. It has an actor of its own, and the
+    /// latest date.
     fn write(&mut self, nodes: &[usize], at: &'static str, operation: Operation) -> &mut Self {
         self.writes_count += 1;
         let is_addition = matches!(operation, Operation::CounterAdd { .. });
@@ -161,7 +163,8 @@ fn fields_of_two_replicas_match_together() -> bool {
             == "y"
 }
 
-/// The first response of node 0 names only `x`. Before its second one, a long array takes the entry of `y` away.
+/// The first response of node 0 names only `x`. Before its second one, a long array takes the entry
+/// of `y` away.
 fn a_row_that_becomes_wild_is_found() -> bool {
     let mut replicas = Replicas::new();
     replicas.put(ALL, "x.a", "1").put(ALL, "y.b", "1");
@@ -197,7 +200,8 @@ fn rows_with_equal_terms_are_all_found() -> bool {
 fn a_combination_of_two_writes_is_found() -> bool {
     let mut replicas = Replicas::indexed(&["b", "a"]);
     replicas.put(WITHOUT_0, "x.b", "1");
-    // The coordinator keeps its hint. This replaces its earlier `Hush`, so the other two keep anti-entropy off.
+    // The coordinator keeps its hint. This replaces its earlier `Hush`, so the other two keep
+    // anti-entropy off.
     replicas.stage.act(Act::Hush(0, Talk::Handoff));
     replicas.stage.act(Act::Crash(1));
     replicas.stage.pause(30);
@@ -234,7 +238,8 @@ fn a_combination_with_a_relayed_write_is_found() -> bool {
     replicas.find(r#"{"where": {"b": 1}, "order": "a"}"#) == "x"
 }
 
-/// Each of two regions acknowledges an addition of 1 to one of `fields`, and neither write crosses. Only their merge matches.
+/// Each of two regions acknowledges an addition of 1 to one of `fields`, and neither write crosses.
+/// Only their merge matches.
 fn a_merge_of_two_regions_is_found(
     paths: &[&str],
     fields: [&'static str; 2],

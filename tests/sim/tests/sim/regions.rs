@@ -8,7 +8,8 @@ mod repair;
 use shoal_core::rules::Rule;
 use shoal_testkit::tier;
 
-/// Checks that a script comes out right with all rules. The release tier also checks that it is wrong without `rule`.
+/// Checks that a script comes out right with all rules. The release tier also checks that it is
+/// wrong without `rule`.
 pub(crate) fn needs(rule: Rule, is_right: impl Fn() -> bool) {
     assert!(is_right(), "the script fails with all rules");
     tier::coverage(|| {

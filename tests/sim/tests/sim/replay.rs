@@ -1,4 +1,5 @@
-//! Every case in `tests/cases` has the expected result, and errors in such files are reported with their place.
+//! Every case in `tests/cases` has the expected result, and errors in such files are reported with
+//! their place.
 
 use std::path::PathBuf;
 

@@ -10,7 +10,8 @@ fn a_new_keyspace_and_a_join_cost_their_change_and_not_the_whole_metadata() {
         costs::metadata_bytes(nodes_count, tier::count("keyspaces", [200, 200, 1_000]));
     println!("{nodes_count} nodes: a creation moves {creation} bytes, and a join {join}");
 
-    // One exchange of whole states with 200 keyspaces takes 50 KB, and each of these changes needs several.
+    // One exchange of whole states with 200 keyspaces takes 50 KB, and each of these changes needs
+    // several.
     let pairs_count = (nodes_count * (nodes_count - 1)) as u64;
     assert!(creation <= 2_000 * pairs_count, "a creation moves {creation} bytes");
     assert!(join <= 50_000 * pairs_count, "a join moves {join} bytes");

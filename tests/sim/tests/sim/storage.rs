@@ -1,7 +1,7 @@
 //! Storage under faults: the real store and engine on a simulated disk with injected errors.
 //!
-//! The tests check from the outside that no synced data is lost, the rows are the join of a prefix of the
-//! applied deltas, and damaged bytes are never returned.
+//! The tests check from the outside that no synced data is lost, the rows are the join of a prefix
+//! of the applied deltas, and damaged bytes are never returned.
 
 mod cells;
 mod compaction;

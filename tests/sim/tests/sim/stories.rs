@@ -82,5 +82,6 @@ stories! {
     a_loss_of_power_while_nodes_join_and_leave_loses_nothing
 }
 
-/// Number of seeds for each story, by tier. They differ in timing, in the disks, and in the clients' other operations.
+/// Number of seeds for each story, by tier. They differ in timing, in the disks, and in the
+/// clients' other operations.
 const SEEDS: [u64; 3] = [1, 1, 2];

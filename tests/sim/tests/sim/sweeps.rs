@@ -18,7 +18,8 @@ const EXPIRING: KeyspaceSpec = KeyspaceSpec {
     },
     ..USUAL
 };
-/// Seconds after its last write in which a row of `EXPIRING` ends: `ttl_max`, a minute for the clocks, and a slot.
+/// Seconds after its last write in which a row of `EXPIRING` ends: `ttl_max`, a minute for the
+/// clocks, and a slot.
 const ENDED: u64 = 120 + 60 + 15 + SWEPT;
 
 #[test]

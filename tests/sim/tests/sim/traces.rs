@@ -1,8 +1,8 @@
 //! Golden traces: scenarios from papers, played by real nodes in the simulation and compared with
 //! `tests/traces`.
 //!
-//! After an intended change of the nodes' behaviour, run these tests with `ACCEPT_TRACES=1`, compare the diff
-//! with the paper, and commit it with the change.
+//! After an intended change of the nodes' behaviour, run these tests with `ACCEPT_TRACES=1`,
+//! compare the diff with the paper, and commit it with the change.
 
 use std::path::Path;
 

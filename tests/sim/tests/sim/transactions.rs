@@ -1,7 +1,8 @@
-//! Transactions on whole nodes: random histories, and scripts for the rules of docs/design/transactions.md#rules. All times
-//! are virtual.
+//! Transactions on whole nodes: random histories, and scripts for the rules of
+//! docs/design/transactions.md#rules. All times are virtual.
 //!
-//! More histories: `cargo run --profile sim -p shoal-sim --bin sim -- 0 --count 5000 --transactions`.
+//! More histories:
+//! `cargo run --profile sim -p shoal-sim --bin sim -- 0 --count 5000 --transactions`.
 
 mod accounts;
 
@@ -65,7 +66,8 @@ fn prepare_deposits(accounts: &mut Accounts) -> (ScriptedAttempt, [PreparedKey; 
     (attempt, TWO_DEPOSITS.map(|(key, kind)| accounts.prepare(attempt, key, kind)))
 }
 
-/// Commits a deposit to each account, and resolves only that of `A`. Returns the step that resolves the other one.
+/// Commits a deposit to each account, and resolves only that of `A`. Returns the step that resolves
+/// the other one.
 fn commit_deposits(accounts: &mut Accounts) -> (ScriptedAttempt, TransactionStep) {
     let (attempt, keys) = prepare_deposits(accounts);
     assert!(accounts.commit(attempt, &keys));

@@ -329,7 +329,8 @@ fn hinted_handoff_does_not_send_a_wiped_node_what_it_pulls() {
     assert!(received[0] >= 90 && received.iter().sum::<u64>() <= 110, "{received:?}");
 }
 
-/// Returns regions of `size` replicas that have just been connected. Each has so many rows that the others lack.
+/// Returns regions of `size` replicas that have just been connected. Each has so many rows that the
+/// others lack.
 fn after_split(size: usize, counts: &[u64]) -> Replicas {
     let mut replicas = Replicas::new(
         size * counts.len(),

@@ -27,7 +27,8 @@ fn a_write_gives_each_watcher_one_event_and_costs_the_same_messages_for_any_numb
     let background = idle(&mut stage);
     let (_, unwatched) = write(&mut stage);
 
-    // Two other replicas each get a request for changes and one for the object, and respond to both.
+    // Two other replicas each get a request for changes and one for the object, and respond to
+    // both.
     for (more, count) in [(1, 1), (39, 40)] {
         stage.traffic(|stage| {
             for _ in 0..more {

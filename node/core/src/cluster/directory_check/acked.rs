@@ -1,10 +1,12 @@
-//! Remembers the last ack of each store of other nodes, to recognize an outdated copy of a data directory.
+//! Remembers the last ack of each store of other nodes, to recognize an outdated copy of a data
+//! directory.
 //!
 //! A process that claims a store must have every write that the store has ever acknowledged.
-//! If it lacks one, its directory is an outdated copy. The list of processes in the directory does not show
-//! this if the copy was made while the last process ran.
-//! Shape: the position of the last ack in the store's change feed, by the incarnation of the node's home store, the
-//! process and the number of the cell. The witness stores the positions with its notes.
+//! If it lacks one, its directory is an outdated copy. The list of processes in the directory does
+//! not show this if the copy was made while the last process ran.
+//! Shape: the position of the last ack in the store's change feed, by the incarnation of the node's
+//! home store, the process and the number of the cell. The witness stores the positions with its
+//! notes.
 //! Invariant: the positions of a process stay until a later process has shown that it has them.
 
 use std::collections::BTreeMap;
@@ -32,7 +34,8 @@ struct Sender {
 }
 
 impl Sender {
-    /// Returns where the claimant's directory has the end of this store and process, if it lists both.
+    /// Returns where the claimant's directory has the end of this store and process, if it lists
+    /// both.
     fn end_in<T>(&self, claim: &Claim<T>) -> Option<Lsn> {
         if !claim.stores.contains(&self.home) {
             return None;
@@ -51,8 +54,8 @@ impl Acked {
         );
     }
 
-    /// Notes the positions that a process has reported. They include the writes that it has coordinated itself, whose acks
-    /// no other node gets.
+    /// Notes the positions that a process has reported. They include the writes that it has
+    /// coordinated itself, whose acks no other node gets.
     pub(super) fn note_synced(&mut self, synced: &SyncedStores) {
         for (cell, lsn) in (0..=u8::MAX).zip(&synced.held) {
             self.note_lsn(
@@ -83,14 +86,15 @@ impl Acked {
         self.last.iter().any(|(sender, lsn)| sender.end_in(claim).is_some_and(|end| *lsn > end))
     }
 
-    /// Drops the positions of the claimant's earlier processes. The note on its stores now exposes a copy from their time.
+    /// Drops the positions of the claimant's earlier processes. The note on its stores now exposes
+    /// a copy from their time.
     pub(super) fn forget_earlier<T>(&mut self, claim: &Claim<T>) {
         self.last.retain(|sender, _| sender.end_in(claim).is_none());
     }
 }
 
-/// Most stores with a noted ack. Guess: four thousand nodes with sixteen stores each. Beyond that all notes
-/// are dropped, and other nodes may still have theirs.
+/// Most stores with a noted ack. Guess: four thousand nodes with sixteen stores each. Beyond that
+/// all notes are dropped, and other nodes may still have theirs.
 const STORES_COUNT_MAX: usize = 65_536;
 
 #[cfg(test)]

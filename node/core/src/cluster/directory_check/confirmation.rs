@@ -1,6 +1,7 @@
 //! Asks other nodes to confirm this node's data directory, and counts their responses.
 //!
-//! Shape: one request covers all stores. It is repeated until it has a response, and replaced when an incarnation changes.
+//! Shape: one request covers all stores. It is repeated until it has a response, and replaced when
+//! an incarnation changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,8 +36,9 @@ impl Confirmation {
 }
 
 impl<T: Copy> DirectoryCheck<T> {
-    /// Asks all reachable nodes to confirm this node's stores, except those that were asked about the same
-    /// ones already. Only the layout's members count, but any node may know of a later state.
+    /// Asks all reachable nodes to confirm this node's stores, except those that were asked about
+    /// the same ones already. Only the layout's members count, but any node may know of a later
+    /// state.
     pub(super) fn confirm(
         &mut self,
         now: Instant,
@@ -128,7 +130,8 @@ impl<T: Copy> DirectoryCheck<T> {
         self.confirm(now, view, out);
     }
 
-    /// Stops counting the confirmation of a node, because it is disconnected or turns to another process.
+    /// Stops counting the confirmation of a node, because it is disconnected or turns to another
+    /// process.
     pub(super) fn forget_confirmation(&mut self, node: NodeId) {
         if let Some(confirmation) = &mut self.confirmation {
             confirmation.in_flight.retain(|_, to| *to != node);
@@ -174,8 +177,8 @@ impl<T: Copy> DirectoryCheck<T> {
             if used.is_empty() {
                 self.count_confirmations(now, view, out);
             } else {
-                // Other nodes know a later state of these stores: this directory is an outdated copy, or
-                // another process runs on a copy of it.
+                // Other nodes know a later state of these stores: this directory is an outdated
+                // copy, or another process runs on a copy of it.
                 self.confirmation = None;
                 let count = u8::try_from(view.all_cells().len()).unwrap_or(u8::MAX);
                 let stores: Vec<String> =
@@ -204,9 +207,9 @@ impl<T: Copy> DirectoryCheck<T> {
 
         let confirmed =
             confirmation.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
-        // The node that knows better need not be among the first to respond. So every claim waits for all nodes that
-        // were asked, and the first one also for members that are not connected. After `RESPONSE_TIMEOUT` a majority
-        // is enough.
+        // The node that knows better need not be among the first to respond. So every claim waits
+        // for all nodes that were asked, and the first one also for members that are not connected.
+        // After `RESPONSE_TIMEOUT` a majority is enough.
         let is_complete = self.is_proven || confirmed == layout.members().len();
         let is_heard =
             confirmation.in_flight.is_empty() && is_complete || confirmation.again_at <= now;
@@ -229,8 +232,9 @@ impl<T: Copy> DirectoryCheck<T> {
     }
 }
 
-/// Returns whether the nodes that `agree` can confirm a process of `claimant`: most members of its region, or of the
-/// cluster if the region is small. Never either of the two, because those need not have a witness in common.
+/// Returns whether the nodes that `agree` can confirm a process of `claimant`: most members of its
+/// region, or of the cluster if the region is small. Never either of the two, because those need
+/// not have a witness in common.
 pub(super) fn is_majority(
     layout: &Layout,
     claimant: NodeId,
@@ -247,7 +251,8 @@ pub(super) fn is_majority(
         > near_count / 2
 }
 
-/// Fewest members with which a region confirms alone. One has no witness, and two could not start without each other.
+/// Fewest members with which a region confirms alone. One has no witness, and two could not start
+/// without each other.
 const REGION_MEMBERS_MIN: usize = 3;
 /// Time for a confirmation, which takes one round trip and one sync.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,13 +1,13 @@
 //! Duplicate nodes: two processes of one node that run on copies of one data directory.
 //!
-//! The second process looks like a restart of the first, because both list the same earlier processes. So if
-//! a node is connected to one process and gets a claim from the other, it first asks the connected one
-//! whether it still runs. If that one responds, the claim is refused. The refused process continues as a new
-//! incarnation, and repeats its claim until it is alone.
-//! Source: docs/design/membership.md#two-processes-of-one-node. If no member can reach the older process, the
-//! clash is not detected (docs/decisions/0016).
-//! Invariants: only a process with a confirmed directory can stop another one; a process that does not respond
-//! within a second counts as ended.
+//! The second process looks like a restart of the first, because both list the same earlier
+//! processes. So if a node is connected to one process and gets a claim from the other, it first
+//! asks the connected one whether it still runs. If that one responds, the claim is refused. The
+//! refused process continues as a new incarnation, and repeats its claim until it is alone.
+//! Source: docs/design/membership.md#two-processes-of-one-node. If no member can reach the older
+//! process, the clash is not detected (docs/decisions/0016).
+//! Invariants: only a process with a confirmed directory can stop another one; a process that does
+//! not respond within a second counts as ended.
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::{EARLIER_MAX, STORES_COUNT_MAX};
@@ -75,7 +75,8 @@ impl<T: Copy> DirectoryCheck<T> {
         }
     }
 
-    /// Returns the claim if no other process of its node is connected. Otherwise asks that process first.
+    /// Returns the claim if no other process of its node is connected. Otherwise asks that process
+    /// first.
     fn probe_duplicate(
         &mut self,
         now: Instant,
@@ -130,8 +131,8 @@ impl<T: Copy> DirectoryCheck<T> {
         }
     }
 
-    /// Handles the news that another process of this node is running. These stores will lack the writes that
-    /// it takes from now on, so they get new incarnations.
+    /// Handles the news that another process of this node is running. These stores will lack the
+    /// writes that it takes from now on, so they get new incarnations.
     pub(super) fn found_duplicate(
         &mut self,
         view: &DirectoryView<'_>,

@@ -1,13 +1,15 @@
-//! Duplicate nodes: of two processes of one node, the one that the other nodes already work with stays.
+//! Duplicate nodes: of two processes of one node, the one that the other nodes already work with
+//! stays.
 //!
-//! Shape: a node that is connected to one process refuses another process of the same node, as long as the
-//! first one responds and its data was confirmed. The refused process serves no requests, forms no cluster and
-//! connects to no node until `REFUSED_FOR` has passed without a refusal. So a second copy of a deployment, with
-//! empty or with copied disks, does not change the first one. (`copied_directories` covers those that get
-//! past this check and then claim the same stores.)
+//! Shape: a node that is connected to one process refuses another process of the same node, as long
+//! as the first one responds and its data was confirmed. The refused process serves no requests,
+//! forms no cluster and connects to no node until `REFUSED_FOR` has passed without a refusal. So a
+//! second copy of a deployment, with empty or with copied disks, does not change the first one.
+//! (`copied_directories` covers those that get past this check and then claim the same stores.)
 //! Source: docs/decisions/0040.
-//! Invariants: a confirmed process that is linked to a majority (`is_majority`) ignores refusals. After a node has confirmed one process, it
-//! accepts another one only if the first has given that confirmation up or cannot be asked.
+//! Invariants: a confirmed process that is linked to a majority (`is_majority`) ignores refusals.
+//! After a node has confirmed one process, it accepts another one only if the first has given that
+//! confirmation up or cannot be asked.
 
 use std::time::Duration;
 
@@ -58,7 +60,8 @@ impl DuplicateConnections {
         self.has_own || self.refused_until.is_some()
     }
 
-    /// Notes that a process asks for a confirmation. If it has given way before, it must be asked again.
+    /// Notes that a process asks for a confirmation. If it has given way before, it must be asked
+    /// again.
     pub(super) fn note_claim(&mut self, now: Instant, node: NodeId, process: u64) {
         self.claimants.insert(node, (process, now));
         if self
@@ -120,7 +123,8 @@ impl<T: Copy> DirectoryCheck<T> {
             }
             Some(Inquiry { stays: None, .. }) => Err(not_yet(PROBING)),
             Some(Inquiry { stays: Some(_), .. }) | None => {
-                // If another process uses the address by now, this request ends the connection at once.
+                // If another process uses the address by now, this request ends the connection at
+                // once.
                 let number = self.probe_process(CheckPurpose::DuplicateConnection, node, out);
                 self.duplicate_connections
                     .in_flight
@@ -150,7 +154,8 @@ impl<T: Copy> DirectoryCheck<T> {
             if view.layout.is_none_or(|layout| is_majority(layout, view.me, is_linked)) {
                 return;
             }
-            // The other process has taken this one's place while the network was split, and has acknowledged writes since.
+            // The other process has taken this one's place while the network was split, and has
+            // acknowledged writes since.
             self.is_proven = false;
             self.confirmation = None;
         }
@@ -170,7 +175,8 @@ impl<T: Copy> DirectoryCheck<T> {
             return;
         }
         if view.metadata.state().is_given_up(view.me) {
-            // Other nodes have taken this node's place since, so it must not continue from its old data.
+            // Other nodes have taken this node's place since, so it must not continue from its old
+            // data.
             tracing::error!(
                 "an operator has accepted the loss of this node's data; rejoining as a new node"
             );
@@ -180,13 +186,13 @@ impl<T: Copy> DirectoryCheck<T> {
         }
     }
 
-    /// Handles the news that another store has taken this node's place. It belongs to a second process, or
-    /// this directory was restored from an older copy. The stores here may lack writes that the other one has
-    /// acknowledged, so all get new incarnations. If it happens again, this process stops serving, because
-    /// two processes would replace each other for ever.
+    /// Handles the news that another store has taken this node's place. It belongs to a second
+    /// process, or this directory was restored from an older copy. The stores here may lack writes
+    /// that the other one has acknowledged, so all get new incarnations. If it happens again, this
+    /// process stops serving, because two processes would replace each other for ever.
     fn found_superseded(&mut self, view: &DirectoryView<'_>, out: &mut Vec<Effect<T>>) {
-        // While the layout still names this store, the other one has not voted. So this one has all votes of the node,
-        // unless the witnesses find it outdated.
+        // While the layout still names this store, the other one has not voted. So this one has all
+        // votes of the node, unless the witnesses find it outdated.
         let own = view.stores.all()[&CellId::HOME].leases().incarnation;
         let named = view.layout.and_then(|layout| layout.stores().get(&view.me));
         if !self.is_proven && named.is_some_and(|store| store.incarnation == own) {

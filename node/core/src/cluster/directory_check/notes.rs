@@ -1,7 +1,8 @@
-//! The durable notes: the processes that used this data directory, and the last process of each store of other nodes.
+//! The durable notes: the processes that used this data directory, and the last process of each
+//! store of other nodes.
 //!
-//! Shape of the blob: a version byte, the processes that used the directory, the last noted process of each
-//! store, sorted by store, and the positions of `acked`.
+//! Shape of the blob: a version byte, the processes that used the directory, the last noted process
+//! of each store, sorted by store, and the positions of `acked`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,8 +17,8 @@ use crate::rules::Rule;
 
 #[derive(Debug, Default)]
 pub(super) struct WitnessNotes {
-    /// The processes that used this data directory before this one, the latest last. Each has its own end, because
-    /// the writes of an unconfirmed process would hide a gap before it.
+    /// The processes that used this data directory before this one, the latest last. Each has its
+    /// own end, because the writes of an unconfirmed process would hide a gap before it.
     pub(super) earlier: Vec<EarlierProcess>,
     boot_nonce: u64,
     seen: SortedMap<Actor, ProcessSeen>,
@@ -42,7 +43,8 @@ struct StoredNotes {
 }
 
 impl WitnessNotes {
-    /// Decodes the blob that a store has kept (`None`: there is none yet), and lists this process in it.
+    /// Decodes the blob that a store has kept (`None`: there is none yet), and lists this process
+    /// in it.
     pub(super) fn open(
         stored: Option<&[u8]>,
         boot_nonce: u64,
@@ -124,8 +126,8 @@ impl WitnessNotes {
 
 /// Format version of the blob.
 const VERSION: u8 = 3;
-/// Most stores with notes, of all nodes and all times. Guess: more than a thousand nodes with sixteen stores
-/// that were replaced four times.
+/// Most stores with notes, of all nodes and all times. Guess: more than a thousand nodes with
+/// sixteen stores that were replaced four times.
 pub(super) const SEEN_COUNT_MAX: usize = 65_536;
 
 #[cfg(test)]

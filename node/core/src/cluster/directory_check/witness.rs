@@ -1,6 +1,8 @@
-//! Notes the processes that claim the stores of other nodes, and responds to each claim when its note is durable.
+//! Notes the processes that claim the stores of other nodes, and responds to each claim when its
+//! note is durable.
 //!
-//! Shape: at most one write of the notes is pending. A claim that adds a note meanwhile waits for the next one.
+//! Shape: at most one write of the notes is pending. A claim that adds a note meanwhile waits for
+//! the next one.
 
 use std::time::Duration;
 
@@ -48,8 +50,8 @@ impl<T: Copy> Witness<T> {
     /// durable.
     pub(super) fn note_claim(&mut self, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
         if self.notes.acked.is_beyond(&claim) {
-            // The node's earlier process has acknowledged writes that this one lacks. A note under the
-            // earlier process tells the claimant that its directory is an outdated copy.
+            // The node's earlier process has acknowledged writes that this one lacks. A note under
+            // the earlier process tells the claimant that its directory is an outdated copy.
             let process = claim.earlier.last().map_or(0, |process| process.boot_nonce);
             self.notes.keep(&claim.stores, process);
         } else if self.notes.note(&claim.stores, claim.boot_nonce, &claim.earlier).is_some() {
@@ -120,6 +122,6 @@ impl<T: Copy> Witness<T> {
     }
 }
 
-/// Least time between two writes of positions. Each delays the home store's WAL by two syncs, and a loss of power takes back
-/// the positions since the last one.
+/// Least time between two writes of positions. Each delays the home store's WAL by two syncs, and a
+/// loss of power takes back the positions since the last one.
 const POSITIONS_PERIOD: Duration = Duration::from_secs(2);

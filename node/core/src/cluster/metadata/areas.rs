@@ -1,8 +1,10 @@
 //! Areas: how a new keyspace gets one, and how an operator changes their regions.
 //!
-//! Shape: an area exists while a keyspace uses it. A proposed keyspace claims the area's number in its class. Once a
-//! majority holds the proposal, its creator knows every earlier claim, and publishes the area if there is none.
-//! Source: docs/design/regions.md#areas. Invariant: a number changes its meaning only while no keyspace uses it.
+//! Shape: an area exists while a keyspace uses it. A proposed keyspace claims the area's number in
+//! its class. Once a majority holds the proposal, its creator knows every earlier claim, and
+//! publishes the area if there is none.
+//! Source: docs/design/regions.md#areas. Invariant: a number changes its meaning only while no
+//! keyspace uses it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,7 +80,8 @@ impl MetadataState {
         }
         check_regions(&wanted, &intent)?;
 
-        // The search begins at a hash, so that concurrent claims meet if they have one name, and rarely otherwise.
+        // The search begins at a hash, so that concurrent claims meet if they have one name, and
+        // rarely otherwise.
         let claimed: BTreeSet<u8> = self.keyspaces.records.values().map(area_of).collect();
         let start = fingerprint(name.as_bytes()) as u8;
         let free = (start..=u8::MAX)
@@ -93,7 +96,8 @@ impl MetadataState {
         Ok(AreaClaim::New(wanted, hlc))
     }
 
-    /// Checks a claim that a majority holds, and publishes a new area. Returns false while too many layouts are active.
+    /// Checks a claim that a majority holds, and publishes a new area. Returns false while too many
+    /// layouts are active.
     pub(super) fn settle_claim(
         &mut self,
         info: &KeyspaceInfo,
@@ -168,7 +172,8 @@ impl MetadataState {
         Ok(change)
     }
 
-    /// Returns the change by which a region's nodes leave. It stays only in the areas that have no other region.
+    /// Returns the change by which a region's nodes leave. It stays only in the areas that have no
+    /// other region.
     pub(super) fn region_removal(&self, region: &str) -> Result<Intent, RequestError> {
         check_name(region)?;
         let mut change =

@@ -1,7 +1,8 @@
 //! The versions of the cluster metadata on which the differences in messages are based.
 //!
-//! Shape: a message is based on a state that its receiver has shown. So a node keeps the last state of each peer to
-//! write, and its own recent states to read. If the receiver lacks the base, the sender repeats its state whole.
+//! Shape: a message is based on a state that its receiver has shown. So a node keeps the last state
+//! of each peer to write, and its own recent states to read. If the receiver lacks the base, the
+//! sender repeats its state whole.
 //! Source: docs/design/layouts.md#exchanging-changes.
 //! Invariant: a wrong base costs bytes and a round trip, and never gives a wrong state.
 
@@ -48,7 +49,8 @@ impl DiffBases {
             return state.whole();
         }
         let mut base = self.peers.get(&to).cloned().unwrap_or_default();
-        // After a restart or a join, the peer most likely has the schema already, from its disk or from another node.
+        // After a restart or a join, the peer most likely has the schema already, from its disk or
+        // from another node.
         if state.schema.count() > 2 * base.schema.count() + SMALL_PARTS_COUNT {
             base.schema = state.schema.clone();
         }
@@ -63,7 +65,8 @@ impl DiffBases {
     }
 }
 
-/// Number of own states that are kept: enough for each of 100 nodes to report both steps of a rebalancing.
+/// Number of own states that are kept: enough for each of 100 nodes to report both steps of a
+/// rebalancing.
 const OWN_COUNT_MAX: usize = 256;
 /// Number of parts that are cheaper to send than to risk another round trip. Guess.
 const SMALL_PARTS_COUNT: usize = 32;

@@ -1,15 +1,17 @@
 //! Changes of keyspaces, until a majority has stored them.
 //!
-//! Shape: a change alters the working state at once, and then waits until a `majority` holds it durably.
-//! Creating a keyspace takes two such steps, propose and establish (see `keyspaces`). A creator withdraws if
-//! it sees an established competitor or an older proposed one; the oldest proposal waits until the others are
-//! gone. Any two majorities share a member, so of two competitors at least one sees the other before it
-//! establishes.
-//! The verdict on a drop or a new setting also waits a short time for the other reachable nodes, because the caller's
-//! next request can go to any of them. A creation need not wait: nodes look up the keyspaces that they do not know.
-//! A change has a deadline, after which the caller is told what is true then.
+//! Shape: a change alters the working state at once, and then waits until a `majority` holds it
+//! durably. Creating a keyspace takes two such steps, propose and establish (see `keyspaces`). A
+//! creator withdraws if it sees an established competitor or an older proposed one; the oldest
+//! proposal waits until the others are gone. Any two majorities share a member, so of two
+//! competitors at least one sees the other before it establishes.
+//! The verdict on a drop or a new setting also waits a short time for the other reachable nodes,
+//! because the caller's next request can go to any of them. A creation need not wait: nodes look up
+//! the keyspaces that they do not know. A change has a deadline, after which the caller is told
+//! what is true then.
 //! Source: docs/design/layouts.md#cluster-metadata.
-//! Invariants: at most one keyspace of a name is established; every change gets exactly one verdict.
+//! Invariants: at most one keyspace of a name is established; every change gets exactly one
+//! verdict.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +44,8 @@ pub enum KeyspaceCommand {
         name: KeyspaceName,
         change: KeyspaceChange,
     },
-    /// Drop the keyspace, and every unfinished creation of that name, also those of nodes that are gone.
+    /// Drop the keyspace, and every unfinished creation of that name, also those of nodes that are
+    /// gone.
     Drop {
         name: KeyspaceName,
     },
@@ -68,8 +71,8 @@ struct PendingChange {
     /// The keyspace when the change began.
     info: KeyspaceInfo,
     step: ChangeStage,
-    /// The verdict was sent. An established keyspace is followed on until a majority holds it, even after the
-    /// caller was told `unknown`.
+    /// The verdict was sent. An established keyspace is followed on until a majority holds it, even
+    /// after the caller was told `unknown`.
     has_response: bool,
 }
 
@@ -111,8 +114,9 @@ impl PendingChange {
         let stored = self.wait.verdict(now, state);
         match self.step {
             ChangeStage::Drop => Some(stored?.map(|()| self.info.clone())),
-            // The majority must store a proposal before it settles a later day. Otherwise a node could move the horizon without
-            // the record, and drop its id as unused. `state` includes the states with which the majority has responded.
+            // The majority must store a proposal before it settles a later day. Otherwise a node
+            // could move the horizon without the record, and drop its id as unused. `state`
+            // includes the states with which the majority has responded.
             ChangeStage::Propose(_) if state.stability.latest_settled() > day_of(id) => {
                 state.keyspaces.drop(id);
                 Some(Err(self.wait.unavailable(state)))
@@ -157,7 +161,8 @@ impl PendingChange {
         }
     }
 
-    /// Compares this proposal with the other records of its name. `is_over`: the deadline has passed.
+    /// Compares this proposal with the other records of its name. `is_over`: the deadline has
+    /// passed.
     fn rivalry(&self, state: &MetadataState, is_over: bool) -> Rivalry {
         let named = state.keyspaces.named(&self.info.name);
         let mine = named.iter().position(|(id, _)| *id == self.info.id);
@@ -184,12 +189,12 @@ pub(super) struct Changes {
     node: NodeId,
     store: Actor,
     hlc: Hlc,
-    /// The last id that this process gave to a keyspace without and with `delete_wins`. They are not stored, because a
-    /// restored directory would then repeat ids.
+    /// The last id that this process gave to a keyspace without and with `delete_wins`. They are
+    /// not stored, because a restored directory would then repeat ids.
     last_ids: [Option<KeyspaceId>; 2],
     pending: Vec<PendingChange>,
-    /// Whether the state is known to be the store's latest. In an older copy, a keyspace that was established
-    /// since may only be proposed.
+    /// Whether the state is known to be the store's latest. In an older copy, a keyspace that was
+    /// established since may only be proposed.
     is_proven: bool,
 }
 
@@ -275,7 +280,8 @@ impl Changes {
         }
     }
 
-    /// Continues every change as far as possible and appends the verdicts. Returns whether `state` changed.
+    /// Continues every change as far as possible and appends the verdicts. Returns whether `state`
+    /// changed.
     pub(super) fn advance(
         &mut self,
         now: Instant,
@@ -315,7 +321,8 @@ impl Changes {
         waiting.map(|pending| pending.wait.for_all_until.unwrap_or(pending.wait.deadline)).min()
     }
 
-    /// Returns the keyspaces that this store has established, and that no majority is known to hold yet.
+    /// Returns the keyspaces that this store has established, and that no majority is known to hold
+    /// yet.
     pub(super) fn spreading(&self) -> impl Iterator<Item = KeyspaceId> {
         self.pending
             .iter()
@@ -323,7 +330,8 @@ impl Changes {
             .map(|one| one.info.id)
     }
 
-    /// Follows the keyspaces that were `spreading` before a restart, until a majority holds them. `state` is durable.
+    /// Follows the keyspaces that were `spreading` before a restart, until a majority holds them.
+    /// `state` is durable.
     pub(super) fn resume(&mut self, spreading: &[KeyspaceId], state: &MetadataState) {
         let established =
             state.keyspaces().into_values().filter(|info| spreading.contains(&info.id));
@@ -339,8 +347,8 @@ impl Changes {
         }));
     }
 
-    /// Fails while this store waits for a majority to hold a new keyspace of this name. The keyspace can still be lost,
-    /// but it is not absent, either.
+    /// Fails while this store waits for a majority to hold a new keyspace of this name. The
+    /// keyspace can still be lost, but it is not absent, either.
     pub(super) fn check_established(
         &self,
         name: &KeyspaceName,
@@ -371,8 +379,8 @@ impl Changes {
         Ok((info, Some(ChangeStage::Propose(claim))))
     }
 
-    /// Returns proposals that this store made before a restart. No caller waits for them, and only this store
-    /// could establish them.
+    /// Returns proposals that this store made before a restart. No caller waits for them, and only
+    /// this store could establish them.
     fn left_over(&self, state: &MetadataState) -> Vec<KeyspaceId> {
         let is_mine = |record: &KeyspaceRecord| {
             self.is_proven && record.created.1 == self.store && !record.is_established
@@ -476,7 +484,8 @@ fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
     Err(RequestError::BadRequest { reason: reason.into() })
 }
 
-/// Longest delay of a verdict by nodes that the majority does not need. Guess: much longer than a round trip and a sync.
+/// Longest delay of a verdict by nodes that the majority does not need. Guess: much longer than a
+/// round trip and a sync.
 const WAIT_FOR_ALL_MAX: Duration = Duration::from_secs(1);
 /// The same limit as in the ring.
 const REPLICAS_MAX: u8 = 15;

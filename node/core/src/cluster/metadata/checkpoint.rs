@@ -1,7 +1,8 @@
 //! The cluster metadata on disk: a checkpoint, and the difference from it to the latest state.
 //!
-//! Shape: two blobs, of which a change writes one, so it is atomic. Only changes of the schema cause a checkpoint.
-//! The difference that a new checkpoint leaves behind names another base, and is ignored.
+//! Shape: two blobs, of which a change writes one, so it is atomic. Only changes of the schema
+//! cause a checkpoint. The difference that a new checkpoint leaves behind names another base, and
+//! is ignored.
 //! Source: docs/formats/metadata.md.
 
 use std::collections::BTreeMap;
@@ -58,7 +59,8 @@ impl MetadataState {
     /// Reads the state from the blobs of a home store. A new store has the empty state.
     ///
     /// # Errors
-    /// The blobs are damaged, of another version, or of a cluster with another number of partitions.
+    /// The blobs are damaged, of another version, or of a cluster with another number of
+    /// partitions.
     pub fn from_blobs(blobs: &BTreeMap<String, Bytes>) -> Result<Self, StateError> {
         MetadataCheckpoint::open(blobs).map(|(_, state)| state)
     }
@@ -66,7 +68,8 @@ impl MetadataState {
 
 const CHECKPOINT_BLOB: &str = "metadata";
 const CHANGES_BLOB: &str = "metadata-changes";
-/// Most bytes of the schema that are written again with each change: one page, or about 30 keyspaces.
+/// Most bytes of the schema that are written again with each change: one page, or about 30
+/// keyspaces.
 const SCHEMA_CHANGES_BYTES_MAX: usize = 4 << 10;
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The two copies of a node's cluster metadata: the working one has everything joined so far; only the durable
-//! one is shown to others.
+//! The two copies of a node's cluster metadata: the working one has everything joined so far; only
+//! the durable one is shown to others.
 //!
 //! Invariants: the durable copy only grows; the cached values belong to the durable copy.
 
@@ -73,7 +73,8 @@ impl Copies {
         blob
     }
 
-    /// Returns the durable copy or the one that is being written, if it has this encoding. The working copy contains both.
+    /// Returns the durable copy or the one that is being written, if it has this encoding. The
+    /// working copy contains both.
     pub(super) fn find(&self, encoded: &EncodedState) -> Option<&MetadataState> {
         let persisting = self.persisting.iter().map(|(_, state, own)| (state, own));
         let mut copies = persisting.chain([(&self.durable, &self.encoded)]);

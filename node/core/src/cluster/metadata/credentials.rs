@@ -1,8 +1,10 @@
 //! Credentials as replicated records.
 //!
-//! Shape: id -> credential, and the ids that were revoked. A revocation is permanent and removes the record.
-//! So a revoked credential never comes back from a node that has not heard of the revocation.
-//! Weights and quotas belong to names, and outlive a revocation, so that a replaced token keeps them.
+//! Shape: id -> credential, and the ids that were revoked. A revocation is permanent and removes
+//! the record. So a revoked credential never comes back from a node that has not heard of the
+//! revocation.
+//! Weights and quotas belong to names, and outlive a revocation, so that a replaced token keeps
+//! them.
 //! Source: docs/design/security.md#access. Invariant: no id is in both.
 
 use std::collections::BTreeMap;
@@ -25,8 +27,8 @@ impl Credentials {
     pub(super) fn join(&mut self, other: &Self) {
         self.revoked.merge(other.revoked.clone());
         for (id, theirs) in &other.records {
-            // Two nodes registered the same id with different grants at the same time. The larger record wins
-            // on every node.
+            // Two nodes registered the same id with different grants at the same time. The larger
+            // record wins on every node.
             let mine = self.records.entry(*id).or_insert_with(|| theirs.clone());
             if *theirs > *mine {
                 *mine = theirs.clone();
@@ -104,7 +106,8 @@ impl Credentials {
     }
 }
 
-/// Returns whether two signing keys have different names, and can still give two users the same principal, `user SUB of KEY`.
+/// Returns whether two signing keys have different names, and can still give two users the same
+/// principal, `user SUB of KEY`.
 fn can_share_users(one: &Credential, other: &Credential) -> bool {
     let are_keys =
         [one, other].iter().all(|credential| matches!(credential.proof, Proof::SigningKey(_)));
@@ -113,8 +116,8 @@ fn can_share_users(one: &Credential, other: &Credential) -> bool {
     are_keys && one != other && (one.ends_with(&other) || other.ends_with(&one))
 }
 
-/// Most credentials ever registered, including revoked ones. They are meant for services and keys. Users get
-/// signed tokens, which are not stored.
+/// Most credentials ever registered, including revoked ones. They are meant for services and keys.
+/// Users get signed tokens, which are not stored.
 const CREDENTIALS_COUNT_MAX: usize = 1_000;
 
 #[cfg(test)]

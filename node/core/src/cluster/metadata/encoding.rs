@@ -1,9 +1,10 @@
 //! Encoding of the cluster metadata, for disk and network.
 //!
-//! Shape: a state is a set of small parts in MessagePack, of which `parts` sends and stores the changed ones. A new
-//! field of the state needs a variant of `StatePart`, a line in `progress_parts` and an arm in `add`.
-//! The encoding is canonical: `decode` encodes the result again and rejects any difference. Ids that are hashes are
-//! computed, never read.
+//! Shape: a state is a set of small parts in MessagePack, of which `parts` sends and stores the
+//! changed ones. A new field of the state needs a variant of `StatePart`, a line in
+//! `progress_parts` and an arm in `add`.
+//! The encoding is canonical: `decode` encodes the result again and rejects any difference. Ids
+//! that are hashes are computed, never read.
 //! Limits: `STATE_BYTES_MAX` for a message or blob, which also bounds every count and text inside.
 //! Source: docs/formats/metadata.md.
 
@@ -109,7 +110,8 @@ struct WireRecord {
     level: (Level, Hlc, Actor),
 }
 
-/// Another state with its encoding. If it has the same schema, that is neither encoded nor decoded again.
+/// Another state with its encoding. If it has the same schema, that is neither encoded nor decoded
+/// again.
 type SimilarState<'a> = Option<(&'a MetadataState, &'a EncodedState)>;
 
 pub(super) fn encode(state: &MetadataState, similar: SimilarState<'_>) -> EncodedState {
@@ -369,7 +371,7 @@ impl From<WireRecord> for KeyspaceRecord {
     }
 }
 
-/// Largest encoded state in bytes: space for all keyspaces, all ranges of dropped ones, and all credentials
-/// with ordinary grants.
+/// Largest encoded state in bytes: space for all keyspaces, all ranges of dropped ones, and all
+/// credentials with ordinary grants.
 pub(super) const STATE_BYTES_MAX: usize = 4 << 20;
 pub(super) const VERSION: u8 = 8;

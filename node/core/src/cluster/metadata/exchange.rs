@@ -1,9 +1,11 @@
 //! The exchange of cluster metadata between nodes.
 //!
-//! Shape: every change is sent to all reachable peers at once. Also, every `COMPARE_PERIOD` the node compares
-//! fingerprints with one peer in turn. A message has only the parts in which the two nodes differ (`bases`).
+//! Shape: every change is sent to all reachable peers at once. Also, every `COMPARE_PERIOD` the
+//! node compares fingerprints with one peer in turn. A message has only the parts in which the two
+//! nodes differ (`bases`).
 //! Source: docs/design/layouts.md#exchanging-changes.
-//! Invariant: the receiver rebuilds and joins the sender's whole durable state, never a piece of it.
+//! Invariant: the receiver rebuilds and joins the sender's whole durable state, never a piece of
+//! it.
 
 use std::time::Duration;
 
@@ -76,9 +78,9 @@ impl ClusterMetadata {
                 peer.in_flight = None;
                 self.copies.bases.note_lacking(from);
             }
-            // A late response may belong to an earlier request, so it proves nothing. It may only avoid
-            // sending the state again. It must not do that while a change waits for acks, nor before the
-            // peer's state was read.
+            // A late response may belong to an earlier request, so it proves nothing. It may only
+            // avoid sending the state again. It must not do that while a change waits for acks, nor
+            // before the peer's state was read.
             MetadataResponse::Same => {
                 if let Some(request) = peer.in_flight.take()
                     && peer.has_responded
@@ -91,8 +93,8 @@ impl ClusterMetadata {
         }
     }
 
-    /// Joins a peer's durable state, and returns it or the refusal. `requested_in` is the round of the request that it
-    /// responds to, if any.
+    /// Joins a peer's durable state, and returns it or the refusal. `requested_in` is the round of
+    /// the request that it responds to, if any.
     pub(super) fn learn(
         &mut self,
         from: NodeId,
@@ -126,15 +128,15 @@ impl ClusterMetadata {
 
         if let Some(peer) = self.peers.by_id.get_mut(&from) {
             peer.has_responded = true;
-            // While a change waits for responses of a new round, only such a response may mark the peer as up to
-            // date. Otherwise the peer would not be asked.
+            // While a change waits for responses of a new round, only such a response may mark the
+            // peer as up to date. Otherwise the peer would not be asked.
             if !self.intents.is_hearing() || requested_in == Some(self.intents.round()) {
                 peer.known = Some(theirs.fingerprint());
             }
         }
 
-        // A store announces itself in the first state that it stores. So the state's own entry for its sender
-        // names the sender's store.
+        // A store announces itself in the first state that it stores. So the state's own entry for
+        // its sender names the sender's store.
         if let Some(store) = state.incarnation(from) {
             self.changes.stored(from, store, state);
             self.intents.stored(from, store, state);
@@ -152,8 +154,8 @@ impl ClusterMetadata {
     }
 
     pub(super) fn respond_to_waiting(&mut self, out: &mut Vec<MetadataEffect>) {
-        // The state just joined may name another store of this node as the newest. Then this store's copy
-        // does not count.
+        // The state just joined may name another store of this node as the newest. Then this
+        // store's copy does not count.
         let may_speak = self.may_speak();
         let copies = &self.copies;
         self.waiting.retain(|&(to, request, version, ref theirs)| {
@@ -170,8 +172,8 @@ impl ClusterMetadata {
         });
     }
 
-    /// Sends the durable state to peers that lack it, once it has everything that was joined. Also compares
-    /// with one peer in turn.
+    /// Sends the durable state to peers that lack it, once it has everything that was joined. Also
+    /// compares with one peer in turn.
     pub(super) fn exchange(&mut self, now: Instant, out: &mut Vec<MetadataEffect>) {
         self.peers.expire(now);
         let mine = self.fingerprint();
@@ -198,8 +200,9 @@ impl ClusterMetadata {
     }
 }
 
-/// Most requests of one peer that wait for the disk. Each holds a state, and they keep coming while the home store has failed.
+/// Most requests of one peer that wait for the disk. Each holds a state, and they keep coming while
+/// the home store has failed.
 const WAITING_COUNT_MAX: usize = 8;
-/// Time between two fingerprint exchanges with a peer. They only catch changes that were lost, because every change is
-/// also sent at once.
+/// Time between two fingerprint exchanges with a peer. They only catch changes that were lost,
+/// because every change is also sent at once.
 const COMPARE_PERIOD: Duration = Duration::from_secs(1);

@@ -1,14 +1,16 @@
 //! Formation of the cluster: when this store proposes a first layout, and when it votes for one.
 //!
-//! Shape: `advance` adds one proposal or one vote to the state if it is time to. The caller makes the state
-//! durable before other nodes see it. A store proposes only if
+//! Shape: `advance` adds one proposal or one vote to the state if it is time to. The caller makes
+//! the state durable before other nodes see it. A store proposes only if
 //! - it knows no formed layout, and no proposal that may still be formed;
-//! - `expect` members, itself included, are reachable, and it has read their states: none has a layout;
+//! - `expect` members, itself included, are reachable, and it has read their states: none has a
+//!   layout;
 //! - every configured seed is one of them, so competing proposals share the common seed;
 //! - its node has the smallest id that it has heard of;
 //! - for a cluster of one node (`expect` 1, no seeds), the operator asked for that explicitly.
 //!
-//! Source: docs/design/layouts.md#formation. Invariant: nothing here happens once a layout is formed.
+//! Source: docs/design/layouts.md#formation. Invariant: nothing here happens once a layout is
+//! formed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,8 +30,8 @@ pub struct FormationConfig {
     pub expect: usize,
     /// Addresses of the seeds, as configured.
     pub seeds: Vec<String>,
-    /// Whether to form a cluster of this node alone when `expect` is 1 and there are no seeds. Never a
-    /// default.
+    /// Whether to form a cluster of this node alone when `expect` is 1 and there are no seeds.
+    /// Never a default.
     pub found_alone: bool,
 }
 

@@ -1,15 +1,15 @@
 //! Votes for a first layout: they decide, once, which nodes form the cluster.
 //!
-//! Shape: a proposal belongs to a round. A store votes at most once in a round, and never in a round earlier
-//! than its last vote. A proposal is *formed* when all its members have voted for it, under the incarnations
-//! that it names. It is *dead* when a member voted in the same or a later round without having voted for it,
-//! because that member never will. A store that voted continues in a later round only when everything it
-//! voted for is dead.
-//! Why rounds: if each store had a single vote, two competing proposals could split the votes and both stay
-//! unformed for ever.
-//! Why this is safe: two formed proposals would share a member, because both contain the common seed. If they
-//! had the same round, that member voted for one of them only. Otherwise it voted in the later round only
-//! after the earlier proposal was dead, and a dead proposal is never formed.
+//! Shape: a proposal belongs to a round. A store votes at most once in a round, and never in a
+//! round earlier than its last vote. A proposal is *formed* when all its members have voted for it,
+//! under the incarnations that it names. It is *dead* when a member voted in the same or a later
+//! round without having voted for it, because that member never will. A store that voted continues
+//! in a later round only when everything it voted for is dead.
+//! Why rounds: if each store had a single vote, two competing proposals could split the votes and
+//! both stay unformed for ever.
+//! Why this is safe: two formed proposals would share a member, because both contain the common
+//! seed. If they had the same round, that member voted for one of them only. Otherwise it voted in
+//! the later round only after the earlier proposal was dead, and a dead proposal is never formed.
 //! Source: docs/design/layouts.md#formation.
 //! Invariants: join is a union; formed and dead exclude each other and never end.
 
@@ -52,8 +52,8 @@ impl Founding {
         for (store, rounds) in &other.votes {
             let mine = self.votes.entry(*store).or_default();
             for (round, vote) in rounds {
-                // A store votes only once in a round. Taking the smaller id keeps the join commutative even
-                // if two votes arrive.
+                // A store votes only once in a round. Taking the smaller id keeps the join
+                // commutative even if two votes arrive.
                 mine.entry(*round)
                     .and_modify(|known| *known = (*known).min(*vote))
                     .or_insert(*vote);
@@ -98,8 +98,8 @@ impl Founding {
         })
     }
 
-    /// Returns the proposal for which the store of `node` must vote now, with its round. `None` if there is
-    /// no proposal to vote for, or the last vote still binds the store.
+    /// Returns the proposal for which the store of `node` must vote now, with its round. `None` if
+    /// there is no proposal to vote for, or the last vote still binds the store.
     pub(super) fn votable(&self, node: NodeId, store: Actor) -> Option<(u32, ProposalId)> {
         let cast = self.votes.get(&store);
         let is_bound = cast.is_some_and(|rounds| rounds.values().any(|&vote| !self.is_dead(vote)));
@@ -113,9 +113,9 @@ impl Founding {
             .filter(|(id, p)| {
                 names_me(p) && last.is_none_or(|&last| p.round > last) && !self.is_dead(**id)
             })
-            // Prefer the lowest round: then every member of a live proposal votes in its round or makes it
-            // dead. Among competitors prefer the one with the smallest member, so that most stores choose the
-            // same.
+            // Prefer the lowest round: then every member of a live proposal votes in its round or
+            // makes it dead. Among competitors prefer the one with the smallest member, so that
+            // most stores choose the same.
             .min_by_key(|(id, p)| (p.round, p.layout.stores().keys().next().copied(), **id))
             .map(|(&id, p)| (p.round, id))
     }
@@ -130,8 +130,8 @@ impl Founding {
     }
 }
 
-/// Most attempts to form a cluster; bounds the state. A guess: each failed attempt needs a new pair of
-/// competitors, and competitors know each other afterwards.
+/// Most attempts to form a cluster; bounds the state. A guess: each failed attempt needs a new pair
+/// of competitors, and competitors know each other afterwards.
 pub(super) const ROUNDS_MAX: u32 = 64;
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! The definitions of a keyspace's indexes, as an observed-remove set without tombstones.
 //!
-//! Shape: each change has a *stamp*, a Lamport time with its store. A definition that one side of a join has seen and lacks
-//! was dropped. Of concurrent definitions the oldest of each name counts, up to the limit. A creator that sees a conflict
-//! does not succeed, and of two creators at least one sees the other, because both wait for a majority.
-//! Sources: docs/design/layouts.md#cluster-metadata; Bieniusa et al., "An Optimized Conflict-free Replicated Set" (2012).
+//! Shape: each change has a *stamp*, a Lamport time with its store. A definition that one side of a
+//! join has seen and lacks was dropped. Of concurrent definitions the oldest of each name counts,
+//! up to the limit. A creator that sees a conflict does not succeed, and of two creators at least
+//! one sees the other, because both wait for a majority.
+//! Sources: docs/design/layouts.md#cluster-metadata; Bieniusa et al., "An Optimized Conflict-free
+//! Replicated Set" (2012).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -280,8 +282,9 @@ impl IndexChange {
                 .is_some_and(|record| record.indexes.has_seen((self.time, store)))
     }
 
-    /// Returns the verdict on a change that a majority has stored. In a conflict, the oldest creation waits for the others
-    /// to be withdrawn, until its time `is_over`. A creation that fails is withdrawn.
+    /// Returns the verdict on a change that a majority has stored. In a conflict, the oldest
+    /// creation waits for the others to be withdrawn, until its time `is_over`. A creation that
+    /// fails is withdrawn.
     pub(super) fn verdict(
         &self,
         keyspaces: &mut KeyspaceTable,
@@ -323,5 +326,6 @@ const fn bad(reason: String) -> RequestError {
 }
 
 const NAME_BYTES_MAX: usize = 64;
-/// Most indexes of all keyspaces. The longest definitions then take a quarter of the largest cluster metadata.
+/// Most indexes of all keyspaces. The longest definitions then take a quarter of the largest
+/// cluster metadata.
 const CLUSTER_COUNT_MAX: usize = 1_024;

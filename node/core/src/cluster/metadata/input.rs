@@ -65,7 +65,8 @@ pub enum MetadataInput {
     Proven,
     /// This store knows these layouts durably, and refuses requests that do not know them.
     Fenced { layouts: Vec<LayoutId> },
-    /// This store has pulled its partitions of a replication class under `to` from enough holders of `from`.
+    /// This store has pulled its partitions of a replication class under `to` from enough holders
+    /// of `from`.
     Synced {
         /// The older layout.
         from: LayoutId,
@@ -104,21 +105,22 @@ pub enum MetadataInput {
 /// What the node must do for its cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataEffect {
-    /// Replace a blob of the home store, sync, then send `Persisted`. There is at most one `Persist`
-    /// at a time.
+    /// Replace a blob of the home store, sync, then send `Persisted`. There is at most one
+    /// `Persist` at a time.
     Persist {
         /// Repeated in `Persisted`.
         version: u64,
         /// One of the blobs for `ClusterMetadata::open`.
         state: MetadataBlob,
     },
-    /// Store these bytes for `ClusterMetadata::open`, before any later `Persist`. They list the keyspaces that this
-    /// store has established and that may still be lost with it.
+    /// Store these bytes for `ClusterMetadata::open`, before any later `Persist`. They list the
+    /// keyspaces that this store has established and that may still be lost with it.
     NoteSpreading(Bytes),
     /// Ask a peer.
     Request {
         to: NodeId,
-        /// Repeated with the response. It proves that the response is at least as new as this request.
+        /// Repeated with the response. It proves that the response is at least as new as this
+        /// request.
         round: u64,
         body: MetadataRequest,
     },
@@ -139,8 +141,8 @@ pub enum MetadataEffect {
         /// Success when a majority stored the change.
         result: Result<(), RequestError>,
     },
-    /// A peer sent bytes that are not valid cluster metadata. They were ignored; log the error and close the
-    /// connection.
+    /// A peer sent bytes that are not valid cluster metadata. They were ignored; log the error and
+    /// close the connection.
     Distrust { node: NodeId, error: StateError },
 }
 
@@ -149,8 +151,8 @@ pub enum MetadataEffect {
 pub enum MetadataRequest {
     /// Compare fingerprints. The response is `Same` or `State`.
     Compare(MetadataId),
-    /// Join this state, given as a difference from one of the receiver. The response is `State` with the result once it
-    /// is durable, `UnknownBase` or `Malformed`.
+    /// Join this state, given as a difference from one of the receiver. The response is `State`
+    /// with the result once it is durable, `UnknownBase` or `Malformed`.
     Join(Bytes),
 }
 
@@ -164,6 +166,7 @@ pub enum MetadataResponse {
     UnknownBase,
     /// The bytes were not valid cluster metadata and were ignored.
     Malformed,
-    /// The asked store may not respond for its node yet: as far as it knows, another store is the newest.
+    /// The asked store may not respond for its node yet: as far as it knows, another store is the
+    /// newest.
     NotYet,
 }

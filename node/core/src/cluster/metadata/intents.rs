@@ -1,15 +1,16 @@
-//! An operator's changes of node roles, credentials, indexes and the rate of repair, until a majority has stored them.
+//! An operator's changes of node roles, credentials, indexes and the rate of repair, until a
+//! majority has stored them.
 //!
-//! Shape: a change alters this node's state: it publishes or stages roles, or registers or revokes a
-//! credential. It then waits until a `majority` holds it durably.
-//! An operator can give one command to one node and then the opposite command to
-//! another. So a node first reads the states of a majority (*hears* them) before it changes roles; then the
-//! last command wins, whichever node got it.
-//! The verdict on a layout says that the change will happen, not that the rebalancing is over. The verdict on
-//! a credential waits for every node that can be reached, so that a new token is good everywhere at once, and
-//! a revoked one nowhere.
-//! Sources: docs/design/layouts.md#cluster-metadata; for reading from a majority before writing to one, Attiya,
-//! Bar-Noy, Dolev, "Sharing Memory Robustly in Message-Passing Systems" (1995).
+//! Shape: a change alters this node's state: it publishes or stages roles, or registers or revokes
+//! a credential. It then waits until a `majority` holds it durably.
+//! An operator can give one command to one node and then the opposite command to another. So a node
+//! first reads the states of a majority (*hears* them) before it changes roles; then the last
+//! command wins, whichever node got it.
+//! The verdict on a layout says that the change will happen, not that the rebalancing is over. The
+//! verdict on a credential waits for every node that can be reached, so that a new token is good
+//! everywhere at once, and a revoked one nowhere.
+//! Sources: docs/design/layouts.md#cluster-metadata; for reading from a majority before writing to
+//! one, Attiya, Bar-Noy, Dolev, "Sharing Memory Robustly in Message-Passing Systems" (1995).
 //! Invariants: every change gets exactly one verdict; a refused change has no effect.
 
 use std::collections::BTreeMap;
@@ -75,8 +76,8 @@ pub enum IntentCommand {
 }
 
 impl IntentCommand {
-    /// Returns whether the command may contradict an earlier one given to another node, so that a majority
-    /// must be heard first. `GiveUp` cannot wait for that: the majority may be lost.
+    /// Returns whether the command may contradict an earlier one given to another node, so that a
+    /// majority must be heard first. `GiveUp` cannot wait for that: the majority may be lost.
     const fn follows_others(&self) -> bool {
         matches!(
             self,
@@ -145,13 +146,14 @@ impl PendingIntent {
                 self.wait.for_all_until = sought.is_for_all().then_some(self.wait.deadline);
                 self.wait.stores.clear();
                 self.step = IntentStage::Store(sought);
-                // Send the state to every peer again: peers that already have the change must confirm it,
-                // too.
+                // Send the state to every peer again: peers that already have the change must
+                // confirm it, too.
                 peers.all_differ();
                 None
             }
             IntentStage::Hear { .. } => verdict.map(|_| Err(self.wait.unavailable(state))),
-            // Lost stores are given up when no majority may be left. The next ones to give up would prevent it.
+            // Lost stores are given up when no majority may be left. The next ones to give up would
+            // prevent it.
             IntentStage::Store(Sought::GivenUp(_)) if !self.wait.stores.is_empty() => Some(Ok(())),
             IntentStage::Store(Sought::Index(change)) if verdict == Some(Ok(())) => {
                 change.verdict(&mut state.keyspaces, now >= self.wait.deadline)
@@ -190,8 +192,8 @@ enum Sought {
 }
 
 impl Sought {
-    /// Returns whether all reachable nodes must have the change: a client may send its next request to any
-    /// node, or these nodes may be all that are left.
+    /// Returns whether all reachable nodes must have the change: a client may send its next request
+    /// to any node, or these nodes may be all that are left.
     const fn is_for_all(&self) -> bool {
         !matches!(self, Self::Roles { .. })
     }
@@ -240,7 +242,8 @@ impl Sought {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Intents {
     pending: Vec<PendingIntent>,
-    /// Number of changes begun so far. A response to a request of this round is newer than all of them.
+    /// Number of changes begun so far. A response to a request of this round is newer than all of
+    /// them.
     round: u64,
 }
 
@@ -267,8 +270,8 @@ impl Intents {
         Ok(())
     }
 
-    /// Returns the current round. Requests carry it; a response with this round is newer than every pending
-    /// change.
+    /// Returns the current round. Requests carry it; a response with this round is newer than every
+    /// pending change.
     pub(super) const fn round(&self) -> u64 {
         self.round
     }
@@ -296,8 +299,8 @@ impl Intents {
         }
     }
 
-    /// Continues every change as far as possible and appends the verdicts. Returns whether `state` may have
-    /// changed.
+    /// Continues every change as far as possible and appends the verdicts. Returns whether `state`
+    /// may have changed.
     pub(super) fn advance(
         &mut self,
         now: Instant,

@@ -1,11 +1,12 @@
 //! Acceptance of new members: nodes of the cluster that the target layout does not list.
 //!
-//! Shape: the reachable member with the smallest id accepts new nodes. With `JoinMode::Auto` it collects them
-//! for `GATHER` and publishes one layout; with `Manual` it stages them, and an operator commits. A node that
-//! is leaving or has left is not new. Members that publish at the same time do no harm: layouts join.
+//! Shape: the reachable member with the smallest id accepts new nodes. With `JoinMode::Auto` it
+//! collects them for `GATHER` and publishes one layout; with `Manual` it stages them, and an
+//! operator commits. A node that is leaving or has left is not new. Members that publish at the
+//! same time do no harm: layouts join.
 //! Source: docs/design/layouts.md#publishing-a-layout.
-//! Invariant: whether a node can be reached decides which node publishes and which node is new, never which
-//! node stays.
+//! Invariant: whether a node can be reached decides which node publishes and which node is new,
+//! never which node stays.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -108,8 +109,8 @@ impl Joining {
         }
         let change = |(node, role): (NodeId, &NodeRole)| {
             state.incarnation(node)?;
-            // The role of a listed node is an operator's decision; the node's own configuration does not
-            // change it.
+            // The role of a listed node is an operator's decision; the node's own configuration
+            // does not change it.
             let is_listed = target.intent().nodes.contains_key(&node);
             let is_staged = self.mode == JoinMode::Manual && state.staged().contains_key(&node);
             (!is_listed && !is_staged).then(|| (node, role.clone()))

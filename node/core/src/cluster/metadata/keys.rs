@@ -1,7 +1,7 @@
 //! The cluster's keys. They are created with the cluster and are the same on every node.
 //!
-//! They are part of the proposal of the first layout, so forming the layout also selects the keys. They do
-//! not change with the cluster secret.
+//! They are part of the proposal of the first layout, so forming the layout also selects the keys.
+//! They do not change with the cluster secret.
 //! Source: docs/design/security.md#the-cluster-secret.
 
 use rand_chacha::ChaCha8Rng;

@@ -1,14 +1,15 @@
 //! Keyspaces as replicated records.
 //!
-//! Shape: id -> record, and the ranges of dropped ids. A record is first *proposed* and not visible to
-//! clients. Only its creator can *establish* it, once a majority holds it and no competitor of the same name is
-//! known. So at most one of two concurrent creations ever becomes visible, and no client writes into a
-//! keyspace that is withdrawn later. A drop is permanent and removes the record. Settings that can change are
-//! registers; their marker (hlc, store incarnation) is unique.
-//! An id begins with the day of its proposal. Before the horizon, all ids without a record count as dropped.
+//! Shape: id -> record, and the ranges of dropped ids. A record is first *proposed* and not visible
+//! to clients. Only its creator can *establish* it, once a majority holds it and no competitor of
+//! the same name is known. So at most one of two concurrent creations ever becomes visible, and no
+//! client writes into a keyspace that is withdrawn later. A drop is permanent and removes the
+//! record. Settings that can change are registers; their marker (hlc, store incarnation) is unique.
+//! An id begins with the day of its proposal. Before the horizon, all ids without a record count as
+//! dropped.
 //! Source: docs/design/layouts.md#cluster-metadata.
-//! Invariants: no id is in both maps; settings that are fixed at creation are the same in every record of an
-//! id (a process counts its ids up from a random one).
+//! Invariants: no id is in both maps; settings that are fixed at creation are the same in every
+//! record of an id (a process counts its ids up from a random one).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -110,7 +111,8 @@ impl KeyspaceRecord {
 /// All keyspaces, and the ids of dropped ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeyspaceTable {
-    /// Shared between copies of the state, so that a change of progress neither copies nor compares them.
+    /// Shared between copies of the state, so that a change of progress neither copies nor compares
+    /// them.
     pub(super) records: Arc<BTreeMap<KeyspaceId, KeyspaceRecord>>,
     pub(super) dropped: DroppedKeyspaces,
 }
@@ -136,7 +138,8 @@ impl KeyspaceTable {
         Arc::make_mut(&mut self.records).retain(|id, _| !self.dropped.contains(id));
     }
 
-    /// Returns an id of `today` for a new keyspace: the one after `last`, so that dropped ids form ranges, or else a random one.
+    /// Returns an id of `today` for a new keyspace: the one after `last`, so that dropped ids form
+    /// ranges, or else a random one.
     ///
     /// # Errors
     /// `limit`: there are too many keyspaces, or too many ranges to begin another one.
@@ -173,8 +176,8 @@ impl KeyspaceTable {
         self.records_mut().remove(&id);
     }
 
-    /// Drops all unused ids of the days before `day`, so that only live keyspaces divide their ranges. The table must have
-    /// every record of those days that is established, or still can be.
+    /// Drops all unused ids of the days before `day`, so that only live keyspaces divide their
+    /// ranges. The table must have every record of those days that is established, or still can be.
     pub(super) fn close_gaps_before(&mut self, day: Day) {
         let mut start = 0;
         let end = first_id(day);
@@ -237,7 +240,8 @@ fn first_id(day: Day) -> KeyspaceId {
 const DAY_SHIFT: u32 = 48;
 /// Most keyspaces at one time.
 const KEYSPACES_COUNT_MAX: usize = 10_000;
-/// Most ranges of dropped ids, which pile up only while the horizon stands still. They then take a third of the largest cluster metadata.
+/// Most ranges of dropped ids, which pile up only while the horizon stands still. They then take a
+/// third of the largest cluster metadata.
 const RANGES_COUNT_MAX: usize = 50_000;
 
 #[cfg(test)]

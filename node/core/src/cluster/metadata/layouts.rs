@@ -1,16 +1,16 @@
-//! Layouts in the cluster metadata: which are active, which one is the target, and the progress of rebalancing
-//! between them.
+//! Layouts in the cluster metadata: which are active, which one is the target, and the progress of
+//! rebalancing between them.
 //!
-//! Shape: the first layout is formed by votes. Any node that needs a change publishes a later layout, and any
-//! node that sees that no data depends on a layout retires it. A layout is *active* if it is known and not
-//! retired. If several are active and none contains all others, every node publishes their join, so there is
-//! a single *target*.
-//! Evidence of progress: `Fenced` says that a store knows a layout durably, and so refuses requests that do
-//! not. `Synced` says that a store holds everything acknowledged under an older layout.
+//! Shape: the first layout is formed by votes. Any node that needs a change publishes a later
+//! layout, and any node that sees that no data depends on a layout retires it. A layout is *active*
+//! if it is known and not retired. If several are active and none contains all others, every node
+//! publishes their join, so there is a single *target*.
+//! Evidence of progress: `Fenced` says that a store knows a layout durably, and so refuses requests
+//! that do not. `Synced` says that a store holds everything acknowledged under an older layout.
 //! Source: docs/design/layouts.md#publishing-a-layout.
-//! Invariants: evidence travels in a state that holds everything its author knew at that time. So a node that
-//! counts a store's evidence also knows every replacement that this store knew of. Only the ids of retired
-//! layouts are kept.
+//! Invariants: evidence travels in a state that holds everything its author knew at that time. So a
+//! node that counts a store's evidence also knows every replacement that this store knew of. Only
+//! the ids of retired layouts are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,8 @@ pub struct Fenced {
     pub layout: LayoutId,
 }
 
-/// Statement that a store has pulled its partitions of a replication class under `to` from enough holders of `from`.
+/// Statement that a store has pulled its partitions of a replication class under `to` from enough
+/// holders of `from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Synced {
     pub store: Actor,
@@ -36,13 +37,13 @@ pub struct Synced {
     /// The newer layout.
     pub to: LayoutId,
     pub class: ReplicationClass,
-    /// The stores of the older layout's members at that time. If one of them is replaced, the statement loses
-    /// its meaning: the replaced store may have taken writes that were not pulled.
+    /// The stores of the older layout's members at that time. If one of them is replaced, the
+    /// statement loses its meaning: the replaced store may have taken writes that were not pulled.
     pub stores: StoresId,
 }
 
-/// Identifies the newest stores of a layout's members: the first 64 bits of blake3 over node, generation and
-/// incarnation of each.
+/// Identifies the newest stores of a layout's members: the first 64 bits of blake3 over node,
+/// generation and incarnation of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StoresId(pub(super) u64);
 
@@ -64,7 +65,8 @@ impl MetadataState {
         active
     }
 
-    /// Returns the join of all active layouts. If no active layout equals it, `unite` will publish it.
+    /// Returns the join of all active layouts. If no active layout equals it, `unite` will publish
+    /// it.
     #[must_use]
     pub fn target(&self) -> Option<Layout> {
         self.active().into_iter().reduce(|target, other| {
@@ -82,8 +84,9 @@ impl MetadataState {
         self.active().len() < ACTIVE_MAX
     }
 
-    /// Publishes a layout with these roles and areas. For new nodes, and for nodes selected by `named`, it names the
-    /// newest store; for others it keeps the store that the target names. Returns whether the layout is new.
+    /// Publishes a layout with these roles and areas. For new nodes, and for nodes selected by
+    /// `named`, it names the newest store; for others it keeps the store that the target names.
+    /// Returns whether the layout is new.
     pub(super) fn publish(&mut self, changes: &Intent, named: impl Fn(NodeId) -> bool) -> bool {
         let Some(target) = self.target() else { return false };
         let intent = target.intent().join(changes);
@@ -153,8 +156,8 @@ impl MetadataState {
         StoresId(fingerprint(&parts.flat_map(u64::to_be_bytes).collect::<Vec<u8>>()))
     }
 
-    /// Returns whether a replacement store has learned, from enough members, what its predecessor may have
-    /// been told.
+    /// Returns whether a replacement store has learned, from enough members, what its predecessor
+    /// may have been told.
     #[must_use]
     pub fn has_rejoined(&self, store: Actor) -> bool {
         self.rejoined.contains(&store)
@@ -196,9 +199,9 @@ impl MetadataState {
         }
     }
 
-    /// Returns the members that are catching up, with their newest store: an active layout names another
-    /// store for them. A store that returns from a restored directory after its replacement counts as a
-    /// replacement, too.
+    /// Returns the members that are catching up, with their newest store: an active layout names
+    /// another store for them. A store that returns from a restored directory after its replacement
+    /// counts as a replacement, too.
     #[must_use]
     pub fn replaced(&self) -> BTreeMap<NodeId, StoreGeneration> {
         let mut replaced = BTreeMap::new();
@@ -214,8 +217,8 @@ impl MetadataState {
         replaced
     }
 
-    /// Returns, for the active layout that lacks most, how many members' stores are in `stores` and count,
-    /// and how many are needed for a majority.
+    /// Returns, for the active layout that lacks most, how many members' stores are in `stores` and
+    /// count, and how many are needed for a majority.
     pub(super) fn majority(&self, stores: &BTreeMap<NodeId, Actor>) -> (usize, usize) {
         let counted = |layout: &Layout| {
             let counts = |&(&node, &store): &(&NodeId, &Actor)| self.counts(layout, node, store);
@@ -226,8 +229,8 @@ impl MetadataState {
         self.active().iter().map(counted).max_by_key(missing).unwrap_or((0, usize::MAX))
     }
 
-    /// Returns whether this store counts towards a majority for its node. It must be the node's newest. If
-    /// the layout names another store, it must also have rejoined.
+    /// Returns whether this store counts towards a majority for its node. It must be the node's
+    /// newest. If the layout names another store, it must also have rejoined.
     fn counts(&self, layout: &Layout, node: NodeId, store: Actor) -> bool {
         let newest = self
             .store_generation(node)
@@ -237,7 +240,8 @@ impl MetadataState {
         })
     }
 
-    /// Returns whether a store was ever the newest of `node`, as far as active layouts can depend on it.
+    /// Returns whether a store was ever the newest of `node`, as far as active layouts can depend
+    /// on it.
     pub(super) fn has_counted(&self, node: NodeId, store: Actor) -> bool {
         let names = |layout: &&Layout| {
             layout.stores().get(&node).is_some_and(|mark| mark.incarnation == store)
@@ -249,8 +253,8 @@ impl MetadataState {
 
     /// Returns whether a replacement store may learn from this node what its predecessor was told.
     ///
-    /// A node with a replacement store must first rejoin, unless so many stores were replaced or given up that
-    /// none could.
+    /// A node with a replacement store must first rejoin, unless so many stores were replaced or
+    /// given up that none could.
     pub(super) fn may_teach(&self, node: NodeId) -> bool {
         let replaced = self.replaced();
         let knows = |member: &NodeId| {
@@ -266,9 +270,9 @@ impl MetadataState {
         knows(&node) || self.active().iter().any(is_short)
     }
 
-    /// Lets the newest store of `node` rejoin once it has met enough members. Each majority that stored a
-    /// change together with its predecessor shares a member with them, and that member has told the store of
-    /// the change. Returns whether it rejoined.
+    /// Lets the newest store of `node` rejoin once it has met enough members. Each majority that
+    /// stored a change together with its predecessor shares a member with them, and that member has
+    /// told the store of the change. Returns whether it rejoined.
     pub(super) fn rejoin(
         &mut self,
         node: NodeId,
@@ -308,6 +312,6 @@ impl MetadataState {
     }
 }
 
-/// Number of active layouts at which this node stops publishing further ones. Layouts from other nodes are accepted
-/// beyond this number (docs/design/layouts.md#publishing-a-layout).
+/// Number of active layouts at which this node stops publishing further ones. Layouts from other
+/// nodes are accepted beyond this number (docs/design/layouts.md#publishing-a-layout).
 const ACTIVE_MAX: usize = 4;

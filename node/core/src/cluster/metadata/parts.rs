@@ -1,8 +1,8 @@
 //! The cluster metadata as a set of encoded parts, and the differences between two such sets.
 //!
-//! Shape: a part is named by its hash, so a changed part is one removal and one addition. The *schema* and the
-//! *progress* are two sections with a fingerprint each. Versions of a section share the buckets in which they agree.
-//! Nothing here knows what a part means; `encoding` does.
+//! Shape: a part is named by its hash, so a changed part is one removal and one addition. The
+//! *schema* and the *progress* are two sections with a fingerprint each. Versions of a section
+//! share the buckets in which they agree. Nothing here knows what a part means; `encoding` does.
 //! Source: docs/formats/metadata.md.
 //! Invariant: a difference gives exactly the state of its author, or is not applied.
 

@@ -1,7 +1,7 @@
 //! The other nodes, as the exchange of cluster metadata sees them.
 //!
-//! Invariants: at most one request per peer is open. `has_responded` is set only by a state from the peer's
-//! current incarnation, so an older store's "no layout" is never believed.
+//! Invariants: at most one request per peer is open. `has_responded` is set only by a state from
+//! the peer's current incarnation, so an older store's "no layout" is never believed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -84,8 +84,8 @@ impl MetadataPeers {
         }
     }
 
-    /// Selects the peers to send the state `mine` to: reachable, without an open request, and not known to
-    /// hold it.
+    /// Selects the peers to send the state `mine` to: reachable, without an open request, and not
+    /// known to hold it.
     pub(super) fn begin_push(&mut self, mine: MetadataId, now: Instant) -> Vec<NodeId> {
         let request = OpenMetadataRequest { about: mine, until: now + RESPONSE_TIMEOUT };
         let behind = |peer: &MetadataPeer| {

@@ -1,7 +1,8 @@
 //! The access policy as one register.
 //!
-//! Shape: the number of changes, and the policy as JSON. The greater pair wins, so of two concurrent policies one holds as
-//! a whole: a mixture might be invalid. Source: docs/design/login.md#changes-of-the-policy.
+//! Shape: the number of changes, and the policy as JSON. The greater pair wins, so of two
+//! concurrent policies one holds as a whole: a mixture might be invalid. Source:
+//! docs/design/login.md#changes-of-the-policy.
 
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceLayout;

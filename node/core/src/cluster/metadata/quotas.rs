@@ -1,6 +1,7 @@
 //! The storage quotas of a keyspace, as an observed-remove set like its indexes.
 //!
-//! Shape: each change has a Lamport time with its store. Of concurrent limits for one target, the later one counts.
+//! Shape: each change has a Lamport time with its store. Of concurrent limits for one target, the
+//! later one counts.
 //! Source: docs/design/layouts.md#cluster-metadata.
 
 use std::collections::BTreeMap;
@@ -103,5 +104,6 @@ impl MetadataState {
     }
 }
 
-/// Most quotas of all keyspaces. The longest ones then take a seventh of the largest cluster metadata.
+/// Most quotas of all keyspaces. The longest ones then take a seventh of the largest cluster
+/// metadata.
 const QUOTAS_COUNT_MAX: u64 = 1_024;

@@ -1,8 +1,9 @@
 //! A last-writer-wins register that needs no clock.
 //!
-//! Shape: the marker is a revision, which counts the changes, followed by the value itself. Two nodes that change a
-//! register concurrently can reach the same revision. The greater value wins then, so that all nodes keep the same one.
-//! Only the marker is encoded, because it contains the value.
+//! Shape: the marker is a revision, which counts the changes, followed by the value itself. Two
+//! nodes that change a register concurrently can reach the same revision. The greater value wins
+//! then, so that all nodes keep the same one. Only the marker is encoded, because it contains the
+//! value.
 
 use crdts::LWWReg;
 

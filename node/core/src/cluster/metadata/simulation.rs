@@ -1,9 +1,9 @@
-//! Simulation of several nodes' cluster metadata, with an unreliable network and crashes that lose unsynced
-//! data.
+//! Simulation of several nodes' cluster metadata, with an unreliable network and crashes that lose
+//! unsynced data.
 //!
-//! Shape: virtual time. The seed decides which messages are lost, duplicated or delayed, which connections
-//! are cut, and which nodes crash while a `Persist` is open (which may or may not reach the disk) and
-//! restart. Then all faults end.
+//! Shape: virtual time. The seed decides which messages are lost, duplicated or delayed, which
+//! connections are cut, and which nodes crash while a `Persist` is open (which may or may not reach
+//! the disk) and restart. Then all faults end.
 //! Checked at every step: no two formed layouts are ever visible, on one node or on different ones.
 
 mod areas;
@@ -114,8 +114,8 @@ impl World {
         self.queue.insert((when, self.events_count), event);
     }
 
-    /// Schedules crashes, cuts, losses, duplicates and delays for the next `CHAOS`. Afterwards all nodes run
-    /// and are connected.
+    /// Schedules crashes, cuts, losses, duplicates and delays for the next `CHAOS`. Afterwards all
+    /// nodes run and are connected.
     fn add_faults(&mut self, count: usize) {
         self.chaos_end = self.now + CHAOS;
         let nodes_count = self.setup.nodes_count as u64;
@@ -281,7 +281,8 @@ impl World {
         }
     }
 
-    /// Proves the store's state after a delay, as members need time to respond whether they know more of it.
+    /// Proves the store's state after a delay, as members need time to respond whether they know
+    /// more of it.
     fn prove(&mut self, node: usize) {
         let when = Instant(self.now.0 + self.below(400_000));
         let boot = self.machines[node].boot;

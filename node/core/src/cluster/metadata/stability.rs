@@ -1,5 +1,5 @@
-//! The part of the cluster metadata that says what may be purged: the day, the horizon, and the progress of each
-//! member.
+//! The part of the cluster metadata that says what may be purged: the day, the horizon, and the
+//! progress of each member.
 //!
 //! Shape: every field is merged by taking the greater value. The module `gc` decides what to write.
 //! Source: docs/design/tombstone-gc.md.
@@ -43,17 +43,20 @@ pub struct Horizon {
 /// How far one member has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberProgress {
-    /// The latest day for which the member is ready, because the day before has lasted for the length of a day.
+    /// The latest day for which the member is ready, because the day before has lasted for the
+    /// length of a day.
     pub ready: Day,
     /// The latest day that the member has closed, with its store and the layout at that time.
     pub closed: Option<(Day, Actor, LayoutId)>,
     /// The latest day that the member has settled, with the round in which it has.
     pub settled: Option<(Day, RoundId)>,
-    /// The revision of a role without partitions, under which the node has handed everything over or was removed.
+    /// The revision of a role without partitions, under which the node has handed everything over
+    /// or was removed.
     pub released: Option<u32>,
 }
 
-/// Names the conditions of a round: the horizon before it, the layout, the stores and the replication classes.
+/// Names the conditions of a round: the horizon before it, the layout, the stores and the
+/// replication classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RoundId(pub u64);
 
@@ -95,7 +98,8 @@ impl Stability {
         *self != before
     }
 
-    /// Returns the nodes that are no members of `target`, but may still have rows or hints that the members lack.
+    /// Returns the nodes that are no members of `target`, but may still have rows or hints that the
+    /// members lack.
     pub fn past_owners(&self, target: &Layout) -> impl Iterator<Item = NodeId> {
         target.intent().nodes.iter().filter_map(move |(node, role)| {
             let released = self.members.get(node).and_then(|member| member.released);

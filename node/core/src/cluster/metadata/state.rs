@@ -1,13 +1,14 @@
 //! The replicated state itself: one value with a join.
 //!
-//! What: proposals of first layouts with their votes, later layouts with the evidence for retiring them, the
-//! newest store of each member, keyspaces, credentials, the policy, the rate of repair, and what may be purged.
-//! Join is commutative, associative and idempotent; equal states have equal bytes (`encoding`).
-//! The newest store of a member is a register with a count as its marker. A store that finds another one
-//! under its node's name writes its own above it, so no clock decides which is newer.
+//! What: proposals of first layouts with their votes, later layouts with the evidence for retiring
+//! them, the newest store of each member, keyspaces, credentials, the policy, the rate of repair,
+//! and what may be purged. Join is commutative, associative and idempotent; equal states have equal
+//! bytes (`encoding`).
+//! The newest store of a member is a register with a count as its marker. A store that finds
+//! another one under its node's name writes its own above it, so no clock decides which is newer.
 //! Source: docs/design/layouts.md#cluster-metadata.
-//! Invariant: the state never forgets, except the record of a dropped keyspace and the content of a retired
-//! layout.
+//! Invariant: the state never forgets, except the record of a dropped keyspace and the content of a
+//! retired layout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,8 @@ pub struct MetadataState {
     pub(super) founding: Founding,
     pub(super) layouts: BTreeMap<LayoutId, Layout>,
     pub(super) retired: GSet<LayoutId>,
-    /// The evidence of rebalancing. These two sets are not a `GSet`, because `prune` forgets that of retired layouts.
+    /// The evidence of rebalancing. These two sets are not a `GSet`, because `prune` forgets that
+    /// of retired layouts.
     pub(super) fenced: BTreeSet<Fenced>,
     pub(super) synced: BTreeSet<Synced>,
     /// Node roles that wait for an operator's commit.
@@ -55,7 +57,8 @@ pub struct MetadataState {
     /// Stores that an operator declared lost. No step waits for them.
     pub(super) given_up: GSet<Actor>,
     pub(super) incarnations: BTreeMap<NodeId, Incarnation>,
-    /// Replacement stores that have learned, from enough members, what their predecessors may have been told.
+    /// Replacement stores that have learned, from enough members, what their predecessors may have
+    /// been told.
     pub(super) rejoined: GSet<Actor>,
     pub(super) losses: Losses,
     pub(super) keyspaces: KeyspaceTable,
@@ -121,9 +124,10 @@ impl MetadataState {
         encoding::decode(&EncodedState::from_whole(bytes)?, None)
     }
 
-    /// Returns the fingerprint of everything that decides where data is: layouts, votes, retirements,
-    /// incarnations, the horizon; and of the indexes that writes must know. It leaves out the evidence of rebalancing, which changes often and has no effect
-    /// until a layout is retired.
+    /// Returns the fingerprint of everything that decides where data is: layouts, votes,
+    /// retirements, incarnations, the horizon; and of the indexes that writes must know. It leaves
+    /// out the evidence of rebalancing, which changes often and has no effect until a layout is
+    /// retired.
     #[must_use]
     pub fn view(&self) -> ViewId {
         let view = Self {
@@ -165,8 +169,8 @@ impl MetadataState {
         self.store_generation(node).map(|store| store.incarnation)
     }
 
-    /// Returns the newest known store of a node with its generation: the number of stores that the node
-    /// announced before it, 0 for the store named by the first layout.
+    /// Returns the newest known store of a node with its generation: the number of stores that the
+    /// node announced before it, 0 for the store named by the first layout.
     #[must_use]
     pub fn store_generation(&self, node: NodeId) -> Option<StoreGeneration> {
         let refill = RefillCount::default();
@@ -216,7 +220,8 @@ impl MetadataState {
             .map(|record| record.info(id, &self.intent()))
     }
 
-    /// Returns whether the keyspace was dropped, or withdrawn during its creation. So are unused ids from before the horizon.
+    /// Returns whether the keyspace was dropped, or withdrawn during its creation. So are unused
+    /// ids from before the horizon.
     #[must_use]
     pub fn is_dropped(&self, id: KeyspaceId) -> bool {
         self.keyspaces.dropped.contains(&id)
@@ -265,7 +270,8 @@ impl MetadataState {
 
     /// Joins this node's news of tombstone GC. Returns whether anything changed.
     pub(super) fn note_stability(&mut self, news: &Stability) -> bool {
-        // Each member's progress came with all keyspaces that it knew. The ids of today stay free in any case.
+        // Each member's progress came with all keyspaces that it knew. The ids of today stay free
+        // in any case.
         if news.horizon.day > self.stability.horizon.day {
             self.keyspaces.close_gaps_before(news.horizon.day.min(self.stability.today));
         }
@@ -519,7 +525,8 @@ mod tests {
         let mut again = both.clone();
         assert!(again.announce(NodeId(1), Actor(5)));
         assert_eq!(again.replaced(), BTreeMap::from([(NodeId(1), store_generation(2, 5))]));
-        // The first store returns from a copy of its directory. It counts as a replacement like any other.
+        // The first store returns from a copy of its directory. It counts as a replacement like any
+        // other.
         again.announce(NodeId(1), Actor(1));
         let stores: BTreeSet<_> =
             [&formed, &second, &third, &both, &again].map(|s| s.stores_of(&named)).into();

@@ -1,8 +1,10 @@
 //! The use of the subtrees that a node tracks, and which of them must be measured next.
 //!
-//! Shape: a subtree is *active* for a while after a write, a refusal or a change of its size. An active one is *urgent* if
-//! it is full, or its writes are large compared with the room that is left.
-//! Invariant: the ledger is a bounded cache. A subtree that is missing admits writes, and these get it measured.
+//! Shape: a subtree is *active* for a while after a write, a refusal or a change of its size. An
+//! active one is *urgent* if it is full, or its writes are large compared with the room that is
+//! left.
+//! Invariant: the ledger is a bounded cache. A subtree that is missing admits writes, and these get
+//! it measured.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,8 +39,8 @@ struct SubtreeUse {
     active_until: Instant,
     /// The bytes of recent writes at this node. Each measurement halves them.
     written: u64,
-    /// An earlier measurement plus the rows that this node has admitted since, and until when that counts. It stands in
-    /// for the memtables.
+    /// An earlier measurement plus the rows that this node has admitted since, and until when that
+    /// counts. It stands in for the memtables.
     estimate: (u64, Instant),
 }
 
@@ -117,7 +119,8 @@ impl UsageLedger {
         self.count();
     }
 
-    /// Returns up to `count_max` subtrees for the next round: urgent ones first, and the oldest measurements among equals.
+    /// Returns up to `count_max` subtrees for the next round: urgent ones first, and the oldest
+    /// measurements among equals.
     pub(super) fn due(&mut self, now: Instant, count_max: usize) -> Vec<Subtree> {
         self.evict(now);
         self.count();
@@ -136,8 +139,8 @@ impl UsageLedger {
         due[..count].iter().map(|(.., subtree)| (*subtree).clone()).collect()
     }
 
-    /// Returns the bytes and the name of a quota's fullest subtree, the number of those at the limit, and the most deleted
-    /// bytes in one.
+    /// Returns the bytes and the name of a quota's fullest subtree, the number of those at the
+    /// limit, and the most deleted bytes in one.
     pub(super) fn summary(
         &self,
         keyspace: KeyspaceId,
@@ -181,7 +184,8 @@ impl UsageLedger {
         }
     }
 
-    /// Returns the entry of a subtree; `None` if it has none, and the ledger is full until the next round.
+    /// Returns the entry of a subtree; `None` if it has none, and the ledger is full until the next
+    /// round.
     fn entry(&mut self, limit: &SubtreeLimit, active_until: Instant) -> Option<&mut SubtreeUse> {
         let SubtreeLimit { subtree, target, bytes } = limit;
         if !self.entries.contains_key(subtree)
@@ -207,7 +211,8 @@ impl UsageLedger {
         self.entries.get_mut(subtree)
     }
 
-    /// Makes room for the new subtrees of the next second. The urgent, the throttled and the fullest ones stay.
+    /// Makes room for the new subtrees of the next second. The urgent, the throttled and the
+    /// fullest ones stay.
     fn evict(&mut self, now: Instant) {
         let Some(mut excess) = self.entries.len().checked_sub(ENTRIES_MAX / 2) else { return };
         let worth = |entry: &SubtreeUse| {
@@ -259,9 +264,11 @@ impl SubtreeUse {
     }
 }
 
-/// Time in which a write usually reaches the rows and a measurement: three times the delay of `Store::flush_soon`.
+/// Time in which a write usually reaches the rows and a measurement: three times the delay of
+/// `Store::flush_soon`.
 const ACTIVE_FOR: Duration = Duration::from_secs(15);
-/// Writes are large if they have this part of the room. So a subtree is measured about this often while it fills.
+/// Writes are large if they have this part of the room. So a subtree is measured about this often
+/// while it fills.
 const URGENT_PART: u64 = 16;
 /// Most subtrees of patterns: 6 MB with short names, 24 MB with the longest.
 pub(super) const ENTRIES_MAX: usize = 1 << 15;

@@ -1,6 +1,8 @@
-//! Rounds of measurements: asks one replica of each partition for its bytes of some subtrees, and adds them up.
+//! Rounds of measurements: asks one replica of each partition for its bytes of some subtrees, and
+//! adds them up.
 //!
-//! Shape: a node has one round at a time. The requests of the next one take the totals to all nodes.
+//! Shape: a node has one round at a time. The requests of the next one take the totals to all
+//! nodes.
 //! Invariants: each partition counts at most once. A round that misses a partition lowers no use.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,14 +25,16 @@ pub(crate) struct UsageRounds {
     /// The nodes that have yet to respond.
     waiting: BTreeSet<NodeId>,
     is_partial: bool,
-    /// The last round that each node has failed. Of a partition's replicas, that with the oldest failure is asked.
+    /// The last round that each node has failed. Of a partition's replicas, that with the oldest
+    /// failure is asked.
     failed: BTreeMap<NodeId, u64>,
     /// Whether the last round took long, as on a slow disk.
     is_slow: bool,
 }
 
 impl UsageRounds {
-    /// Begins a round if one is due, and returns its requests. `replicas` lists the nodes that can measure a partition.
+    /// Begins a round if one is due, and returns its requests. `replicas` lists the nodes that can
+    /// measure a partition.
     pub(crate) fn begin(
         &mut self,
         now: Instant,

@@ -1,7 +1,9 @@
-//! Bounds the deleted keys of a subtree and the removed parts of its live ones, which its quota does not charge.
+//! Bounds the deleted keys of a subtree and the removed parts of its live ones, which its quota
+//! does not charge.
 //!
-//! Shape: deleted keys are free up to an *allowance*. Beyond it, a leaky bucket limits the growth of *residue*: the bytes
-//! that a delete could leave behind. Tombstone GC limits the age of most, so a rate limits their sum.
+//! Shape: deleted keys are free up to an *allowance*. Beyond it, a leaky bucket limits the growth
+//! of *residue*: the bytes that a delete could leave behind. Tombstone GC limits the age of most,
+//! so a rate limits their sum.
 //! Source: docs/design/quotas.md#deleted-keys.
 //! Invariant: each refusal names a delay, and ends without an operator or tombstone GC.
 
@@ -32,7 +34,8 @@ impl DeletedKeys {
 }
 
 impl Quotas {
-    /// Throttles a write that may create a row, whose residue is its key, a context and `more_bytes`.
+    /// Throttles a write that may create a row, whose residue is its key, a context and
+    /// `more_bytes`.
     pub(crate) fn throttle_new_row(
         &self,
         now: Instant,
@@ -47,7 +50,8 @@ impl Quotas {
         limits.iter().any(|limit| self.ledger().throttled(&limit.subtree).is_some())
     }
 
-    /// Adds `bytes` of residue to the buckets of all throttled subtrees, or to none. A write that `frees` content never waits.
+    /// Adds `bytes` of residue to the buckets of all throttled subtrees, or to none. A write that
+    /// `frees` content never waits.
     pub(super) fn throttle(
         &self,
         now: Instant,
@@ -86,8 +90,8 @@ impl Quotas {
     }
 }
 
-/// Returns the bytes of a row without those of its live values; 0 if there is no row. An array that can be edited counts,
-/// because it stays when its elements are removed.
+/// Returns the bytes of a row without those of its live values; 0 if there is no row. An array that
+/// can be edited counts, because it stays when its elements are removed.
 pub(super) fn residue_bytes(key: &RowKey, object: &Object) -> usize {
     if *object == Object::default() {
         return 0;
@@ -113,7 +117,8 @@ fn bytes_per_s(limit_bytes: u64) -> u64 {
     (allowance_bytes(limit_bytes) / TOMBSTONE_LIFETIME_S).max(BYTES_PER_S_MIN)
 }
 
-/// A quota full of the smallest keys can be deleted and filled with others this often at full speed. Guess.
+/// A quota full of the smallest keys can be deleted and filled with others this often at full
+/// speed. Guess.
 const ALLOWANCE_FACTOR: u64 = 4;
 /// About a million tombstones.
 pub(super) const ALLOWANCE_BYTES_MIN: u64 = 64 << 20;

@@ -1,10 +1,11 @@
 //! Decides which requests a node may serve while it is catching up.
 //!
-//! Shape: a node is *synced* if every active layout that lists it names its store. With any other store,
-//! after a wiped or restored directory or a WAL that lost acknowledged writes, the node is *catching up*. It
-//! first exchanges views with enough other holders of a partition. Then it stores and acknowledges writes,
-//! but refuses to read, scan, watch and mint, so that it never calls a lost object absent. This ends when it has
-//! pulled everything that is missing (`steps`). It serves consistent keys only when all active layouts name it.
+//! Shape: a node is *synced* if every active layout that lists it names its store. With any other
+//! store, after a wiped or restored directory or a WAL that lost acknowledged writes, the node is
+//! *catching up*. It first exchanges views with enough other holders of a partition. Then it stores
+//! and acknowledges writes, but refuses to read, scan, watch and mint, so that it never calls a
+//! lost object absent. This ends when it has pulled everything that is missing (`steps`). It serves
+//! consistent keys only when all active layouts name it.
 //! Source: docs/design/layouts.md#catching-up.
 
 use shoal_protocol::id::Partition;
@@ -15,7 +16,8 @@ use crate::cluster::ring::Ring;
 use crate::rules::Rule;
 
 impl Rebalancing {
-    /// Returns whether this node has all its data, or all that was left after most holders had lost theirs.
+    /// Returns whether this node has all its data, or all that was left after most holders had lost
+    /// theirs.
     pub(crate) fn is_synced(&self, view: &RebalancingView<'_>) -> bool {
         let is_partial = |store: StoreGeneration| {
             view.metadata.state().losses().partial.contains(&store.incarnation)
@@ -24,8 +26,8 @@ impl Rebalancing {
             || !view.is_renewing && view.metadata.store_generation().is_some_and(is_partial)
     }
 
-    /// Returns whether each active layout that lists this node names its home store, or the node has caught up with it;
-    /// and none of its other stores has lost anything.
+    /// Returns whether each active layout that lists this node names its home store, or the node
+    /// has caught up with it; and none of its other stores has lost anything.
     pub(super) fn has_pulled_all(&self, view: &RebalancingView<'_>) -> bool {
         let (Some(rings), Some(store)) = (view.rings, view.metadata.store_generation()) else {
             return false;
@@ -39,8 +41,8 @@ impl Rebalancing {
         !view.is_renewing && rings.iter().all(has_all)
     }
 
-    /// Checks whether a request for a partition of this node may be served. Writes for repair are accepted
-    /// even before this store has met other holders.
+    /// Checks whether a request for a partition of this node may be served. Writes for repair are
+    /// accepted even before this store has met other holders.
     pub(crate) fn check_may_serve(
         &self,
         view: &RebalancingView<'_>,
@@ -94,7 +96,8 @@ impl Rebalancing {
         }
     }
 
-    /// Returns whether other nodes may compare their replicas of a partition with the one of this node.
+    /// Returns whether other nodes may compare their replicas of a partition with the one of this
+    /// node.
     pub(crate) fn may_serve_anti_entropy(
         &self,
         view: &RebalancingView<'_>,

@@ -1,10 +1,11 @@
-//! Past owners: drops the partitions that this node gave away, once no active layout lists the node as a
-//! holder.
+//! Past owners: drops the partitions that this node gave away, once no active layout lists the node
+//! as a holder.
 //!
-//! Shape: every store lists its partitions when only one layout is left, and before it closes a day. Those that this node no longer owns,
-//! the *leftovers*, are compared with each of their owners until it has all their content. Otherwise a late hint, or
-//! a write that an owner has missed, would lose a copy. Then the partition is noted as lost, so that this
-//! store never continues its old dots there if the partition comes back (docs/design/data-model.md#actors).
+//! Shape: every store lists its partitions when only one layout is left, and before it closes a
+//! day. Those that this node no longer owns, the *leftovers*, are compared with each of their
+//! owners until it has all their content. Otherwise a late hint, or a write that an owner has
+//! missed, would lose a copy. Then the partition is noted as lost, so that this store never
+//! continues its old dots there if the partition comes back (docs/design/data-model.md#actors).
 //! When that is durable, the rows are deleted. Hints have partitions of their own, which stay.
 //! Source: docs/design/layouts.md#rebalancing.
 //! Invariant: a partition stays as long as any active layout lists this node as its holder.
@@ -27,7 +28,8 @@ pub(super) struct DroppedPartitions {
     handed_to: BTreeSet<(Partition, NodeId, Option<Actor>)>,
     /// Partitions to delete as soon as their loss is noted durably.
     partitions: BTreeSet<Partition>,
-    /// Partitions that are being deleted. This node does not count as their holder, and pulls none of them.
+    /// Partitions that are being deleted. This node does not count as their holder, and pulls none
+    /// of them.
     dropping: SortedMap<(CellId, DropId), Partition>,
 }
 
@@ -58,8 +60,8 @@ impl DroppedPartitions {
         let given_away = partitions
             .into_iter()
             .filter(|partition| view.is_given_away(*partition) && !self.is_dropping(*partition));
-        // Without a keyspace in the partition's replication class, all its data was dropped, and there is nothing to
-        // compare.
+        // Without a keyspace in the partition's replication class, all its data was dropped, and
+        // there is nothing to compare.
         let has_keyspaces = |partition: &Partition| {
             view.metadata.keyspaces().values().any(|info| info.spec.class == partition.class)
         };
@@ -105,7 +107,8 @@ impl DroppedPartitions {
         out.push(Effect::ExchangeLeftovers);
     }
 
-    /// Returns whether the newest store of each owner has all of this node's content of a partition.
+    /// Returns whether the newest store of each owner has all of this node's content of a
+    /// partition.
     fn is_handed_over(&self, view: &RebalancingView<'_>, partition: Partition) -> bool {
         let has_all = |node: NodeId| {
             self.handed_to.contains(&(partition, node, view.metadata.state().incarnation(node)))
@@ -113,7 +116,8 @@ impl DroppedPartitions {
         view.rings.is_some_and(|rings| rings.each_owner(partition).all(has_all))
     }
 
-    /// Notes that the data of these partitions is lost. `drop_rows` deletes the rows when that is durable.
+    /// Notes that the data of these partitions is lost. `drop_rows` deletes the rows when that is
+    /// durable.
     fn give_up(&mut self, partitions: BTreeSet<Partition>, out: &mut Vec<Effect>) {
         if !partitions.is_empty() {
             self.unsynced_leftovers.retain(|partition| !partitions.contains(partition));
@@ -138,7 +142,8 @@ impl DroppedPartitions {
         self.dropping.insert((cell, id), partition);
     }
 
-    /// Notes that a store has deleted rows. Returns whether this module had asked for that; handoff deletes rows, too.
+    /// Notes that a store has deleted rows. Returns whether this module had asked for that; handoff
+    /// deletes rows, too.
     pub(super) fn finished(&mut self, cell: CellId, id: DropId) -> bool {
         self.dropping.remove(&(cell, id)).is_some()
     }

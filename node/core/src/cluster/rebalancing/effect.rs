@@ -10,7 +10,8 @@ use crate::cluster::metadata::MetadataInput;
 pub(crate) enum Effect {
     /// Record a completed step in the cluster metadata.
     Attest(MetadataInput),
-    /// Let repair pull exactly these partitions, each from its node. `Input::Pulled` or `NotPulled` follows for each.
+    /// Let repair pull exactly these partitions, each from its node. `Input::Pulled` or `NotPulled`
+    /// follows for each.
     Pull(BTreeSet<(Partition, NodeId)>),
     /// Let repair drop all pulls, so that it repeats completed ones if they are wanted again.
     /// `Input::PullsWithdrawn` follows at once, and continues the check.
@@ -19,10 +20,12 @@ pub(crate) enum Effect {
     Forget(NodeId),
     /// Ask each store for its partitions. `Input::Listed` follows for each.
     ListPartitions,
-    /// Let repair run anti-entropy on `Rebalancing::unsynced_leftovers` with their owners. Without any, a leaving node may stop.
+    /// Let repair run anti-entropy on `Rebalancing::unsynced_leftovers` with their owners. Without
+    /// any, a leaving node may stop.
     ExchangeLeftovers,
     /// Note durably that the rows of these partitions are lost. `Input::LossNoted` follows.
     NoteLoss(BTreeSet<Partition>),
-    /// Delete the rows of a partition. `Input::Dropping` follows at once, unless the store has failed.
+    /// Delete the rows of a partition. `Input::Dropping` follows at once, unless the store has
+    /// failed.
     Drop(Partition),
 }

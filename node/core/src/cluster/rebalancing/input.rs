@@ -11,11 +11,13 @@ pub(crate) enum Input {
     Tick,
     /// The durable cluster metadata or the set of reachable nodes has changed.
     Changed,
-    /// Gossip lists a member as down or left. That causes no `Changed` if the member was already unreachable.
+    /// Gossip lists a member as down or left. That causes no `Changed` if the member was already
+    /// unreachable.
     MemberDown,
     /// `Effect::WithdrawPulls` was performed.
     PullsWithdrawn,
-    /// This store has met `peers_count` peers. A meeting changes no cluster metadata, so it causes no `Changed`.
+    /// This store has met `peers_count` peers. A meeting changes no cluster metadata, so it causes
+    /// no `Changed`.
     Met { peers_count: usize },
     /// A lease has become durable, perhaps that of a new incarnation.
     Leased,

@@ -1,11 +1,12 @@
-//! Finds the partitions whose intact holders are too few to have every acknowledged write among them.
+//! Finds the partitions whose intact holders are too few to have every acknowledged write among
+//! them.
 //!
-//! Shape: a holder is *intact* if it has the store that the target layout names, also under a later incarnation
-//! (`Losses::returned`). Keyspaces that merge go on with what is left. If the partition belongs to a consistent keyspace,
-//! its *votes are lost*.
+//! Shape: a holder is *intact* if it has the store that the target layout names, also under a later
+//! incarnation (`Losses::returned`). Keyspaces that merge go on with what is left. If the partition
+//! belongs to a consistent keyspace, its *votes are lost*.
 //! Source: docs/design/layouts.md#when-most-holders-lose-their-data.
-//! Invariant: while votes are lost, no layout names the stores that lost them, and none is retired. So these stores do
-//! not vote, and every node can see the loss in the cluster metadata.
+//! Invariant: while votes are lost, no layout names the stores that lost them, and none is retired.
+//! So these stores do not vote, and every node can see the loss in the cluster metadata.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +57,8 @@ impl RebalancingView<'_> {
         lost
     }
 
-    /// Limits a pull to intact sources if there are enough, because after a loss the others serve pulls, too.
+    /// Limits a pull to intact sources if there are enough, because after a loss the others serve
+    /// pulls, too.
     pub(super) fn preferring_intact(
         &self,
         set: ReplicaSet<'_>,
@@ -79,8 +81,9 @@ impl RebalancingView<'_> {
         pull
     }
 
-    /// Returns whether this store can lack acknowledged writes, although it has caught up. A store that has returned does
-    /// not count here: the one in its place has not voted, but has acknowledged other writes.
+    /// Returns whether this store can lack acknowledged writes, although it has caught up. A store
+    /// that has returned does not count here: the one in its place has not voted, but has
+    /// acknowledged other writes.
     pub(super) fn stays_partial(&self, rings: &Rings) -> bool {
         rings.iter().any(|ring| {
             self.held(ring).any(|(_, set)| are_too_few(set, |node| self.is_named(node)))

@@ -1,11 +1,11 @@
 //! Chooses the nodes to pull partitions from, and notes the progress.
 //!
-//! Shape: a `PartitionPull` takes a partition from several of its sources. All pulls that a step of rebalancing
-//! needs begin together, and the step is checked again when the last of them is done. So the cost of a
-//! completed pull does not grow with their number.
-//! Invariants: a completed pull counts until its source gets another store. That store may have taken writes
-//! since, which would otherwise never be pulled. A source that cannot deliver a partition is avoided while
-//! another one can be asked.
+//! Shape: a `PartitionPull` takes a partition from several of its sources. All pulls that a step of
+//! rebalancing needs begin together, and the step is checked again when the last of them is done.
+//! So the cost of a completed pull does not grow with their number.
+//! Invariants: a completed pull counts until its source gets another store. That store may have
+//! taken writes since, which would otherwise never be pulled. A source that cannot deliver a
+//! partition is avoided while another one can be asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,7 +46,8 @@ pub(super) struct Pulls {
     refilled: BTreeSet<(PullPurpose, Partition)>,
     /// The newest store of each member. Completed pulls count only for these stores.
     stores: BTreeMap<NodeId, Actor>,
-    /// Sources that could not deliver a partition, each with the time until which others are preferred.
+    /// Sources that could not deliver a partition, each with the time until which others are
+    /// preferred.
     avoided: SortedMap<PullSource, Instant>,
 }
 
@@ -81,8 +82,8 @@ fn is_from(pulled: &Pulled, source: PullSource) -> bool {
 }
 
 impl Pulls {
-    /// Returns the pulls that still count for another target. Incoming partitions must be pulled again,
-    /// because more may have been written in between.
+    /// Returns the pulls that still count for another target. Incoming partitions must be pulled
+    /// again, because more may have been written in between.
     pub(super) fn toward_another(mut self) -> Self {
         self.refilled.retain(|(purpose, _)| *purpose == PullPurpose::Recovery);
         Self {
@@ -93,8 +94,9 @@ impl Pulls {
         }
     }
 
-    /// Returns whether a partition must be pulled from the other replica sets, too. That stays so when the neighbours
-    /// have caught up, because earlier pulls from them brought only their remains.
+    /// Returns whether a partition must be pulled from the other replica sets, too. That stays so
+    /// when the neighbours have caught up, because earlier pulls from them brought only their
+    /// remains.
     pub(super) fn needs_refill(
         &mut self,
         purpose: PullPurpose,
@@ -113,8 +115,8 @@ impl Pulls {
         (self.wanted.len() as u64, (self.wanted.len() + done) as u64)
     }
 
-    /// Sets the newest store of each member. Returns whether any store was replaced; completed pulls from
-    /// such a store no longer count.
+    /// Sets the newest store of each member. Returns whether any store was replaced; completed
+    /// pulls from such a store no longer count.
     pub(super) fn know(&mut self, stores: BTreeMap<NodeId, Actor>) -> bool {
         let before = std::mem::replace(&mut self.stores, stores);
         let is_replaced = |(node, store): &(NodeId, Actor)| {
@@ -138,8 +140,8 @@ impl Pulls {
         self.avoided.retain(|_, until| *until > now);
     }
 
-    /// Notes the pulls that a step needs, and adds the sources to ask now to `wanted`, starting with the best
-    /// ones. Returns whether no pull is missing.
+    /// Notes the pulls that a step needs, and adds the sources to ask now to `wanted`, starting
+    /// with the best ones. Returns whether no pull is missing.
     pub(super) fn need(
         &mut self,
         purpose: PullPurpose,
@@ -207,7 +209,8 @@ impl Pulls {
         has_all
     }
 
-    /// Notes that a source could not deliver a partition. Returns whether another source can be asked.
+    /// Notes that a source could not deliver a partition. Returns whether another source can be
+    /// asked.
     pub(super) fn failed(&mut self, now: Instant, source: PullSource) -> bool {
         if !self.wanted.contains(&source) {
             return false;
@@ -235,8 +238,8 @@ impl Pulls {
     }
 }
 
-/// How long other sources are preferred to one that failed. Guess: long enough to pull from another one, and
-/// short enough if there is no other.
+/// How long other sources are preferred to one that failed. Guess: long enough to pull from another
+/// one, and short enough if there is no other.
 const AVOIDED_FOR: Duration = Duration::from_secs(30);
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The check: takes every step of rebalancing that the durable cluster metadata and the completed pulls allow.
+//! The check: takes every step of rebalancing that the durable cluster metadata and the completed
+//! pulls allow.
 //!
 //! Invariant: pulls that no longer count are withdrawn from repair before new ones are chosen.
 
@@ -73,8 +74,8 @@ impl Rebalancing {
         }
     }
 
-    /// Restarts the pulls if the target or this store has changed, because more may have been written in between.
-    /// Returns whether they were restarted.
+    /// Restarts the pulls if the target or this store has changed, because more may have been
+    /// written in between. Returns whether they were restarted.
     fn aim(&mut self, store: StoreMark, target: LayoutId) -> bool {
         let goal = Some((store, target));
         if self.goal == goal {
@@ -94,8 +95,8 @@ impl Rebalancing {
         true
     }
 
-    /// Notes the newest store of each member, and restarts the pulls from stores that were replaced.
-    /// Returns whether there are such stores.
+    /// Notes the newest store of each member, and restarts the pulls from stores that were
+    /// replaced. Returns whether there are such stores.
     fn know_stores(&mut self, view: &RebalancingView<'_>, rings: &Rings) -> bool {
         let members = rings.iter().flat_map(|ring| ring.layout().members());
         let stores = members
@@ -104,8 +105,8 @@ impl Rebalancing {
         self.pulls.know(stores)
     }
 
-    /// Chooses the pulls that replace what an earlier store of this node held. Notes the layouts for which
-    /// they are complete.
+    /// Chooses the pulls that replace what an earlier store of this node held. Notes the layouts
+    /// for which they are complete.
     fn recover(
         &mut self,
         view: &RebalancingView<'_>,
@@ -141,8 +142,8 @@ impl Rebalancing {
         }
     }
 
-    /// Chooses the pulls of partitions that come in from an older layout. Attests each replication class for which they
-    /// are complete.
+    /// Chooses the pulls of partitions that come in from an older layout. Attests each replication
+    /// class for which they are complete.
     fn take_in(
         &mut self,
         view: &RebalancingView<'_>,
@@ -225,8 +226,9 @@ impl Rebalancing {
     }
 }
 
-/// Attests that this store knows all active layouts, if there are several. A store that replaced another
-/// one must first meet enough other holders, to learn what the earlier store may have promised.
+/// Attests that this store knows all active layouts, if there are several. A store that replaced
+/// another one must first meet enough other holders, to learn what the earlier store may have
+/// promised.
 fn attest_fences(
     view: &RebalancingView<'_>,
     rings: &Rings,

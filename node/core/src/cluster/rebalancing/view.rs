@@ -1,4 +1,5 @@
-//! The parts of the node that `Rebalancing` reads, and the facts about holders that follow from them alone.
+//! The parts of the node that `Rebalancing` reads, and the facts about holders that follow from
+//! them alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,14 +75,14 @@ impl RebalancingView<'_> {
         holders.filter(|node| **node != self.me && !state.is_given_up(**node)).count()
     }
 
-    /// Returns whether this store may pull from `source`. If it replaced another store, the source must have
-    /// met it first.
+    /// Returns whether this store may pull from `source`. If it replaced another store, the source
+    /// must have met it first.
     pub(super) fn knows_this_store(&self, source: NodeId) -> bool {
         !self.replaced.contains_key(&self.me) || self.metadata.has_met(source)
     }
 
-    /// Returns whether this store has met enough other holders of a partition, under every active layout that
-    /// lists it.
+    /// Returns whether this store has met enough other holders of a partition, under every active
+    /// layout that lists it.
     pub(super) fn has_met_owners(&self, partition: Partition) -> bool {
         let Some(rings) = self.rings else { return false };
         let mut own_sets = rings.iter().filter_map(|ring| ring.set_of(partition, self.me));
@@ -90,9 +91,9 @@ impl RebalancingView<'_> {
             && own_sets.all(|set| self.has_met_enough(set))
     }
 
-    /// Returns whether this store has exchanged views with N - W + 1 other holders. One of them then knows of
-    /// each holder that was replaced, and of each that an earlier ack names. With W = 1 there are only N - 1
-    /// others, and all are needed.
+    /// Returns whether this store has exchanged views with N - W + 1 other holders. One of them
+    /// then knows of each holder that was replaced, and of each that an earlier ack names. With W =
+    /// 1 there are only N - 1 others, and all are needed.
     pub(super) fn has_met_enough(&self, set: ReplicaSet<'_>) -> bool {
         let met = set
             .primaries
@@ -107,8 +108,9 @@ impl RebalancingView<'_> {
         !self.replaced.contains_key(&node) && !self.metadata.state().is_given_up(node)
     }
 
-    /// Returns whether so many in the set of `holder` lost their stores that the complete ones cannot restore a partition.
-    /// Then the other holders show each other what they have left. Otherwise all of them would wait for ever.
+    /// Returns whether so many in the set of `holder` lost their stores that the complete ones
+    /// cannot restore a partition. Then the other holders show each other what they have left.
+    /// Otherwise all of them would wait for ever.
     pub(super) fn is_short_of_holders(&self, partition: Partition, holder: NodeId) -> bool {
         let Some(rings) = self.rings else { return false };
         rings.iter().any(|ring| {
@@ -119,14 +121,14 @@ impl RebalancingView<'_> {
         })
     }
 
-    /// Returns whether this store may be pulled from while it is catching up. The other holders must know that it has lost
-    /// data, or they would take it for complete.
+    /// Returns whether this store may be pulled from while it is catching up. The other holders
+    /// must know that it has lost data, or they would take it for complete.
     pub(super) fn may_show_remains(&self, partition: Partition) -> bool {
         self.is_short_of_holders(partition, self.me) && self.has_met_owners(partition)
     }
 
-    /// Returns whether this node no longer owns a partition. Partitions of hints are never given away, and
-    /// neither is one whose area has no members in the target layout.
+    /// Returns whether this node no longer owns a partition. Partitions of hints are never given
+    /// away, and neither is one whose area has no members in the target layout.
     pub(super) fn is_given_away(&self, partition: Partition) -> bool {
         let Some(rings) = self.rings else { return false };
         let me = self.me;

@@ -1,17 +1,17 @@
-//! Assignment of partitions to nodes: each partition starts with its best nodes; then replicas move along the
-//! cheapest paths until no node is above its cap or below its floor.
+//! Assignment of partitions to nodes: each partition starts with its best nodes; then replicas move
+//! along the cheapest paths until no node is above its cap or below its floor.
 //!
-//! Shape: a minimum-cost flow. Each partition sends `replicas` units through its zones to nodes, at most the
-//! zone cap through each zone. A unit costs the node's score. Without caps on nodes, the cheapest flow gives
-//! every partition its best nodes; this is the start. While a node is above its cap, the cheapest chain of
-//! exchanges moves one unit from it to a node with capacity. (Successive shortest paths: Busacker & Gowen 1960.
-//! Giving up a replica has a negative cost, so the search is Bellman & Ford with a queue.) If no chain
-//! exists, the node stays above its cap. Then nodes above their floors give to those below, in the same way.
-//! Why not a stable matching: there, a full node refuses the partitions that it scores worst, without regard
-//! to where they go next, and the resulting chains grow long when most nodes are full; see
-//! docs/decisions/0013.
-//! Invariants: the owners of a partition are different nodes, at most the zone cap in one zone; the result is
-//! a pure function of scores, shares and zones.
+//! Shape: a minimum-cost flow. Each partition sends `replicas` units through its zones to nodes, at
+//! most the zone cap through each zone. A unit costs the node's score. Without caps on nodes, the
+//! cheapest flow gives every partition its best nodes; this is the start. While a node is above its
+//! cap, the cheapest chain of exchanges moves one unit from it to a node with capacity. (Successive
+//! shortest paths: Busacker & Gowen 1960. Giving up a replica has a negative cost, so the search is
+//! Bellman & Ford with a queue.) If no chain exists, the node stays above its cap. Then nodes above
+//! their floors give to those below, in the same way. Why not a stable matching: there, a full node
+//! refuses the partitions that it scores worst, without regard to where they go next, and the
+//! resulting chains grow long when most nodes are full; see docs/decisions/0013.
+//! Invariants: the owners of a partition are different nodes, at most the zone cap in one zone; the
+//! result is a pure function of scores, shares and zones.
 
 use std::collections::VecDeque;
 

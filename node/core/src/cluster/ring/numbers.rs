@@ -1,12 +1,14 @@
-//! Quorum numbers: how many replicas a replication class has in a layout, and how many of them a request needs.
+//! Quorum numbers: how many replicas a replication class has in a layout, and how many of them a
+//! request needs.
 //!
-//! Shape: N = min(n, nodes). R and W are a majority of N if the replication class asks for 0, else min(r, N), min(w,
-//! N). Three more numbers control the rebalancing from an older layout to its successor. P = N - W + 1 old holders
-//! have every acknowledged write among them, so a new holder pulls from that many. F = max(N - R + 1,
-//! N - W + 1, N / 2 + 1, W) old holders must know the successor before the older layout is retired. They
-//! refuse requests that do not know it, so no quorum is left under the older layout alone, and of two nodes
-//! that retire it, one knows of the other. S = max(N - R + 1, W) new holders must have all data. Then every
-//! read meets one of them, and the data survives W - 1 losses.
+//! Shape: N = min(n, nodes). R and W are a majority of N if the replication class asks for 0, else
+//! min(r, N), min(w, N). Three more numbers control the rebalancing from an older layout to its
+//! successor. P = N - W + 1 old holders have every acknowledged write among them, so a new holder
+//! pulls from that many. F = max(N - R + 1, N - W + 1, N / 2 + 1, W) old holders must know the
+//! successor before the older layout is retired. They refuse requests that do not know it, so no
+//! quorum is left under the older layout alone, and of two nodes that retire it, one knows of the
+//! other. S = max(N - R + 1, W) new holders must have all data. Then every read meets one of them,
+//! and the data survives W - 1 losses.
 //! Source: docs/design/layouts.md#quorum-numbers. Random histories fail if P, F or S is lower by 1.
 
 use shoal_protocol::id::ReplicationClass;
@@ -39,21 +41,23 @@ impl Numbers {
         less(usize::from(self.n - self.w) + 1, Rule::PullsFromEnough)
     }
 
-    /// Returns P for a holder that lost its own data, so at most N - 1. With W = 1 even all others may not
-    /// have every write.
+    /// Returns P for a holder that lost its own data, so at most N - 1. With W = 1 even all others
+    /// may not have every write.
     #[must_use]
     pub fn pulls_of_others(self) -> usize {
         less(self.pulls().min(usize::from(self.n.saturating_sub(1))), Rule::RecoversFromEnough)
     }
 
-    /// Returns F, the number of holders that must know a layout's successor before the layout is retired.
+    /// Returns F, the number of holders that must know a layout's successor before the layout is
+    /// retired.
     #[must_use]
     pub fn fences(self) -> usize {
         let Self { n, r, w, .. } = self;
         less(usize::from((n - r + 1).max(n - w + 1).max(n / 2 + 1).max(w)), Rule::Fences)
     }
 
-    /// Returns S, the number of new holders that must have all data before the older layout is retired.
+    /// Returns S, the number of new holders that must have all data before the older layout is
+    /// retired.
     #[must_use]
     pub fn syncs(self) -> usize {
         let Self { n, r, w, .. } = self;
@@ -66,7 +70,8 @@ fn less(count: usize, rule: Rule) -> usize {
     if rule.is_broken() { count.saturating_sub(1) } else { count }
 }
 
-/// Most replicas of a keyspace. With more, waiting for a quorum costs more than the extra safety is worth.
+/// Most replicas of a keyspace. With more, waiting for a quorum costs more than the extra safety is
+/// worth.
 pub const REPLICAS_MAX: u8 = 15;
 
 #[cfg(test)]

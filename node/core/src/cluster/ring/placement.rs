@@ -1,11 +1,12 @@
 //! The map from partitions to nodes: capacity-bounded weighted rendezvous.
 //!
-//! Shape: each node has a score for every partition (`rendezvous`) and a floor and a cap on its number of partitions
-//! (`shares`). Partitions go to the nodes with the best scores at the lowest total cost within these
-//! (`assignment`). If the caps leave no capacity, some nodes go above theirs.
+//! Shape: each node has a score for every partition (`rendezvous`) and a floor and a cap on its
+//! number of partitions (`shares`). Partitions go to the nodes with the best scores at the lowest
+//! total cost within these (`assignment`). If the caps leave no capacity, some nodes go above
+//! theirs.
 //! Source: docs/design/layouts.md#placement; docs/decisions/0013.
-//! Invariants: a partition's owners are different nodes, at most the zone cap in one zone; the map is a pure
-//! function of (intent, replicas, partitions), whatever layouts came before.
+//! Invariants: a partition's owners are different nodes, at most the zone cap in one zone; the map
+//! is a pure function of (intent, replicas, partitions), whatever layouts came before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,8 +92,9 @@ impl Placement {
         &self.lists
     }
 
-    /// Returns, for each node that cannot use its full weight, the number of replicas missing to it. The
-    /// reasons are that a node holds a partition only once, and that each zone may hold few replicas.
+    /// Returns, for each node that cannot use its full weight, the number of replicas missing to
+    /// it. The reasons are that a node holds a partition only once, and that each zone may hold few
+    /// replicas.
     #[must_use]
     pub const fn unusable(&self) -> &BTreeMap<NodeId, u32> {
         &self.unusable
@@ -232,8 +234,8 @@ mod tests {
             .sum()
     }
 
-    /// Returns the replicas moved when the last node joins or leaves, in tenths of the necessary minimum: the
-    /// node's fair share or its load, whichever is larger.
+    /// Returns the replicas moved when the last node joins or leaves, in tenths of the necessary
+    /// minimum: the node's fair share or its load, whichever is larger.
     fn tenths_moved(series: u64, nodes: &[(usize, u32)]) -> usize {
         let small = named(series, &nodes[..nodes.len() - 1]);
         let large = named(series, nodes);
@@ -308,7 +310,8 @@ mod tests {
     fn a_node_too_large_for_its_cluster_has_unusable_capacity() {
         let intent = intent(&[(0, 400), (1, 100), (2, 100), (3, 100)]);
         let big = *intent.nodes.iter().find(|(_, role)| role.weight == 400).unwrap().0;
-        // By weight the node would hold 768 x 4/7 = 438 replicas, but there are only 256 partitions.
+        // By weight the node would hold 768 x 4/7 = 438 replicas, but there are only 256
+        // partitions.
         assert_eq!(compute(&intent, 3).unusable(), &BTreeMap::from([(big, 182)]));
         assert_eq!(
             compute(&self::intent(&[(0, 1), (1, 1), (2, 1)]), 3).unusable(),

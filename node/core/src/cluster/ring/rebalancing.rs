@@ -1,13 +1,15 @@
-//! The rebalancing from an older layout to the target: which node pulls which partition, and when the older
-//! layout can be retired.
+//! The rebalancing from an older layout to the target: which node pulls which partition, and when
+//! the older layout can be retired.
 //!
-//! Shape: `RebalancingStep` has two rings. If the same stores hold a partition under both, every quorum under one is a
-//! quorum under the other, and nothing moves. Otherwise each new holder pulls the partition from P old ones.
-//! The older layout can be retired when, for every partition, F old holders are fenced and S new ones are
-//! synced (see `Numbers`), among them every *receiver*: a new holder that is no old one.
+//! Shape: `RebalancingStep` has two rings. If the same stores hold a partition under both, every
+//! quorum under one is a quorum under the other, and nothing moves. Otherwise each new holder pulls
+//! the partition from P old ones. The older layout can be retired when, for every partition, F old
+//! holders are fenced and S new ones are synced (see `Numbers`), among them every *receiver*: a new
+//! holder that is no old one.
 //! Also, a majority of its members must be fenced: then the node that retires it
 //! knows every keyspace acknowledged under it.
-//! All this is counted in each replica set. When an area changes, each new set pulls from every old one.
+//! All this is counted in each replica set. When an area changes, each new set pulls from every old
+//! one.
 //! Source: docs/design/layouts.md#rebalancing. A layout is retired as a whole
 //! (docs/decisions/0019).
 //! Invariant: reachability of nodes plays no role here.
@@ -33,7 +35,8 @@ pub struct RebalancingStep<'a> {
 pub struct Evidence {
     /// Nodes that know the target durably.
     pub fenced: BTreeSet<NodeId>,
-    /// Nodes that have pulled everything of a replication class that they must hold, from the older layout.
+    /// Nodes that have pulled everything of a replication class that they must hold, from the older
+    /// layout.
     pub synced: BTreeSet<(NodeId, ReplicationClass)>,
     /// Nodes whose store is lost for ever. No count waits for them.
     pub gone: BTreeSet<NodeId>,
@@ -50,7 +53,8 @@ impl Evidence {
 }
 
 impl<'a> RebalancingStep<'a> {
-    /// Returns the old sets from which the holders of a new set must pull; none if it does not move.
+    /// Returns the old sets from which the holders of a new set must pull; none if it does not
+    /// move.
     fn sources(self, partition: Partition, new: ReplicaSet<'_>) -> Vec<ReplicaSet<'a>> {
         if self.from.predates(partition.class, self.to) {
             return Vec::new();
@@ -77,13 +81,15 @@ impl<'a> RebalancingStep<'a> {
         }
     }
 
-    /// Returns whether the sets have other regions, or another order. The name of a single set does not matter.
+    /// Returns whether the sets have other regions, or another order. The name of a single set does
+    /// not matter.
     fn changes_area(self, partition: Partition) -> bool {
         (self.from.sets(partition).len() > 1 || self.to.sets(partition).len() > 1)
             && self.from.regions(partition.class).ne(self.to.regions(partition.class))
     }
 
-    /// Returns the partitions of a replication class that a node must pull, each with the old sets to pull from.
+    /// Returns the partitions of a replication class that a node must pull, each with the old sets
+    /// to pull from.
     pub fn incoming(
         self,
         class: ReplicationClass,
@@ -95,15 +101,16 @@ impl<'a> RebalancingStep<'a> {
         })
     }
 
-    /// Returns whether the older layout can be retired, given the replication classes of all keyspaces.
+    /// Returns whether the older layout can be retired, given the replication classes of all
+    /// keyspaces.
     pub fn is_over(
         &self,
         classes: impl IntoIterator<Item = ReplicationClass>,
         evidence: &Evidence,
     ) -> bool {
         let layout = self.from.layout();
-        // If two nodes are given weight 0 at the same time, the target can be empty. Then the older layout
-        // stays.
+        // If two nodes are given weight 0 at the same time, the target can be empty. Then the older
+        // layout stays.
         !self.to.layout().members().is_empty()
             && evidence.suffices(layout.members(), layout.majority(), |node| {
                 evidence.fenced.contains(node)
@@ -115,7 +122,8 @@ impl<'a> RebalancingStep<'a> {
 
     fn is_done(&self, partition: Partition, new: ReplicaSet<'_>, evidence: &Evidence) -> bool {
         let holders = &self.from.preference(partition).primaries;
-        // Concurrent changes can leave an area without members. Its data must then stay where it is.
+        // Concurrent changes can leave an area without members. Its data must then stay where it
+        // is.
         if new.primaries.is_empty() {
             return holders.iter().all(|node| evidence.gone.contains(node));
         }
@@ -148,8 +156,8 @@ impl<'a> RebalancingStep<'a> {
 }
 
 impl Ring {
-    /// Returns whether the complete holders of a set are too few to restore another one. If it is the only set, all
-    /// other holders must do, also with W = 1.
+    /// Returns whether the complete holders of a set are too few to restore another one. If it is
+    /// the only set, all other holders must do, also with W = 1.
     pub(crate) fn is_short(
         &self,
         partition: Partition,
@@ -164,8 +172,8 @@ impl Ring {
         set.primaries.iter().filter(|node| is_complete(**node)).count() < needed
     }
 
-    /// Returns the sets from which a holder catches up, each with the number of its other holders that are needed: the
-    /// holder's own set, and all others if that one `is_short`.
+    /// Returns the sets from which a holder catches up, each with the number of its other holders
+    /// that are needed: the holder's own set, and all others if that one `is_short`.
     pub(crate) fn recovery_sources(
         &self,
         partition: Partition,
@@ -196,8 +204,8 @@ mod tests {
 
     const CLASS: ReplicationClass = ReplicationClass::new(3, 0, 0);
 
-    /// Creates a layout of nodes 1 to `count`. Each store has the number of its node, except the store of
-    /// `renewed`.
+    /// Creates a layout of nodes 1 to `count`. Each store has the number of its node, except the
+    /// store of `renewed`.
     fn ring(count: u64, renewed: Option<u64>) -> Ring {
         let nodes = (1..=count).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
         let store = |n| match renewed == Some(n) {
@@ -228,8 +236,8 @@ mod tests {
         let four = ring(4, None);
         let step = RebalancingStep { from: &three, to: &four };
         let moved: Vec<usize> = (1..=4).map(|n| step.incoming(CLASS, NodeId(n)).count()).collect();
-        // Each partition that the fourth node takes over is pulled by all three of its new holders, so that a
-        // quorum has it.
+        // Each partition that the fourth node takes over is pulled by all three of its new holders,
+        // so that a quorum has it.
         let fourth = moved[3];
         assert!((150..=220).contains(&fourth), "{moved:?}");
         assert_eq!(moved.iter().sum::<usize>(), 3 * fourth);
@@ -276,7 +284,8 @@ mod tests {
         assert!(step.is_over([CLASS], &evidence(&[1], &[1], &[2, 3])));
     }
 
-    /// Creates a layout with nodes 1 to 3 in eu, 4 to 6 in us, 7 to 9 in ap, and further ones in eu.
+    /// Creates a layout with nodes 1 to 3 in eu, 4 to 6 in us, 7 to 9 in ap, and further ones in
+    /// eu.
     fn regional(count: u64, area: &[&str]) -> Ring {
         let region = |n: u64| ["eu", "us", "ap", "eu"][(n as usize - 1) / 3];
         let role = |n| (NodeId(n), NodeRole { region: region(n).into(), ..NodeRole::active("z") });

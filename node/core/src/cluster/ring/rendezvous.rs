@@ -1,14 +1,15 @@
 //! Rendezvous scores: the preference of a node for each partition.
 //!
-//! Shape: for each partition index a node has the hash blake3(node, index). The hash is replaced by its rank
-//! among all Q hashes of the node: the k-th smallest moves into the k-th of Q equal parts of [0, 1) and gives
-//! u. The score is log2(-log2(u) / weight), and lower is better. So a node wins with a probability
-//! proportional to its weight (the base of the logarithm does not matter). The ranks do not change that, but
-//! spread the wins of each node evenly: loads differ less, fewer nodes are full, and a join moves less data.
-//! Units: logarithms in fixed point with `FRACTION_BITS` fractional bits. Only integers are used, no maths
-//! library, so every platform ranks alike. Source: Schindelhauer & Schomaker 2005 (weighted rendezvous);
-//! McKay, Beckman & Conover 1979 (one draw from each of equal parts); docs/decisions/0013. Invariant: a
-//! node's scores depend on nothing but itself.
+//! Shape: for each partition index a node has the hash blake3(node, index). The hash is replaced by
+//! its rank among all Q hashes of the node: the k-th smallest moves into the k-th of Q equal parts
+//! of [0, 1) and gives u. The score is log2(-log2(u) / weight), and lower is better. So a node wins
+//! with a probability proportional to its weight (the base of the logarithm does not matter). The
+//! ranks do not change that, but spread the wins of each node evenly: loads differ less, fewer
+//! nodes are full, and a join moves less data.
+//! Units: logarithms in fixed point with `FRACTION_BITS` fractional bits. Only integers are used,
+//! no maths library, so every platform ranks alike. Source: Schindelhauer & Schomaker 2005
+//! (weighted rendezvous); McKay, Beckman & Conover 1979 (one draw from each of equal parts);
+//! docs/decisions/0013. Invariant: a node's scores depend on nothing but itself.
 
 use shoal_protocol::id::NodeId;
 
@@ -17,8 +18,8 @@ use shoal_protocol::id::NodeId;
 pub(super) struct Score(pub(super) i64);
 
 impl Score {
-    /// Computes the scores of a node for all partition indexes. They do not depend on the replication class, so a
-    /// replication class with fewer replicas has a subset of the owners.
+    /// Computes the scores of a node for all partition indexes. They do not depend on the
+    /// replication class, so a replication class with fewer replicas has a subset of the owners.
     pub(super) fn of_node(node: NodeId, weight: u32, partitions_count: u16) -> Vec<Self> {
         let mut hashes: Vec<(u64, usize)> =
             (0..partitions_count).map(|index| (hash(node, index), usize::from(index))).collect();
@@ -49,8 +50,8 @@ fn hash(node: NodeId, index: u16) -> u64 {
 fn log2(number: u64) -> u64 {
     let zeros = number.leading_zeros();
     let mut log = u64::from(63 - zeros);
-    // The mantissa is in [1, 2) with 63 fractional bits. Squaring it doubles its logarithm, which yields one
-    // more bit.
+    // The mantissa is in [1, 2) with 63 fractional bits. Squaring it doubles its logarithm, which
+    // yields one more bit.
     let mut mantissa = number << zeros;
     for _ in 0..FRACTION_BITS {
         let square = (u128::from(mantissa) * u128::from(mantissa)) >> 63;
@@ -61,8 +62,8 @@ fn log2(number: u64) -> u64 {
     log
 }
 
-/// Precision of scores. Two scores of a million are equal to 40 bits in one of two million maps; then the id
-/// decides.
+/// Precision of scores. Two scores of a million are equal to 40 bits in one of two million maps;
+/// then the id decides.
 const FRACTION_BITS: u32 = 40;
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Replica sets: the holders of a partition among which quorums are counted.
 //!
-//! Shape: a class has one set in each region of its area, placed on that region's members alone. A *spread* class has
-//! one set over the whole area, in which regions take the place of zones. A region without members counts as unlisted.
+//! Shape: a class has one set in each region of its area, placed on that region's members alone. A
+//! *spread* class has one set over the whole area, in which regions take the place of zones. A
+//! region without members counts as unlisted.
 //! Source: docs/design/regions.md#placement.
-//! Invariants: there is at least one set, which is empty only if the area has no members; sets share no node.
+//! Invariants: there is at least one set, which is empty only if the area has no members; sets
+//! share no node.
 
 use std::sync::OnceLock;
 

@@ -15,8 +15,8 @@ pub struct Rings {
 }
 
 impl Rings {
-    /// Creates the rings of these layouts, the target first; `None` without a layout. Placement tables that
-    /// `known` has already computed are reused.
+    /// Creates the rings of these layouts, the target first; `None` without a layout. Placement
+    /// tables that `known` has already computed are reused.
     #[must_use]
     pub fn new(layouts: &[Layout], known: Option<&Self>) -> Option<Self> {
         let known =

@@ -1,11 +1,12 @@
 //! Fair shares: how many replicas each node should hold, given weights and zones.
 //!
-//! Shape: shares grow together in proportion to the weights. A node that holds every partition stops growing,
-//! and so do the nodes of a full zone; the others continue.
+//! Shape: shares grow together in proportion to the weights. A node that holds every partition
+//! stops growing, and so do the nodes of a full zone; the others continue.
 //! Units: slots (one replica of one partition), in fixed point with 64 fractional bits.
-//! A zone holds at most `zone_cap` replicas of one partition: ceil(n / zones), or more if some zones have too
-//! few nodes.
-//! Source: docs/design/layouts.md#placement. Invariant: shares sum to n x partitions, less rounding.
+//! A zone holds at most `zone_cap` replicas of one partition: ceil(n / zones), or more if some
+//! zones have too few nodes.
+//! Source: docs/design/layouts.md#placement. Invariant: shares sum to n x partitions, less
+//! rounding.
 
 /// A node of the layout, as input for shares.
 #[derive(Clone, Copy, Debug)]
@@ -25,12 +26,14 @@ pub(super) struct RingShares {
     pub(super) floors: Vec<usize>,
     /// By node: most slots, about 1.10 x floor and at most one per partition.
     pub(super) caps: Vec<usize>,
-    /// By node: whole slots by which the fair share is below the share that the weight alone would give.
+    /// By node: whole slots by which the fair share is below the share that the weight alone would
+    /// give.
     pub(super) unusable: Vec<u32>,
 }
 
 impl RingShares {
-    /// Computes the shares of `replicas` x `partitions` slots; `replicas` is at most the number of holders.
+    /// Computes the shares of `replicas` x `partitions` slots; `replicas` is at most the number of
+    /// holders.
     pub(super) fn of(
         holders: &[ShareHolder],
         zones_count: usize,
@@ -72,12 +75,13 @@ fn zone_cap(holders: &[ShareHolder], zones_count: usize, replicas: usize) -> usi
     cap
 }
 
-/// Grows all shares in proportion to the weights. Full nodes and the nodes of full zones stop growing.
+/// Grows all shares in proportion to the weights. Full nodes and the nodes of full zones stop
+/// growing.
 fn fill(holders: &[ShareHolder], zone_max: &[u128], node_max: u128, total: u128) -> Vec<u128> {
     let mut fair: Vec<Option<u128>> = vec![None; holders.len()];
     while fair.iter().any(Option::is_none) {
-        // The slots of nodes that have stopped growing, and the weight of the others: in one zone, or in
-        // total.
+        // The slots of nodes that have stopped growing, and the weight of the others: in one zone,
+        // or in total.
         let open = |zone: Option<usize>| {
             let inside = |&(_, h): &(usize, &ShareHolder)| zone.is_none_or(|z| h.zone == z);
             let mut taken = 0;
@@ -127,12 +131,14 @@ const fn fixed(slots: usize) -> u128 {
     (slots as u128) << 64
 }
 
-/// Rounds down, except that a share just below a whole slot (by a rounding error) counts as that slot.
+/// Rounds down, except that a share just below a whole slot (by a rounding error) counts as that
+/// slot.
 const fn whole(share: u128) -> u32 {
     ((share + (1 << 32)) >> 64) as u32
 }
 
-/// Rounds up, except that a share just above a whole slot (by a rounding error) counts as that slot.
+/// Rounds up, except that a share just above a whole slot (by a rounding error) counts as that
+/// slot.
 const fn rounded_up(share: u128) -> usize {
     (share.saturating_sub(1 << 32) >> 64) as usize + 1
 }

@@ -1,10 +1,12 @@
-//! The coordinator's side of the CPU queue: requests that have not started, and costly steps of those in flight.
+//! The coordinator's side of the CPU queue: requests that have not started, and costly steps of
+//! those in flight.
 //!
-//! Shape: a tenant's quantum goes to its operations in flight first, because they hold memory. Each one that responds lets
-//! a request start, so that other nodes work meanwhile. A query that yields can go on
-//! for long, so its steps alternate with the start of requests.
-//! Invariants: the requests of one tenant start in order. Each waiting item counts in the share of its tenant. A tick that
-//! comes `SWEEP_EVERY` after the deadline of a request leaves that request in no queue.
+//! Shape: a tenant's quantum goes to its operations in flight first, because they hold memory. Each
+//! one that responds lets a request start, so that other nodes work meanwhile. A query that yields
+//! can go on for long, so its steps alternate with the start of requests.
+//! Invariants: the requests of one tenant start in order. Each waiting item counts in the share of
+//! its tenant. A tick that comes `SWEEP_EVERY` after the deadline of a request leaves that request
+//! in no queue.
 
 use shoal_protocol::id::{RequestId, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal};
@@ -178,7 +180,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Lets a response wait if it must. Otherwise returns it, or a refusal if its tenant has no memory for the wait.
+    /// Lets a response wait if it must. Otherwise returns it, or a refusal if its tenant has no
+    /// memory for the wait.
     pub(crate) fn defer(
         &mut self,
         now: Instant,
@@ -205,7 +208,8 @@ impl<T: Copy> Coordinator<T> {
         if !entry.reservation.grow_to(bytes) || entry.reservation.account().is_far_above_limit() {
             return Some(PeerResponse::Refused(Refusal::Request(OVERLOADED)));
         }
-        // This may exceed the share, because reads and scans have filled it with reserves for these very responses.
+        // This may exceed the share, because reads and scans have filled it with reserves for these
+        // very responses.
         let mut reservation = entry.reservation.account().reservation();
         reservation.set(bytes);
         let step = PendingStep::Response {

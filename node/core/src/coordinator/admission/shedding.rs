@@ -1,9 +1,11 @@
 //! Load shedding: limits the open requests of a credential whose requests time out.
 //!
-//! Once the queues are longer than clients wait, all work is wasted, and the clients' retries keep the queues long. So when
-//! timeouts outnumber responses, the coordinator sets a *concurrency limit*, and refuses further requests before they cost
-//! anything. Responses raise the limit, and timeouts lower it. It needs no estimate of what a request costs.
-//! Source: docs/design/admission.md#load-shedding; Bronson et al., Metastable Failures in Distributed Systems (2021).
+//! Once the queues are longer than clients wait, all work is wasted, and the clients' retries keep
+//! the queues long. So when timeouts outnumber responses, the coordinator sets a *concurrency
+//! limit*, and refuses further requests before they cost anything. Responses raise the limit, and
+//! timeouts lower it. It needs no estimate of what a request costs.
+//! Source: docs/design/admission.md#load-shedding; Bronson et al., Metastable Failures in
+//! Distributed Systems (2021).
 //! Invariants: without timeouts, nothing is stored or refused here. Each `Permit` is ended once.
 
 use std::collections::BTreeMap;
@@ -20,7 +22,8 @@ use crate::task::Call;
 #[derive(Debug, Default)]
 pub(crate) struct Shedding(BTreeMap<(u64, RequestClass), Limiter>);
 
-/// Each class has its own limit, so that quick reads neither hide slow queries nor are refused for them.
+/// Each class has its own limit, so that quick reads neither hide slow queries nor are refused for
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RequestClass {
     Read(ConsistencyLevel),
@@ -32,7 +35,8 @@ pub(crate) enum RequestClass {
     NewWatch,
 }
 
-/// The replicas that a request waits for. Until a failure is detected, some levels time out while others can be served.
+/// The replicas that a request waits for. Until a failure is detected, some levels time out while
+/// others can be served.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ConsistencyLevel {
     /// `r` or `w`; 0 for a majority.
@@ -71,7 +75,8 @@ struct Limiter {
     subjects: LimitedSubjects,
 }
 
-/// The subjects with timeouts or refusals, the latest last. `CROWD_COUNT` of them stand for all subjects of the credential.
+/// The subjects with timeouts or refusals, the latest last. `CROWD_COUNT` of them stand for all
+/// subjects of the credential.
 #[derive(Debug, Default)]
 struct LimitedSubjects(Vec<u64>);
 
@@ -89,8 +94,8 @@ enum LimiterState {
 }
 
 impl Shedding {
-    /// Admits a request, or returns `None` if it must be refused. `abandoned_count` returns the number of the tenant's pages
-    /// that replicas still read for clients that have gone.
+    /// Admits a request, or returns `None` if it must be refused. `abandoned_count` returns the
+    /// number of the tenant's pages that replicas still read for clients that have gone.
     pub(crate) fn admit<R>(
         &mut self,
         now: Instant,
@@ -118,7 +123,8 @@ impl Shedding {
             if matches!(class, RequestClass::Page(_)) { abandoned_count(tenant) } else { 0 };
         let limit = *eighths / 8;
         let count = open.total() + abandoned_count;
-        // Places are given out in runs. The items of an HTTP batch arrive singly, and every batch would lose some otherwise.
+        // Places are given out in runs. The items of an HTTP batch arrive singly, and every batch
+        // would lose some otherwise.
         *is_full = count >= if *is_full { limit - limit / 4 } else { limit };
         let has_few = open.of(tenant).subject + abandoned_count < class.count_min();
         let fits_reserve = has_few && count < limit + RESERVE_SUBJECTS_COUNT * class.count_min();
@@ -211,7 +217,8 @@ impl Limiter {
         match &mut self.state {
             LimiterState::Observing { timeouts_count: 0 | 1, .. } => self.until = now,
             LimiterState::Observing { timeouts_count, .. } => *timeouts_count -= 1,
-            // Slow responses must raise it, too, or requests that are slow without any queue would be refused for ever.
+            // Slow responses must raise it, too, or requests that are slow without any queue would
+            // be refused for ever.
             LimiterState::Limiting { eighths, timeout, .. } if permit.is_counted => {
                 *eighths += if now.since(permit.arrived) < *timeout / 4 { 8 } else { 1 };
             }
@@ -257,8 +264,8 @@ impl ConsistencyLevel {
 }
 
 impl RequestClass {
-    /// Returns the class of a request; `None` if it is never shed. A watch with a cursor waits on purpose, and a backup
-    /// limits its own requests.
+    /// Returns the class of a request; `None` if it is never shed. A watch with a cursor waits on
+    /// purpose, and a backup limits its own requests.
     pub(crate) fn of(request: &DataRequest, keyspaces: &KeyspacesById) -> Option<Self> {
         let read = |id: KeyspaceId, r| ConsistencyLevel::of_read(keyspaces.get(&id), r);
         let write = |id: KeyspaceId, w, quorum| {
@@ -301,7 +308,8 @@ impl RequestClass {
         }))
     }
 
-    /// Returns the lowest limit. Guess: a slow cluster serves so many requests of each node within a second.
+    /// Returns the lowest limit. Guess: a slow cluster serves so many requests of each node within
+    /// a second.
     const fn count_min(self) -> usize {
         match self {
             Self::Read(_) | Self::Write(_) | Self::Proposal => 16,
@@ -317,11 +325,15 @@ impl RequestClass {
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// The excess of timeouts over responses at which a limit is set. Guess: rare by chance.
 const TIMEOUTS_COUNT_MAX: usize = 8;
-/// The least time from the first timeout to a limit. A client that exits gives up all its requests within less.
+/// The least time from the first timeout to a limit. A client that exits gives up all its requests
+/// within less.
 const OBSERVATION_MIN: Duration = Duration::from_millis(500);
-/// How long timeouts are remembered, and how long a limit lasts after its last refusal. Guess: longer than pauses between retries.
+/// How long timeouts are remembered, and how long a limit lasts after its last refusal. Guess:
+/// longer than pauses between retries.
 const STATE_LASTS: Duration = Duration::from_secs(5);
-/// The timeouts of so many subjects limit their whole credential. Fewer ones cannot delay the others much in a fair queue.
+/// The timeouts of so many subjects limit their whole credential. Fewer ones cannot delay the
+/// others much in a fair queue.
 const CROWD_COUNT: usize = 8;
-/// So many subjects can have `count_min` requests beyond the limit, so that a few cannot lock out the others.
+/// So many subjects can have `count_min` requests beyond the limit, so that a few cannot lock out
+/// the others.
 const RESERVE_SUBJECTS_COUNT: usize = 16;

@@ -1,7 +1,8 @@
-//! Scans that wait for memory. The credential that holds least comes first, and of it the subject that holds least.
+//! Scans that wait for memory. The credential that holds least comes first, and of it the subject
+//! that holds least.
 //!
-//! Invariants: scans of one client start in the order in which they came, which is that of their ids. A scan that has
-//! ended does not stay here.
+//! Invariants: scans of one client start in the order in which they came, which is that of their
+//! ids. A scan that has ended does not stay here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,8 +50,8 @@ impl Waiting {
         }
     }
 
-    /// Returns when to check again whether there is memory. A timer is needed because clients free memory by
-    /// reading their responses, and the coordinator is not told.
+    /// Returns when to check again whether there is memory. A timer is needed because clients free
+    /// memory by reading their responses, and the coordinator is not told.
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         self.look_at
     }

@@ -4,7 +4,8 @@ use shoal_protocol::object::ContentType;
 
 use super::*;
 
-/// Returns whether a write of such a value is refused: with and without a session, at the top level and in a field.
+/// Returns whether a write of such a value is refused: with and without a session, at the top level
+/// and in a field.
 fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
     let value = Value {
         content_type: ContentType::new(content_type).unwrap(),

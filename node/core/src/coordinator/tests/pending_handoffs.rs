@@ -1,9 +1,10 @@
-//! Writes that a primary does not acknowledge: their handoff, and the fallbacks that stand in for it.
+//! Writes that a primary does not acknowledge: their handoff, and the fallbacks that stand in for
+//! it.
 
 use super::*;
 
-/// Creates a cluster of `count` nodes in one zone. Three of them hold each key, and the coordinator is on
-/// node 1.
+/// Creates a cluster of `count` nodes in one zone. Three of them hold each key, and the coordinator
+/// is on node 1.
 fn scene_of(count: u64, quorum: QuorumMode) -> Scene {
     let nodes = (1..=count).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
     let stores =
@@ -18,8 +19,8 @@ fn scene_of(count: u64, quorum: QuorumMode) -> Scene {
 }
 
 impl Scene {
-    /// Returns the primaries of the key in the order in which they are asked to validate a write, and the
-    /// fallbacks.
+    /// Returns the primaries of the key in the order in which they are asked to validate a write,
+    /// and the fallbacks.
     fn preference(&self) -> (Vec<u64>, Vec<u64>) {
         let list = self.rings.target().preference(place().partition(CLASS));
         let numbers = |nodes: &[NodeId]| -> Vec<u64> { nodes.iter().map(|node| node.0).collect() };
@@ -42,8 +43,8 @@ fn a_pending_handoff_is_delivered_by_one_primary_that_acknowledged_it() {
     scene.respond(1, PeerResponse::Validated);
     scene.respond(1, applied());
     scene.respond(2, applied());
-    // The coordinator waits for a slow replica after it has responded to the client. The pending handoff is noted at
-    // the deadline.
+    // The coordinator waits for a slow replica after it has responded to the client. The pending
+    // handoff is noted at the deadline.
     scene.alive.insert(NodeId(3));
     scene.start(write(None));
     scene.respond(1, PeerResponse::Validated);
@@ -126,7 +127,8 @@ fn a_sloppy_write_uses_one_fallback_for_each_primary_it_cannot_do_without() {
     scene.respond(primaries[0], applied());
     scene.respond(fallbacks[0], applied());
     assert!(scene.trace.contains("written with 2, 1 by fallbacks"), "{}", scene.trace);
-    // Two of three acks are enough, so only one missing primary gets a hint. The other one gets it from a change feed.
+    // Two of three acks are enough, so only one missing primary gets a hint. The other one gets it
+    // from a change feed.
     assert_eq!(
         (scene.trace.matches("store hint for").count(), scene.handoffs_count()),
         (1, 1),

@@ -72,7 +72,8 @@ impl Cluster {
         }
     }
 
-    /// Creates `count` orders in the collection `c`, ten for each customer. Dates fall as keys rise.
+    /// Creates `count` orders in the collection `c`, ten for each customer. Dates fall as keys
+    /// rise.
     fn with_orders(count: usize) -> Self {
         let mut cluster = Self::small();
         for n in 0..count {

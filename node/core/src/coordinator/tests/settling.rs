@@ -27,7 +27,8 @@ fn started(request: impl Into<DataRequest>) -> Scene {
     scene
 }
 
-/// Responds to the request that was sent `age` requests before the last. Returns the steps of the proposals that follow.
+/// Responds to the request that was sent `age` requests before the last. Returns the steps of the
+/// proposals that follow.
 fn answer(scene: &mut Scene, age: usize, result: StepResult) -> Vec<Option<TransactionStep>> {
     let request_id = scene.requests[scene.requests.len() - 1 - age].0;
     let mut steps = Vec::new();

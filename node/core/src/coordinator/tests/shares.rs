@@ -44,7 +44,8 @@ impl Scene {
         self.coordinator.budget.held()
     }
 
-    /// Returns the error code of the last response; empty if it was a success, or if there was none.
+    /// Returns the error code of the last response; empty if it was a success, or if there was
+    /// none.
     fn refusal(&mut self) -> &'static str {
         self.response.take().and_then(Result::err).map_or("", |error| error.code())
     }

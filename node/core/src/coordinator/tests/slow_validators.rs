@@ -5,8 +5,8 @@ use shoal_protocol::object::Totals;
 
 use super::*;
 
-/// Creates a scene in which the node's own replica is asked last, because it is catching up. So other
-/// replicas must validate the write, and they can be slow.
+/// Creates a scene in which the node's own replica is asked last, because it is catching up. So
+/// other replicas must validate the write, and they can be slow.
 fn scene() -> Scene {
     let mut scene = Scene::new();
     scene.replaced.insert(NodeId(1), store_generation(1));

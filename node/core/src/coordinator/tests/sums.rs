@@ -25,7 +25,8 @@ fn counter_with_sum_and_no_floor() -> Object {
     merge(&whole, &bound(Actor::session(20_000, 2), &Operation::CounterReset, &summed))
 }
 
-/// Returns the trace of a coordinator at `horizon` that gets `operation` from a reader of that counter.
+/// Returns the trace of a coordinator at `horizon` that gets `operation` from a reader of that
+/// counter.
 fn trace(operation: &Operation, horizon: Day) -> String {
     let mut scene = Scene::new();
     scene.calendar.horizon = horizon;

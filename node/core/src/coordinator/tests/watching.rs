@@ -1,4 +1,5 @@
-//! Watches that catch up by themselves: which replicas are asked, when the client gets a response, and what its cursor contains.
+//! Watches that catch up by themselves: which replicas are asked, when the client gets a response,
+//! and what its cursor contains.
 
 use bytes::Bytes;
 use shoal_protocol::codec;
@@ -33,7 +34,8 @@ impl Scene {
     }
 }
 
-/// Returns a replica's report of changed keys. It has reported everything up to `through`, and has more.
+/// Returns a replica's report of changed keys. It has reported everything up to `through`, and has
+/// more.
 fn changed(keys: &[(&'static str, u64)], through: u64, is_gap: bool) -> PeerResponse {
     let keys = keys.iter().map(|(key, lsn)| ((*key).into(), Lsn(*lsn))).collect();
     let collections = Vec::new();
@@ -185,8 +187,8 @@ fn a_watch_goes_on_without_one_replica_and_restarts_without_two() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor.clone());
-    // Replicas 3 and 2 report gaps, because their stores were replaced. Too few are left that were followed
-    // without a gap.
+    // Replicas 3 and 2 report gaps, because their stores were replaced. Too few are left that were
+    // followed without a gap.
     scene.respond(3, changed(&[], 1, true));
     scene.respond(2, changed(&[], 1, true));
     assert_eq!(

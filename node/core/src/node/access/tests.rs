@@ -21,9 +21,9 @@ use shoal_storage::{RowStats, SizedCollection, StoreDone, Swept};
 use super::super::rig::{CLASS, Rig, spec};
 use super::*;
 
-/// Returns the request after `last` in a list of all kinds of requests, or `None` at its end. The `match`
-/// makes sure that no kind is missing. All requests are about the keyspace `app`, and those for data
-/// about `place`.
+/// Returns the request after `last` in a list of all kinds of requests, or `None` at its end. The
+/// `match` makes sure that no kind is missing. All requests are about the keyspace `app`, and those
+/// for data about `place`.
 pub(in crate::node) fn after(last: Option<&ClientRequest>, place: &Place) -> Option<ClientRequest> {
     let get = Get { place: place.clone(), r: None, min_ctx: None, level: None };
     Some(match last {

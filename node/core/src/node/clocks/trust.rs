@@ -1,7 +1,8 @@
 //! The trusted time: the time by which a node takes steps that cannot be undone.
 //!
-//! Shape: it begins at the time that the cluster has noted last, and runs with the monotonic clock. It follows a step of the
-//! time in use when that has lasted for `DOUBTED_FOR`, or when another node trusts it. So a start is doubted like a jump.
+//! Shape: it begins at the time that the cluster has noted last, and runs with the monotonic clock.
+//! It follows a step of the time in use when that has lasted for `DOUBTED_FOR`, or when another
+//! node trusts it. So a start is doubted like a jump.
 //! Units: clocks as in `super`. Source: docs/design/membership.md#trusted-time.
 
 use std::time::Duration;
@@ -33,7 +34,8 @@ impl TrustedTime {
         }
     }
 
-    /// Returns how far the clock in use is ahead, or behind if negative, if that is too far to give a value a lifetime.
+    /// Returns how far the clock in use is ahead, or behind if negative, if that is too far to give
+    /// a value a lifetime.
     pub(super) fn large_step_ms(self, used: i64) -> Option<i64> {
         Some(used - self.clock).filter(|ms| !(-BEHIND_MS_MAX..=AHEAD_MS_MAX).contains(ms))
     }
@@ -41,7 +43,9 @@ impl TrustedTime {
 
 /// How long a step of the clocks is doubted. Guess: time services correct a mistake sooner.
 pub(super) const DOUBTED_FOR: Duration = Duration::from_secs(600);
-/// Largest step ahead that is taken for an outage. A value can live longer by this much. Guess: a long holiday.
+/// Largest step ahead that is taken for an outage. A value can live longer by this much. Guess: a
+/// long holiday.
 const AHEAD_MS_MAX: i64 = 45 * WallTime::DAY_MS.cast_signed();
-/// Largest step back that is taken for a correction. A value can expire sooner by this much. Guess: less than a time zone.
+/// Largest step back that is taken for a correction. A value can expire sooner by this much. Guess:
+/// less than a time zone.
 const BEHIND_MS_MAX: i64 = 15 * 60_000;

@@ -1,8 +1,10 @@
 //! Serves a batch of lists: gives its parts to the cells, and gathers their responses into one.
 //!
-//! Shape: a scan is one *part*. A lookup has parts for each store, whose pages are merged. Each part is checked, scheduled
-//! and charged like a request of its own. Source: docs/design/queries.md#across-a-keyspace.
-//! Invariants: a list is refused if any of its parts is. A merged page goes no further than all of its parts have come.
+//! Shape: a scan is one *part*. A lookup has parts for each store, whose pages are merged. Each
+//! part is checked, scheduled and charged like a request of its own. Source:
+//! docs/design/queries.md#across-a-keyspace.
+//! Invariants: a list is refused if any of its parts is. A merged page goes no further than all of
+//! its parts have come.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +53,8 @@ impl Batches {
         Self { open: BTreeMap::new(), next_number }
     }
 
-    /// Returns the deadline of the oldest batch. Later ones can wait for it, because no caller needs their end.
+    /// Returns the deadline of the oldest batch. Later ones can wait for it, because no caller
+    /// needs their end.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.open.values().next().map(|batch| batch.deadline)
     }
@@ -223,7 +226,8 @@ impl GatheredList {
     }
 }
 
-/// Searches of an index in one part. Guess: less than a millisecond in the cache, and tens of them on a cold disk.
+/// Searches of an index in one part. Guess: less than a millisecond in the cache, and tens of them
+/// on a cold disk.
 const PART_SEARCHES_COUNT: usize = 256;
 /// Bytes of the wild keys in a batch: more than the longest names of as many rows as a page reads.
 const WILD_BYTES_MAX: usize = 8 * LOOKUP_BYTES_MAX;

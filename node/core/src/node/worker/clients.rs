@@ -70,7 +70,8 @@ impl WorkerRun<'_> {
                     coordinator.start_group(view, tag, call, effects)
                 });
             }
-            // An operation over HTTP begins with this request, unless its keyspace and token are cached.
+            // An operation over HTTP begins with this request, unless its keyspace and token are
+            // cached.
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
                 respond(tag, self.node.show_keyspace(name), cx.out);
             }
@@ -160,8 +161,8 @@ impl WorkerRun<'_> {
             self.state.open_requests_count() + self.state.others.requests_count + waiting;
         let count_max = node.config.limits.requests_max;
         let own = account.requests();
-        // Batches and the reads for watches take a client beyond the limit, and could use up a reserve. The memory budget
-        // bounds the requests of many small clients.
+        // Batches and the reads for watches take a client beyond the limit, and could use up a
+        // reserve. The memory budget bounds the requests of many small clients.
         let is_modest = is_small(count_max, own.subject + 1)
             && (own.subject == 0 || own.credential / 2 < count_max);
         let has_capacity = is_modest || own.admits(count_max, in_flight, 1);
@@ -169,7 +170,8 @@ impl WorkerRun<'_> {
     }
 }
 
-/// The accounts that a worker has used lately. The budget finds one only behind a lock, which all workers share.
+/// The accounts that a worker has used lately. The budget finds one only behind a lock, which all
+/// workers share.
 #[derive(Debug, Default)]
 pub(super) struct Accounts(BTreeMap<Tenant, Account>);
 

@@ -30,8 +30,8 @@ impl WorkerRun<'_> {
         self.serve(cx, requester, deadline, request);
     }
 
-    /// Returns whether too many requests wait in the cells. A client with short queues can exceed the limit by a
-    /// reserve.
+    /// Returns whether too many requests wait in the cells. A client with short queues can exceed
+    /// the limit by a reserve.
     fn is_full_for(&self, tenant: Option<Tenant>) -> bool {
         let count = self.cells.iter().map(Replica::waiting_count).sum::<usize>()
             + self.state.others.waiting_count;
@@ -40,8 +40,8 @@ impl WorkerRun<'_> {
         count >= count_max && !tenant.is_some_and(|tenant| own(tenant).admits(count_max, count, 1))
     }
 
-    /// Serves a request for data. Hints need the whole node, and so does a request for another worker's cell, whose keyspace
-    /// was unknown when it arrived.
+    /// Serves a request for data. Hints need the whole node, and so does a request for another
+    /// worker's cell, whose keyspace was unknown when it arrived.
     pub(super) fn serve(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -67,7 +67,8 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Passes a request to the proposer, the coordinator, or the cell of its partition. Hints have partitions of their own.
+    /// Passes a request to the proposer, the coordinator, or the cell of its partition. Hints have
+    /// partitions of their own.
     pub(in crate::node) fn dispatch_request(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -91,7 +92,8 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Passes a request for data to its cell, if the keyspace exists and this node may serve the partition.
+    /// Passes a request for data to its cell, if the keyspace exists and this node may serve the
+    /// partition.
     pub(super) fn serve_partition(
         &mut self,
         cx: &mut StepContext<'_>,

@@ -1,6 +1,7 @@
 //! Connects `crate::paxos` with coordinators and replicas, on this node and on others.
 //!
-//! Invariant: only the worker with a key's cell proposes for the key, because two proposers of one node could use the same ballot.
+//! Invariant: only the worker with a key's cell proposes for the key, because two proposers of one
+//! node could use the same ballot.
 
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::{Partition, Tenant};

@@ -67,7 +67,8 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the step's queue.
+    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the
+    /// step's queue.
     pub(in crate::node) fn run_cell(
         &mut self,
         cx: &mut StepContext<'_>,
@@ -229,8 +230,8 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Keeps a pending handoff for handoff. While a node is down every write is missed, and passing each would stop the
-    /// other workers all the time.
+    /// Keeps a pending handoff for handoff. While a node is down every write is missed, and passing
+    /// each would stop the other workers all the time.
     pub(super) fn on_pending_handoff(
         &mut self,
         cx: &StepContext<'_>,
@@ -279,6 +280,6 @@ impl WorkerRun<'_> {
     }
 }
 
-/// How long a worker keeps pending handoffs from handoff. Guess: many loop iterations, and far less than their delivery
-/// takes.
+/// How long a worker keeps pending handoffs from handoff. Guess: many loop iterations, and far less
+/// than their delivery takes.
 const HANDOFFS_WITHIN: Duration = Duration::from_millis(20);

@@ -1,7 +1,9 @@
-//! Connects a worker's CPU queue with its coordinator and cells, and queues the inputs that neither of them does.
+//! Connects a worker's CPU queue with its coordinator and cells, and queues the inputs that neither
+//! of them does.
 //!
 //! Source: docs/design/admission.md#processor.
-//! Invariant: a queued input has not been looked at, so its view and its rights are checked when it runs.
+//! Invariant: a queued input has not been looked at, so its view and its rights are checked when it
+//! runs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -165,8 +167,8 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Returns the places that an input takes while it waits; `None` if it must not wait, because others wait for it.
-    /// Responses and pages take none, because their requests have limited them.
+    /// Returns the places that an input takes while it waits; `None` if it must not wait, because
+    /// others wait for it. Responses and pages take none, because their requests have limited them.
     fn places_for(&self, input: &Input) -> Option<usize> {
         if let Input::PeerCall { call, .. } = input {
             let PeerRequest::Replica(request) = &call.request else { return Some(1) };
@@ -220,7 +222,8 @@ impl WorkerRun<'_> {
 
 /// Returns whether only the request's own tenant waits for it.
 const fn may_wait(request: &ReplicaRequest) -> bool {
-    // Rounds and watches share their responses, and an unused delta keeps an author from other tenants.
+    // Rounds and watches share their responses, and an unused delta keeps an author from other
+    // tenants.
     if let ReplicaRequest::Watch(watch) = request {
         return matches!(watch, WatchRequest::Show { .. });
     }
@@ -230,7 +233,8 @@ const fn may_wait(request: &ReplicaRequest) -> bool {
     )
 }
 
-/// Subtracts the time that a request has waited from its deadline. Returns whether its sender still waits for it.
+/// Subtracts the time that a request has waited from its deadline. Returns whether its sender still
+/// waits for it.
 fn shorten_deadline(input: &mut Input, waited: Duration) -> bool {
     let (deadline_ms, grace) = if let Input::PeerCall { call, .. } = input {
         let is_validated =
@@ -261,7 +265,8 @@ fn refuse(cx: &mut StepContext<'_>, input: &Input) {
     }
 }
 
-/// Most waiting requests of clients that are not about data. No memory is reserved for their responses.
+/// Most waiting requests of clients that are not about data. No memory is reserved for their
+/// responses.
 const CLIENT_CALLS_MAX: usize = 256;
 
 #[cfg(test)]
@@ -279,7 +284,8 @@ mod tests {
     use crate::node::rig::{Rig, now, place_in};
     use crate::node::{Caller, Effect, LinkId, Principal, WorkerId};
 
-    /// An event loop whose inputs take the time that the test names. Each input has an iteration of its own.
+    /// An event loop whose inputs take the time that the test names. Each input has an iteration of
+    /// its own.
     struct TimedLoop {
         rig: Rig,
         now: Now,

@@ -1,7 +1,9 @@
-//! The lifetimes of values in a consistent keyspace: the keyspace's default, and the delete at their end.
+//! The lifetimes of values in a consistent keyspace: the keyspace's default, and the delete at
+//! their end.
 //!
 //! Source: docs/design/conditional-writes.md#expiry.
-//! Invariant: a value disappears only by a write with a version of its own, so proposers with different clocks agree.
+//! Invariant: a value disappears only by a write with a version of its own, so proposers with
+//! different clocks agree.
 
 use shoal_protocol::conditional::{Change, Unmet, Version};
 use shoal_protocol::object::Versioned;
@@ -24,7 +26,8 @@ impl Lifetimes {
 }
 
 impl Draft {
-    /// Sets the time that has passed and the keyspace's default lifetime, and deletes the value if it has expired.
+    /// Sets the time that has passed and the keyspace's default lifetime, and deletes the value if
+    /// it has expired.
     pub(in crate::paxos) fn begin_expiry(&mut self, passed: Option<WallTime>, ttl_s: Option<u32>) {
         let default_end =
             ttl_s.map(|ttl_s| WallTime(self.wall.0.saturating_add(1_000 * u64::from(ttl_s))));
@@ -39,7 +42,8 @@ impl Draft {
         }
     }
 
-    /// Returns the result of `apply`. A put gets the default lifetime, and so does a patch or an addition that creates the key.
+    /// Returns the result of `apply`. A put gets the default lifetime, and so does a patch or an
+    /// addition that creates the key.
     pub(super) fn next_content(
         &self,
         change: &Change,
@@ -58,7 +62,8 @@ impl Draft {
     }
 }
 
-/// Returns whether the value must be deleted now. Under an intent it stays, because a transaction relies on it.
+/// Returns whether the value must be deleted now. Under an intent it stays, because a transaction
+/// relies on it.
 pub(in crate::paxos) fn has_expired(state: &Versioned, passed: Option<WallTime>) -> bool {
     state.ledger.expires_at.zip(passed).is_some_and(|(end, passed)| end <= passed)
         && (state.ledger.intent.is_none() || Rule::ExpiryWaitsForIntents.is_broken())

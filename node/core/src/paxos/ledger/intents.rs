@@ -1,7 +1,9 @@
-//! The steps of a transaction on each of its keys: `Prepare` stores an intent, and `Resolve` applies or drops it.
+//! The steps of a transaction on each of its keys: `Prepare` stores an intent, and `Resolve`
+//! applies or drops it.
 //!
 //! Source: docs/design/transactions.md#steps.
-//! Invariant: while a key has an intent, only its `Resolve` changes the value, version or fencing token.
+//! Invariant: while a key has an intent, only its `Resolve` changes the value, version or fencing
+//! token.
 
 use shoal_protocol::conditional::{ConditionalWrite, IdempotencyKey, Unmet, Version};
 use shoal_protocol::object::LeaseTerms;
@@ -15,7 +17,8 @@ use crate::paxos::detached;
 use crate::rules::Rule;
 
 impl Draft {
-    /// Applies a step of the transaction with this idempotency key. If it `lacks_space`, it stores no new intent.
+    /// Applies a step of the transaction with this idempotency key. If it `lacks_space`, it stores
+    /// no new intent.
     pub(in crate::paxos) fn step(
         &mut self,
         idempotency_key: IdempotencyKey,
@@ -89,7 +92,8 @@ impl Draft {
             {
                 return Ok(self.prepared(intent, kind));
             }
-            // The other transaction may have committed, so the stored value cannot justify a refusal.
+            // The other transaction may have committed, so the stored value cannot justify a
+            // refusal.
             if !Rule::RefusalsWaitForIntents.is_broken() || self.pending_write(kind, fence).is_ok()
             {
                 return Err(Unapplied::Blocked(Box::new(held.clone())));

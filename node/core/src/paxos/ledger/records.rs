@@ -1,8 +1,8 @@
 //! The steps of a transaction on its record, and the limits of the records of one key.
 //!
 //! Source: docs/design/transactions.md#steps. Units: bytes are estimates of the encoded size.
-//! Invariants: an open record is never dropped. A transaction without a record whose stamp is above `Ledger::records_dropped`
-//! has no outcome yet.
+//! Invariants: an open record is never dropped. A transaction without a record whose stamp is above
+//! `Ledger::records_dropped` has no outcome yet.
 
 use shoal_protocol::conditional::{IdempotencyKey, Stamp};
 use shoal_protocol::object::Ledger;
@@ -136,8 +136,8 @@ impl Draft {
         });
     }
 
-    /// Checks that an idempotency key names the record of this transaction, or may get a new record. Stamps of the future
-    /// are limited as for stored results.
+    /// Checks that an idempotency key names the record of this transaction, or may get a new
+    /// record. Stamps of the future are limited as for stored results.
     fn check_record_key(&self, key: IdempotencyKey, digest: u32) -> Result<(), Unapplied> {
         let records = &self.state.ledger.records;
         let dropped = self.state.ledger.records_dropped;
@@ -202,5 +202,6 @@ const RECORDS_BYTES_MAX: usize = 512 << 10;
 /// A record without its actions, and the outcome of one action.
 const RECORD_BYTES: usize = 48;
 const ACTION_BYTES: usize = 24;
-/// A closed record is kept so many times as long as a stored result, because a transaction can wait for others.
+/// A closed record is kept so many times as long as a stored result, because a transaction can wait
+/// for others.
 const AGE_FACTOR: u64 = 4;

@@ -1,7 +1,9 @@
 //! Blocking read repair: a read that responds only when W replicas have synced the merged object.
 //!
-//! Shape: it asks max(R, W) replicas. One whose repair is slow or fails is replaced like one that does not respond.
-//! Source: docs/design/queries.md#compound-indexes-and-sums. Invariant: it succeeds only under the view in which it began.
+//! Shape: it asks max(R, W) replicas. One whose repair is slow or fails is replaced like one that
+//! does not respond.
+//! Source: docs/design/queries.md#compound-indexes-and-sums. Invariant: it succeeds only under the
+//! view in which it began.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, Get};
@@ -48,8 +50,9 @@ impl Read {
         Ok(())
     }
 
-    /// Returns whether `min_ctx` may come from another region, and fewer than W replicas of this one have shown it. A quorum
-    /// read then blocks, because the client's next scan relies on the repair.
+    /// Returns whether `min_ctx` may come from another region, and fewer than W replicas of this
+    /// one have shown it. A quorum read then blocks, because the client's next scan relies on the
+    /// repair.
     pub(super) fn is_spreading(&self, cluster: ClusterView<'_>) -> bool {
         let Some(seen) = self.min_ctx.as_ref().filter(|_| !self.weak && self.footprint.is_none())
         else {

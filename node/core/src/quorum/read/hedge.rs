@@ -1,8 +1,10 @@
-//! Hedged reads: a read asks one more replica when a response takes longer than 95 % of the recent ones did.
+//! Hedged reads: a read asks one more replica when a response takes longer than 95 % of the recent
+//! ones did.
 //!
-//! Shape: the last `SAMPLES_COUNT` latencies in a ring buffer, for all replicas together and for each one. The percentile is computed again after every
-//! `REFRESH_COUNT` samples. Units: `Duration` on the monotonic clock. Source: Dean & Barroso, The Tail at
-//! Scale (2013), hedged requests.
+//! Shape: the last `SAMPLES_COUNT` latencies in a ring buffer, for all replicas together and for
+//! each one. The percentile is computed again after every `REFRESH_COUNT` samples. Units:
+//! `Duration` on the monotonic clock. Source: Dean & Barroso, The Tail at Scale (2013), hedged
+//! requests.
 
 use std::time::Duration;
 
@@ -28,8 +30,8 @@ impl Hedge {
         self.all.slow.unwrap_or(DELAY_FIRST)
     }
 
-    /// Returns how long to wait before `next` is asked. If the preferred replica is always slow, most latencies are its own,
-    /// and only those of `next` show that waiting is needless.
+    /// Returns how long to wait before `next` is asked. If the preferred replica is always slow,
+    /// most latencies are its own, and only those of `next` show that waiting is needless.
     pub(crate) fn delay_before(&self, next: NodeId) -> Duration {
         self.by_node
             .get(&next)
@@ -62,14 +64,15 @@ impl Latencies {
     }
 }
 
-/// Latencies that are kept: enough for a stable 95th percentile, few enough to follow a change within
-/// seconds.
+/// Latencies that are kept: enough for a stable 95th percentile, few enough to follow a change
+/// within seconds.
 const SAMPLES_COUNT: usize = 256;
 /// Responses between two computations. Each one looks at all samples.
 const REFRESH_COUNT: usize = 64;
 /// The delay before anything was measured. Guess, to be measured by the benchmarks.
 const DELAY_FIRST: Duration = Duration::from_millis(50);
-/// The shortest delay. With a shorter one, the additional replica requests cost more than they save.
+/// The shortest delay. With a shorter one, the additional replica requests cost more than they
+/// save.
 const DELAY_MIN: Duration = Duration::from_millis(2);
 /// The longest delay: even if most replicas are slower than this, another one is asked.
 const DELAY_MAX: Duration = Duration::from_millis(500);

@@ -8,14 +8,17 @@ use shoal_protocol::time::Day;
 /// The objects that replicas have shown, merged.
 #[derive(Debug)]
 pub(super) enum Merged {
-    /// All replicas have shown the same object: its canonical bytes. They are empty before the first response.
+    /// All replicas have shown the same object: its canonical bytes. They are empty before the
+    /// first response.
     Same(Bytes),
-    /// Replicas have shown different objects: the merged object, and each shown one with its digest.
+    /// Replicas have shown different objects: the merged object, and each shown one with its
+    /// digest.
     Joined(Box<Object>, Vec<(Digest, Object)>),
 }
 
 impl Merged {
-    /// Returns whether the object has the events of `seen`, except those of the actors that have ended by `horizon`.
+    /// Returns whether the object has the events of `seen`, except those of the actors that have
+    /// ended by `horizon`.
     pub(super) fn covers(&self, seen: &EncodedContext, horizon: Day) -> bool {
         let covers = |context: &Context| {
             seen.claim().is_ok_and(|seen| context.covers_all_after(&seen, horizon))
@@ -28,7 +31,8 @@ impl Merged {
         }
     }
 
-    /// Returns whether the shown object with this digest lacks events of `seen`, which the merged object `covers`.
+    /// Returns whether the shown object with this digest lacks events of `seen`, which the merged
+    /// object `covers`.
     pub(super) fn is_behind(&self, digest: Digest, seen: &EncodedContext, horizon: Day) -> bool {
         let Self::Joined(_, known) = self else { return false };
         let Ok(seen) = seen.claim() else { return false };

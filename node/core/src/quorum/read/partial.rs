@@ -1,8 +1,10 @@
 //! Partial reads: before a write, replicas show only their excerpts for its footprint.
 //!
-//! Shape: one excerpt from the own set must subsume all others. Its replica can then bind the write, and none would refuse it for stale
-//! content. Otherwise the read starts again with whole objects, and repairs them.
-//! Source: docs/design/requests.md#partial-reads. Invariant: no excerpt is used for read repair, or taken for an object.
+//! Shape: one excerpt from the own set must subsume all others. Its replica can then bind the
+//! write, and none would refuse it for stale content. Otherwise the read starts again with whole
+//! objects, and repairs them.
+//! Source: docs/design/requests.md#partial-reads. Invariant: no excerpt is used for read repair, or
+//! taken for an object.
 
 use shoal_protocol::client::Get;
 use shoal_protocol::error::RequestError;
@@ -12,7 +14,8 @@ use super::{Merged, Read};
 use crate::quorum::{ClusterView, OpContext, Step, validate};
 
 impl Read {
-    /// Creates the read before a write with this footprint. It responds with an excerpt, or with the whole object.
+    /// Creates the read before a write with this footprint. It responds with an excerpt, or with
+    /// the whole object.
     pub(crate) fn partial(
         cluster: ClusterView<'_>,
         get: Get,

@@ -1,6 +1,7 @@
 //! Read repair: updates the replicas that a read has found to be stale (Dynamo §5).
 //!
-//! Shape: each stale replica gets a delta with what it lacks. Only a `blocking` read waits for that.
+//! Shape: each stale replica gets a delta with what it lacks. Only a `blocking` read waits for
+//! that.
 //! Source: docs/design/requests.md#reads.
 
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
@@ -41,7 +42,8 @@ impl Read {
                 let delta = held
                     .map_or_else(|| merged.clone(), |(_, held)| merged.delta_for(held))
                     .encode();
-                // If a later response changes the merged object, the replica gets only the difference.
+                // If a later response changes the merged object, the replica gets only the
+                // difference.
                 *shown = digest;
                 let place = self.place.clone();
                 tracing::debug!(%node, partition = ?self.partition, bytes = delta.len(), "sending a read repair");

@@ -1,9 +1,10 @@
-//! Decides whether a row belongs to the result, from the copies that replicas have shown or from a read.
+//! Decides whether a row belongs to the result, from the copies that replicas have shown or from a
+//! read.
 //!
-//! Shape: differing objects are merged, and each replica is sent what it lacks. Summaries decide only if they are equal.
-//! An entry of an index decides nothing.
-//! Invariants: conditions are checked on the merged object, or on a copy that a quorum has. In a consistent keyspace,
-//! a read decides unless a majority has voted for that copy.
+//! Shape: differing objects are merged, and each replica is sent what it lacks. Summaries decide
+//! only if they are equal. An entry of an index decides nothing.
+//! Invariants: conditions are checked on the merged object, or on a copy that a quorum has. In a
+//! consistent keyspace, a read decides unless a majority has voted for that copy.
 
 use bytes::Bytes;
 use shoal_protocol::client::Got;
@@ -116,7 +117,8 @@ impl Examiner<'_, '_> {
         self.object(&copies.position, &object, wall)
     }
 
-    /// Examines the newest state that the replicas of a consistent key have shown. Unless all have the same, it may never be decided.
+    /// Examines the newest state that the replicas of a consistent key have shown. Unless all have
+    /// the same, it may never be decided.
     fn votes(&mut self, position: &Position, object: Bytes, is_same: bool) -> Verdict {
         let filter = row_filter(self.selection, self.cx.cluster.now.wall);
         let is_pinned = self.selection.pinned.is_some();

@@ -1,9 +1,10 @@
 //! The feeds of one list: what a read quorum of its replicas has sent, merged position by position.
 //!
-//! Shape: each replica that is read has a `Feed`. If a replica is slow, one more is read, and the list goes on with those
-//! that respond first. Feeds of rows bring the digests of `ranges` first, and the rows only where these differ.
-//! Invariant: a list has a head only when a quorum of feeds has shown its next row or its end. Otherwise a feed could
-//! still bring an earlier one.
+//! Shape: each replica that is read has a `Feed`. If a replica is slow, one more is read, and the
+//! list goes on with those that respond first. Feeds of rows bring the digests of `ranges` first,
+//! and the rows only where these differ.
+//! Invariant: a list has a head only when a quorum of feeds has shown its next row or its end.
+//! Otherwise a feed could still bring an earlier one.
 
 use std::collections::VecDeque;
 
@@ -42,7 +43,8 @@ pub(super) struct Feeds {
     pub(super) taken_bytes: usize,
 }
 
-/// The rows that one replica has sent and that are not merged yet. This is not the change feed of a store.
+/// The rows that one replica has sent and that are not merged yet. This is not the change feed of a
+/// store.
 #[derive(Debug, Default)]
 pub(super) struct Feed {
     pub(super) rows: VecDeque<(Position, Content)>,
@@ -145,7 +147,8 @@ impl Feeds {
         true
     }
 
-    /// Takes the response of a feed, or drops the feed if it has refused. Returns the bytes of the objects in it.
+    /// Takes the response of a feed, or drops the feed if it has refused. Returns the bytes of the
+    /// objects in it.
     pub(super) fn receive(
         &mut self,
         selection: &Selection,
@@ -185,7 +188,8 @@ impl Feeds {
         bytes
     }
 
-    /// Compares the digests that a quorum has sent, or leaves a gap that it has passed. Returns whether the head is known.
+    /// Compares the digests that a quorum has sent, or leaves a gap that it has passed. Returns
+    /// whether the head is known.
     pub(super) fn settle(&mut self, selection: &Selection) -> bool {
         if !self.comparison.has_ended && self.has_quorum() {
             if let Some(gap) = self.comparison.gap() {
@@ -214,7 +218,8 @@ impl Feeds {
         }
     }
 
-    /// Returns whether a quorum of feeds is ready. Stops reading the replicas that it has overtaken.
+    /// Returns whether a quorum of feeds is ready. Stops reading the replicas that it has
+    /// overtaken.
     fn has_quorum(&mut self) -> bool {
         if Rule::PageWaitsForAllLists.is_broken()
             && self.taken_count > 0
@@ -255,7 +260,8 @@ impl Feeds {
         shown
     }
 
-    /// Returns the replica that finds the matches: this node if it can, and otherwise one by the partition.
+    /// Returns the replica that finds the matches: this node if it can, and otherwise one by the
+    /// partition.
     pub(super) fn evaluator(&self, me: NodeId) -> Option<NodeId> {
         if self.feeds.contains_key(&me) {
             return Some(me);
@@ -266,7 +272,8 @@ impl Feeds {
             .copied()
     }
 
-    /// Returns how many feeds count and how many are needed, in the layout that is furthest from its quorum.
+    /// Returns how many feeds count and how many are needed, in the layout that is furthest from
+    /// its quorum.
     pub(super) fn reach(&self, counts: fn(&Feed) -> bool) -> (u8, u8) {
         self.tally.reach(|node| self.feeds.get(node).is_some_and(counts))
     }

@@ -1,8 +1,10 @@
 //! The lists of a plan, and the requests for them.
 //!
-//! Shape: the rows of each partition are a list, and so is each row that a query names. An index has one list for all
-//! partitions with the same replicas. Source: docs/design/queries.md#across-a-keyspace.
-//! Invariant: the partitions of a list have the same replicas in each active layout, so its quorum is one of each.
+//! Shape: the rows of each partition are a list, and so is each row that a query names. An index
+//! has one list for all partitions with the same replicas. Source:
+//! docs/design/queries.md#across-a-keyspace.
+//! Invariant: the partitions of a list have the same replicas in each active layout, so its quorum
+//! is one of each.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +85,8 @@ impl QueryPlan {
             .collect()
     }
 
-    /// Returns the request for the part of a list after a position, or else for the beginning of the page.
+    /// Returns the request for the part of a list after a position, or else for the beginning of
+    /// the page.
     pub(super) fn request(
         &self,
         selection: &Selection,
@@ -161,8 +164,8 @@ fn by_replicas(
     joined.into_values().collect()
 }
 
-/// Returns the first entry of a range, and the first one beyond it. If the range has one term, both begin with that, and
-/// the range of keys narrows them.
+/// Returns the first entry of a range, and the first one beyond it. If the range has one term, both
+/// begin with that, and the range of keys narrows them.
 fn bounds(selection: &Selection, range: &TermRange) -> (IndexEntry, IndexEntry) {
     let first = |term: Bytes| IndexEntry { term, ..IndexEntry::default() };
     if !is_one_term(range) {
@@ -201,7 +204,8 @@ fn scan_request(
     let scan = &selection.scan;
     let partitions_count = selection.partitions.len();
     let named = selection.named_keys().map(|(_, keys)| &keys[list.source]);
-    // Most partitions have no row in a short page, so reading its rows afterwards moves fewer bytes.
+    // Most partitions have no row in a short page, so reading its rows afterwards moves fewer
+    // bytes.
     let is_short =
         (scan.limit as usize) < partitions_count / 2 && (!is_local || detail == Detail::Rows);
     let above_bytes = if !selection.query.reads_fields()
@@ -218,8 +222,8 @@ fn scan_request(
     let conflict = selection.info.spec.conflict();
     let has_votes = selection.has_votes();
 
-    // Over several collections a range of keys is a filter, with which a replica could pass over any number of rows for
-    // one response. So the coordinator applies that filter.
+    // Over several collections a range of keys is a filter, with which a replica could pass over
+    // any number of rows for one response. So the coordinator applies that filter.
     let range = selection
         .collection
         .as_ref()
@@ -243,5 +247,6 @@ fn scan_request(
     }
 }
 
-/// Bytes of a portion that count for one entry. Most entries have far fewer, and the longest about eight times as many.
+/// Bytes of a portion that count for one entry. Most entries have far fewer, and the longest about
+/// eight times as many.
 const ENTRY_BYTES: u32 = 256;

@@ -1,8 +1,10 @@
 //! The planner: the ways to answer a query, in the order in which they are tried.
 //!
-//! There are no statistics. To learn whether an index is selective, a plan *probes* it: it lists the entries before it
-//! reads any row, and gives way to the next plan if they are too many. Source: docs/design/queries.md#plans.
-//! Invariants: all plans give the same rows. No plan lists entries of collections that the client may not read.
+//! There are no statistics. To learn whether an index is selective, a plan *probes* it: it lists
+//! the entries before it reads any row, and gives way to the next plan if they are too many.
+//! Source: docs/design/queries.md#plans.
+//! Invariants: all plans give the same rows. No plan lists entries of collections that the client
+//! may not read.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -83,7 +85,8 @@ impl QueryPlan {
             .iter()
             .skip(full.len().min(1))
             .filter(|plan| plan.indexes.iter().all(IndexAccess::has_condition));
-        // An index of some of its fields cannot be more selective. It serves only while that one is being built.
+        // An index of some of its fields cannot be more selective. It serves only while that one is
+        // being built.
         let first = full.first().map_or(&[][..], Self::paths);
         let is_within = |plan: &Self| {
             first.len() > 1
@@ -153,8 +156,8 @@ impl QueryPlan {
 }
 
 impl IndexAccess {
-    /// Returns the part of an index that a query reads; `None` unless the query lists the values of all fields but the last. A compound
-    /// index is then an index of that field.
+    /// Returns the part of an index that a query reads; `None` unless the query lists the values of
+    /// all fields but the last. A compound index is then an index of that field.
     fn of(query: &Query, index: &Index) -> Option<Self> {
         let (last, equal) = index.spec.paths.split_last()?;
         let mut prefixes = vec![Bytes::new()];
@@ -181,7 +184,8 @@ impl IndexAccess {
     }
 }
 
-/// Returns whether an index has entries for the whole scope, and names only rows that the client may read.
+/// Returns whether an index has entries for the whole scope, and names only rows that the client
+/// may read.
 fn is_usable(selection: &Selection, rights: &Rights, index: &Index) -> bool {
     let spec = &index.spec;
     let Some(collection) = selection.top_collection() else { return spec.across };
@@ -194,7 +198,9 @@ pub(super) fn is_one_term(range: &TermRange) -> bool {
         && TermRange::of(&TermKey(range.from.clone())) == *range
 }
 
-/// Entries up to which an index counts as selective. Guess: reading their rows takes tens of milliseconds.
+/// Entries up to which an index counts as selective. Guess: reading their rows takes tens of
+/// milliseconds.
 const SELECTIVE_COUNT_MAX: usize = 1_000;
-/// Most ranges into which `in` on leading fields may divide a lookup. Guess: each costs a search in every partition.
+/// Most ranges into which `in` on leading fields may divide a lookup. Guess: each costs a search in
+/// every partition.
 const COMBINATIONS_MAX: usize = 100;

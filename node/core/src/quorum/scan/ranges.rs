@@ -1,7 +1,8 @@
 //! Compares the digests that the replicas of a list have sent for ranges of its rows.
 //!
-//! Shape: one replica has also sent its matches. Where all digests are equal, these are *decided*. Any other range is a
-//! *gap*, which the feeds read row by row. A list that is never compared is one gap without an end.
+//! Shape: one replica has also sent its matches. Where all digests are equal, these are *decided*.
+//! Any other range is a *gap*, which the feeds read row by row. A list that is never compared is
+//! one gap without an end.
 //! Source: docs/design/queries.md#digests-of-ranges.
 //! Invariant: the decided rows come first, then what the feeds read, and then the other ranges.
 
@@ -63,7 +64,8 @@ impl Comparison {
     /// Takes the responses of a quorum to requests that have begun at `after`.
     pub(super) fn compare(&mut self, selection: &Selection, responses: Vec<Vec<RangeSummary>>) {
         self.add_ranges(selection, responses);
-        // Feeds cannot ask for digests while they read a gap. At the end of a last gap, all other lists would wait for them.
+        // Feeds cannot ask for digests while they read a gap. At the end of a last gap, all other
+        // lists would wait for them.
         if selection.partitions.len() > 1
             && self.ranges.pop_back_if(|range| range.runs.is_none()).is_some()
         {
@@ -114,7 +116,8 @@ impl Comparison {
         }
     }
 
-    /// Notes a row of the gap, in which other replicas can have many more than expected. Returns whether it is the last.
+    /// Notes a row of the gap, in which other replicas can have many more than expected. Returns
+    /// whether it is the last.
     pub(super) fn pass_row(&mut self, position: &Position) -> bool {
         self.ranges.front_mut().is_some_and(|gap| {
             gap.rows_max = gap.rows_max.saturating_add(2);
@@ -135,5 +138,6 @@ impl Comparison {
     }
 }
 
-/// Rows that a replica may have in a range beyond those of the one that has checked it. Guess: the writes in flight.
+/// Rows that a replica may have in a range beyond those of the one that has checked it. Guess: the
+/// writes in flight.
 const SPARE_ROWS_COUNT: usize = 8;

@@ -1,7 +1,7 @@
 //! The keys of a page that wait for an ordinary read, in the order of the walk.
 //!
-//! Shape: the reads are admitted like those of the client itself, and count in its share of the memory. If that is used
-//! up, the page goes on with one read at a time.
+//! Shape: the reads are admitted like those of the client itself, and count in its share of the
+//! memory. If that is used up, the page goes on with one read at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,8 +67,9 @@ impl Reads {
         Some((number, self.open.get(&number)?))
     }
 
-    /// Takes the result of a read. Returns `None` if the read is repeated, or belongs to an earlier plan. A read that has
-    /// failed stays open, so that the frontier does not pass it. A row that is too large for a page has no `Got`.
+    /// Takes the result of a read. Returns `None` if the read is repeated, or belongs to an earlier
+    /// plan. A read that has failed stays open, so that the frontier does not pass it. A row that
+    /// is too large for a page has no `Got`.
     pub(super) fn end(
         &mut self,
         number: usize,
@@ -115,5 +116,6 @@ impl Reads {
     }
 }
 
-/// Reads in flight before the size of any object is known. Guess: a usual page takes one round trip.
+/// Reads in flight before the size of any object is known. Guess: a usual page takes one round
+/// trip.
 const FIRST_READS_COUNT: usize = 32;

@@ -1,6 +1,8 @@
-//! The first rows of the result, in its order: a top-k selection that is bounded in rows and in bytes.
+//! The first rows of the result, in its order: a top-k selection that is bounded in rows and in
+//! bytes.
 //!
-//! Invariant: no row was dropped before one that is kept, so a cursor at the last one skips nothing.
+//! Invariant: no row was dropped before one that is kept, so a cursor at the last one skips
+//! nothing.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +24,8 @@ pub(super) struct Results {
     end: Option<Position>,
     /// Whether a matching row lies beyond `end`.
     has_more: bool,
-    /// A row that is too large for a page, and whether its position is one in the order of the result.
+    /// A row that is too large for a page, and whether its position is one in the order of the
+    /// result.
     left_out: Option<(Position, bool)>,
 }
 
@@ -53,7 +56,8 @@ impl Results {
         self.end = self.objects.keys().next_back().cloned();
     }
 
-    /// Notes a row that is too large. An ordered walk ends its page there, so that the page can name the row.
+    /// Notes a row that is too large. An ordered walk ends its page there, so that the page can
+    /// name the row.
     pub(super) fn leave_out(&mut self, position: Position, is_ordered: bool) {
         if is_ordered {
             self.has_more = true;
@@ -80,7 +84,8 @@ impl Results {
         self.end.as_ref().is_some_and(|end| end <= frontier)
     }
 
-    /// Returns the rows up to `frontier`, or their count and aggregates. Without a frontier, all rows were examined.
+    /// Returns the rows up to `frontier`, or their count and aggregates. Without a frontier, all
+    /// rows were examined.
     pub(super) fn into_page(
         self,
         cluster: ClusterView<'_>,

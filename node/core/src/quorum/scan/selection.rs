@@ -1,7 +1,7 @@
 //! A scan or a query that was checked, and the positions of its rows.
 //!
-//! Invariant: a cursor only moves the beginning of a page within its scope. It is not sealed, because a forged one shows
-//! nothing that the request could not ask for.
+//! Invariant: a cursor only moves the beginning of a page within its scope. It is not sealed,
+//! because a forged one shows nothing that the request could not ask for.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -25,7 +25,8 @@ use crate::rules::Rule;
 pub(super) struct Selection {
     pub(super) info: KeyspaceInfo,
     pub(super) scan: Scan,
-    /// Its `reverse` is that of the first page, so that a row with several terms keeps its position on the way back.
+    /// Its `reverse` is that of the first page, so that a row with several terms keeps its position
+    /// on the way back.
     pub(super) query: Query,
     keys: KeyFilter,
     pub(super) is_count: bool,
@@ -39,8 +40,8 @@ pub(super) struct Selection {
     pub(super) pinned: Option<Tally>,
 }
 
-/// The place of a row in an order. The term is empty in the order of keys. The lesser position comes first, also in a
-/// descending order.
+/// The place of a row in an order. The term is empty in the order of keys. The lesser position
+/// comes first, also in a descending order.
 #[derive(Clone, Debug, Eq)]
 pub(super) struct Position {
     pub(super) entry: IndexEntry,
@@ -131,8 +132,9 @@ impl Selection {
         cluster.indexes.get(&self.scan.keyspace).map_or(&[][..], Vec::as_slice)
     }
 
-    /// Returns whether a matching row can lack its entry at all replicas. A sum or a combination of fields may exist only in
-    /// the merge of two regions. Source: docs/design/regions.md#indexes-of-merged-values.
+    /// Returns whether a matching row can lack its entry at all replicas. A sum or a combination of
+    /// fields may exist only in the merge of two regions. Source:
+    /// docs/design/regions.md#indexes-of-merged-values.
     pub(super) fn can_miss_rows(&self, cluster: ClusterView<'_>, id: IndexId) -> bool {
         self.spans_regions(cluster)
             && self
@@ -208,7 +210,8 @@ impl Selection {
         self.collection.as_ref().or_else(|| self.scan.scope.root())
     }
 
-    /// Returns the collection and the keys of the only rows that can match, if the query names them.
+    /// Returns the collection and the keys of the only rows that can match, if the query names
+    /// them.
     pub(super) fn named_keys(&self) -> Option<(&Bytes, &[Bytes])> {
         self.collection.as_ref().zip(self.keys.named.as_deref())
     }
@@ -366,7 +369,8 @@ fn predecessor(key: &[u8]) -> Bytes {
     below.into()
 }
 
-/// Compares bytes that are often empty. On some processors, `memcmp` is very slow at their dangling pointers.
+/// Compares bytes that are often empty. On some processors, `memcmp` is very slow at their dangling
+/// pointers.
 fn compare(a: &[u8], b: &[u8]) -> Ordering {
     if a.is_empty() || b.is_empty() || std::ptr::eq(a, b) {
         a.len().cmp(&b.len())
@@ -379,7 +383,8 @@ fn bad(reason: &str) -> RequestError {
     RequestError::BadRequest { reason: reason.into() }
 }
 
-/// Quotes a word for a POSIX shell, if it needs that. An operator may paste a command with a path that a client chose.
+/// Quotes a word for a POSIX shell, if it needs that. An operator may paste a command with a path
+/// that a client chose.
 fn quoted(word: String) -> String {
     let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-,".contains(&byte));
     if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }

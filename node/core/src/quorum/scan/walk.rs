@@ -1,8 +1,9 @@
 //! A k-way merge of the lists of a plan.
 //!
-//! Shape: all lists are asked at once, each for its share of the page. A list that has given many rows is asked for more
-//! at a time. Whenever the merge must wait, it also refills the lists that run low, so that they share the round trip.
-//! All requests of a round for one node leave as one batch.
+//! Shape: all lists are asked at once, each for its share of the page. A list that has given many
+//! rows is asked for more at a time. Whenever the merge must wait, it also refills the lists that
+//! run low, so that they share the round trip. All requests of a round for one node leave as one
+//! batch.
 //! Invariant: a position is passed only when every list has shown its head or its end.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +75,8 @@ struct Progress {
     lacks_wild_keys: bool,
     /// The error of a list that cannot reach its quorum.
     shortage: Option<RequestError>,
-    /// Whether each partition seeks its quorum by itself, because replicas have refused a list of several.
+    /// Whether each partition seeks its quorum by itself, because replicas have refused a list of
+    /// several.
     is_split: bool,
     has_ended: bool,
 }
@@ -166,14 +168,16 @@ impl ListWalk {
                 >= self.progress.exempt_bytes + EXAMINED_PAGES_MAX * page_bytes_max
     }
 
-    /// Makes the lists, which are read from the last position on. Responses for earlier ones are ignored.
+    /// Makes the lists, which are read from the last position on. Responses for earlier ones are
+    /// ignored.
     fn begin(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
         let lists = self.plan.lists(selection, cluster, self.progress.is_split).into_iter();
         self.lists = lists.map(|list| Feeds::new(cluster, selection, &self.plan, list)).collect();
         self.agenda = Agenda { changed: (0..self.lists.len()).collect(), ..Agenda::default() };
         self.requests.clear();
 
-        // A backup of a consistent keyspace compares each read with the object that the pinned replicas have shown.
+        // A backup of a consistent keyspace compares each read with the object that the pinned
+        // replicas have shown.
         let needs_copies =
             self.plan.has_index() || (selection.pinned.is_some() && selection.has_votes());
         if !needs_copies && selection.query.reads_fields() {
@@ -235,7 +239,8 @@ impl ListWalk {
         next
     }
 
-    /// Exempts deleted rows from the limits, if reaching them would fail the plan instead of ending a page.
+    /// Exempts deleted rows from the limits, if reaching them would fail the plan instead of ending
+    /// a page.
     pub(super) const fn exempt(&mut self, count: usize, stored_bytes: usize) {
         if !self.plan.is_ordered {
             self.progress.exempt_count += count;
@@ -261,7 +266,8 @@ impl ListWalk {
                 if covers_gap || !feed.is_low(reads_ahead) || !cx.cluster.alive.contains(node) {
                     continue;
                 }
-                // Digests can be equal only if all replicas begin at one position, whenever each is asked.
+                // Digests can be equal only if all replicas begin at one position, whenever each is
+                // asked.
                 let passed = self.progress.passed.as_ref().filter(|_| comparison.gap().is_some());
                 let after = feed
                     .rows
@@ -350,7 +356,8 @@ impl ListWalk {
         let earned = pool * list.taken_bytes as u64 / pool.max(self.progress.taken_bytes as u64);
         let mut bytes = pool / self.lists.len() as u64 + earned;
         if !self.query.is_empty() {
-            // Otherwise the replica with the query would end its response early, and the others would read in vain.
+            // Otherwise the replica with the query would end its response early, and the others
+            // would read in vain.
             bytes = bytes.min((STEP_WEIGHT_MAX / (2 + selection.query.passes_count())) as u64);
         }
         Portion {
@@ -422,7 +429,8 @@ impl ListWalk {
         }
     }
 
-    /// Repeats the requests that were refused because of a differing view, and reads further replicas if some are slow.
+    /// Repeats the requests that were refused because of a differing view, and reads further
+    /// replicas if some are slow.
     pub(super) fn woken(&mut self, cluster: ClusterView<'_>) {
         let now = cluster.now.instant;
         if self.retry_at.take_if(|at| *at <= now).is_some() {
@@ -440,7 +448,8 @@ impl ListWalk {
         self.agenda.changed.extend(&self.agenda.blocked);
     }
 
-    /// Adds the quorums of newly active layouts. After a new horizon, rows that are not merged yet are read again.
+    /// Adds the quorums of newly active layouts. After a new horizon, rows that are not merged yet
+    /// are read again.
     pub(super) fn view_changed(&mut self, cluster: ClusterView<'_>, selection: &Selection) {
         let is_outdated =
             std::mem::replace(&mut self.horizon, cluster.calendar.horizon) != self.horizon;
@@ -465,7 +474,8 @@ impl ListWalk {
         self.progress.passed.as_ref()
     }
 
-    /// Returns whether no row may be read yet, because the plan can still turn out to have too many.
+    /// Returns whether no row may be read yet, because the plan can still turn out to have too
+    /// many.
     pub(super) const fn is_probing(&self) -> bool {
         self.plan.probe_max.is_some() && !self.progress.has_ended
     }
@@ -483,7 +493,8 @@ impl ListWalk {
         self.progress.unmerged_bytes
     }
 
-    /// Returns the error that describes the list that has too few replicas or the fewest responses, or else a read without any.
+    /// Returns the error that describes the list that has too few replicas or the fewest responses,
+    /// or else a read without any.
     pub(super) fn unavailable(&self, cluster: ClusterView<'_>) -> RequestError {
         let lacking = self
             .lists
@@ -503,9 +514,11 @@ impl ListWalk {
     }
 }
 
-/// Bytes of requests and their responses after which a batch ends: more than a round of scans has, and well below a frame.
+/// Bytes of requests and their responses after which a batch ends: more than a round of scans has,
+/// and well below a frame.
 const BATCH_BYTES_MAX: usize = 5 << 20;
-/// Bytes of the copies of a query in one round. The rows of a round have as many, so beyond that they are sent instead.
+/// Bytes of the copies of a query in one round. The rows of a round have as many, so beyond that
+/// they are sent instead.
 const QUERIES_BYTES_MAX: usize = 2 << 20;
 /// Rows requested from a replica at a time.
 const FEED_ROWS_MAX: usize = 2_000;

@@ -1,4 +1,5 @@
-//! The cursor of a watch: a mark for each replica, tied to the place that is watched, and perhaps a receipt.
+//! The cursor of a watch: a mark for each replica, tied to the place that is watched, and perhaps a
+//! receipt.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,8 @@ impl ReplicaProgress {
 pub(super) struct WatchCursor {
     pub(super) marks: Marks,
     pub(super) receipt: Option<WatchReceipt>,
-    /// The horizon at which a watch of a consistent keyspace was last up to date. It has seen all deletes that were purged by then.
+    /// The horizon at which a watch of a consistent keyspace was last up to date. It has seen all
+    /// deletes that were purged by then.
     pub(super) horizon: Day,
 }
 
@@ -121,7 +123,8 @@ pub(super) fn lsns_sum(marks: &Marks) -> u64 {
     marks.values().map(|seen| seen.through.lsn.0).fold(0, u64::saturating_add)
 }
 
-/// Returns whether the replicas have had many writes between earlier marks and these. Their feeds may soon drop the earlier ones.
+/// Returns whether the replicas have had many writes between earlier marks and these. Their feeds
+/// may soon drop the earlier ones.
 pub(super) fn has_aged(earlier_lsns_sum: u64, marks: &Marks) -> bool {
     lsns_sum(marks).saturating_sub(earlier_lsns_sum) > AGING_LSNS
 }

@@ -1,8 +1,9 @@
 //! The read of one changed key.
 //!
-//! Shape: all replicas are asked. Each responds with the digest of its object, and with the object if it is small. A replica
-//! counts once an object with its digest is at hand. Missing objects are fetched one at a time, so a large one crosses the
-//! network once, or not at all if this node has it.
+//! Shape: all replicas are asked. Each responds with the digest of its object, and with the object
+//! if it is small. A replica counts once an object with its digest is at hand. Missing objects are
+//! fetched one at a time, so a large one crosses the network once, or not at all if this node has
+//! it.
 //! Invariant: objects are decoded only if replicas have different ones.
 
 use std::collections::BTreeMap;
@@ -48,7 +49,8 @@ impl KeyRead {
         mut tally: Tally,
         owners: &[NodeId],
     ) -> Self {
-        // All replicas that reported the key must respond, because the others may not have the change yet.
+        // All replicas that reported the key must respond, because the others may not have the
+        // change yet.
         if !reporters.is_empty() {
             tally.add_quorums(Tally::new(vec![(
                 reporters.keys().copied().collect(),
@@ -64,7 +66,8 @@ impl KeyRead {
         read
     }
 
-    /// Takes the response of a replica. `known` is an earlier object of the key, which need not be fetched again.
+    /// Takes the response of a replica. `known` is an earlier object of the key, which need not be
+    /// fetched again.
     pub(super) fn shown(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -103,7 +106,8 @@ impl KeyRead {
         }
     }
 
-    /// Fetches a missing object in any case. That of a reporter comes first, because the read needs it.
+    /// Fetches a missing object in any case. That of a reporter comes first, because the read needs
+    /// it.
     pub(super) fn hedge(&mut self, cx: &mut OpContext<'_>) {
         self.source =
             self.missing.keys().copied().max_by_key(|node| self.reporters.contains_key(node));
@@ -132,7 +136,8 @@ impl KeyRead {
         conflict: Conflict,
     ) -> Result<Row, DecodeError> {
         let object = match self.objects.values().next() {
-            // The row may stay in memory, and must not keep the whole buffer in which it has arrived.
+            // The row may stay in memory, and must not keep the whole buffer in which it has
+            // arrived.
             Some(only) if self.objects.len() == 1 => Bytes::copy_from_slice(only),
             Some(_) | None => {
                 let mut merged = Object::default();
@@ -156,5 +161,6 @@ impl KeyRead {
     }
 }
 
-/// Largest object that all replicas send. Guess: a further round trip would cost more than these copies.
+/// Largest object that all replicas send. Guess: a further round trip would cost more than these
+/// copies.
 const SMALL_BYTES: u32 = 4 << 10;

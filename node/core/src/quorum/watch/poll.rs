@@ -1,12 +1,12 @@
 //! One poll of the replicas: finds the changes after given marks, and reads them.
 //!
-//! Shape: all reachable replicas are asked which keys have changed since their marks. When the first one
-//! reports a key, the others get a moment to report theirs. Then the reported keys are read from all replicas
-//! and merged. The result has the objects and the new marks.
+//! Shape: all reachable replicas are asked which keys have changed since their marks. When the
+//! first one reports a key, the others get a moment to report theirs. Then the reported keys are
+//! read from all replicas and merged. The result has the objects and the new marks.
 //! Source: docs/design/requests.md#watches, docs/decisions/0022.
-//! Invariants: the mark of a replica passes a changed key only after that key was read from that replica, so
-//! the client never misses the last state of a key. A returned object contains every write that W replicas
-//! had acknowledged before.
+//! Invariants: the mark of a replica passes a changed key only after that key was read from that
+//! replica, so the client never misses the last state of a key. A returned object contains every
+//! write that W replicas had acknowledged before.
 
 mod reading;
 
@@ -58,7 +58,8 @@ pub(super) enum PollKind {
     Beginning,
     /// The poll of one client. It begins with a probe.
     Own,
-    /// A round of a shared poll. It ends at any gap, because each watch must find out what that means for its own marks.
+    /// A round of a shared poll. It ends at any gap, because each watch must find out what that
+    /// means for its own marks.
     Round,
 }
 
@@ -171,7 +172,8 @@ impl ChangePoll {
         }
     }
 
-    /// Continues without `node`, which cannot be reached. Replicas that have come back meanwhile take its place.
+    /// Continues without `node`, which cannot be reached. Replicas that have come back meanwhile
+    /// take its place.
     pub(super) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         if self.stage == PollStage::Waiting && self.kind == PollKind::Round {
             for other in cx.cluster.readable_replicas(self.watched.partition) {
@@ -220,7 +222,8 @@ impl ChangePoll {
         if self.changed.is_empty() { &self.told } else { &self.seen }
     }
 
-    /// Returns whether a poll that has come to `marks` has read every write that was acknowledged before the probe.
+    /// Returns whether a poll that has come to `marks` has read every write that was acknowledged
+    /// before the probe.
     pub(super) fn is_read_by(&self, cluster: ClusterView<'_>, marks: &Marks) -> bool {
         let is_read = |node: &NodeId| {
             let last = self.changed.values().filter_map(|reporters| reporters.get(node)).max();
@@ -307,11 +310,13 @@ impl ChangePoll {
             PollKind::Beginning => {}
             PollKind::Round if earlier.is_some() => return cursor_is_lost(),
             PollKind::Round => self.gather(cx, GATHER),
-            // A change may be missing, because too few replicas are left that were followed without a gap.
+            // A change may be missing, because too few replicas are left that were followed without
+            // a gap.
             PollKind::Own if !self.watched.leads_on(cx.cluster, &self.told) => {
                 return cursor_is_lost();
             }
-            // A replica is asked again after its first gap only: a damaged feed would report gaps for ever.
+            // A replica is asked again after its first gap only: a damaged feed would report gaps
+            // for ever.
             PollKind::Own if earlier.is_some_and(|seen| !seen.is_whole) => {
                 return self.go_alone(cx);
             }
@@ -334,7 +339,8 @@ impl ChangePoll {
         }
     }
 
-    /// Continues without `node`. Fails if the others are too few to report every acknowledged write.
+    /// Continues without `node`. Fails if the others are too few to report every acknowledged
+    /// write.
     fn go_without(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         let counts = |node: &NodeId| {
@@ -405,6 +411,6 @@ fn cursor_is_lost() -> Step {
     })))
 }
 
-/// Time in which further replicas can report the same write before it is read. Guess: the spread of their
-/// syncs.
+/// Time in which further replicas can report the same write before it is read. Guess: the spread of
+/// their syncs.
 const GATHER: Duration = Duration::from_millis(5);

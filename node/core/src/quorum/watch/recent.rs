@@ -1,9 +1,11 @@
 //! The results of the latest rounds of a shared poll.
 //!
-//! Shape: rounds are numbered. Each has the marks that it has reached and the rows that it has read; the oldest one has only
-//! marks. A key is kept in the last round that has read it, so a slow watch gets its newest state only.
-//! Invariants: the mark of a watch advances only over rounds that began at or before that mark. A row is left out only if
-//! the watch's receipt shows that this very state was the last one that it got for the key.
+//! Shape: rounds are numbered. Each has the marks that it has reached and the rows that it has
+//! read; the oldest one has only marks. A key is kept in the last round that has read it, so a slow
+//! watch gets its newest state only.
+//! Invariants: the mark of a watch advances only over rounds that began at or before that mark. A
+//! row is left out only if the watch's receipt shows that this very state was the last one that it
+//! got for the key.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,7 +43,8 @@ struct RoundResult {
 struct RecentRow {
     row: Row,
     horizon: Day,
-    /// The round since which all have read this state. Each replica reports a write, and may cause a round of its own.
+    /// The round since which all have read this state. Each replica reports a write, and may cause
+    /// a round of its own.
     since: u64,
 }
 
@@ -96,7 +99,8 @@ impl RecentChanges {
         self.rounds.push_back(round);
     }
 
-    /// Returns when the oldest round that can be dropped has ended, and whether it is also the latest.
+    /// Returns when the oldest round that can be dropped has ended, and whether it is also the
+    /// latest.
     pub(super) fn oldest(&self) -> Option<(Instant, bool)> {
         Some((self.rounds.get(1)?.ended, self.rounds.len() == 2))
     }
@@ -121,8 +125,8 @@ impl RecentChanges {
         self.last_reached(cluster, marks).is_some()
     }
 
-    /// Moves a cursor to the latest round, and returns the rows in between with their horizon. Returns `None` if the rounds
-    /// do not go back to the cursor.
+    /// Moves a cursor to the latest round, and returns the rows in between with their horizon.
+    /// Returns `None` if the rounds do not go back to the cursor.
     pub(super) fn advance(
         &self,
         cluster: ClusterView<'_>,
@@ -145,7 +149,8 @@ impl RecentChanges {
             }
         }
 
-        // A mark that is ahead goes back, because these rows can be older than the changes that it has passed.
+        // A mark that is ahead goes back, because these rows can be older than the changes that it
+        // has passed.
         for ((node, from), to) in self.rounds[at].marks.iter().zip(self.marks().values()) {
             let mut own = cursor
                 .marks
@@ -160,7 +165,8 @@ impl RecentChanges {
         Some((rows, horizon))
     }
 
-    /// Returns the index of the last round that `marks` have reached, at all replicas where a watch could catch up now.
+    /// Returns the index of the last round that `marks` have reached, at all replicas where a watch
+    /// could catch up now.
     fn last_reached(&self, cluster: ClusterView<'_>, marks: &Marks) -> Option<usize> {
         let readable = cluster.readable_replicas(self.partition);
         let has_reached = |round: &RoundResult, node: &NodeId| {

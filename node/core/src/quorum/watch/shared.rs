@@ -1,9 +1,11 @@
 //! Shared polls: one poll of the replicas for all watches of a place that have the same credential.
 //!
-//! Shape: a shared poll runs one *round* after the other, each an operation of its own. A round adds its result to
-//! `RecentChanges`, and wakes the watches that wait. The poll ends after an error, or when no watch has used it for `KEPT_FOR`.
-//! Invariants: a poll starts at marks that replicas have just given, and never waits for a watch. Its work and memory count for
-//! a subject of its own as soon as two subjects use it. So no watch can delay the others, by its cursor, its pace or its load.
+//! Shape: a shared poll runs one *round* after the other, each an operation of its own. A round
+//! adds its result to `RecentChanges`, and wakes the watches that wait. The poll ends after an
+//! error, or when no watch has used it for `KEPT_FOR`.
+//! Invariants: a poll starts at marks that replicas have just given, and never waits for a watch.
+//! Its work and memory count for a subject of its own as soon as two subjects use it. So no watch
+//! can delay the others, by its cursor, its pace or its load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +35,8 @@ pub(crate) struct SharedPollId(pub(super) u64);
 #[derive(Debug)]
 pub(crate) struct SharedPolls {
     polls: BTreeMap<SharedPollId, Box<SharedPoll>>,
-    /// The poll of each place, named partition and credential. A poll that is missing here was replaced, and is about to end.
+    /// The poll of each place, named partition and credential. A poll that is missing here was
+    /// replaced, and is about to end.
     by_place: BTreeMap<(Place, Option<u16>, u64), SharedPollId>,
     timers: BTreeSet<(Instant, SharedPollId)>,
     last_id: u64,
@@ -82,8 +85,8 @@ impl SharedPolls {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Admits a tenant to the poll of a place, which starts at the `present` marks if there is none. Returns `None` if there
-    /// is no memory or quota for that.
+    /// Admits a tenant to the poll of a place, which starts at the `present` marks if there is
+    /// none. Returns `None` if there is no memory or quota for that.
     pub(super) fn join(
         &mut self,
         now: Instant,
@@ -100,7 +103,8 @@ impl SharedPolls {
         all.sort_by_key(|tenant| rank(*tenant, salt));
         let tenants = [all[0], all[2]];
 
-        // The poll of a single tenant is replaced, because that tenant's load may have kept it far behind.
+        // The poll of a single tenant is replaced, because that tenant's load may have kept it far
+        // behind.
         if let Some((id, _)) = found.filter(|_| tenants == earlier || earlier[0] != earlier[1]) {
             let poll = self.polls.get_mut(&id)?;
             if tenants != earlier {
@@ -137,7 +141,8 @@ impl SharedPolls {
         Some((id, &self.polls.get(&id)?.recent))
     }
 
-    /// Returns the changes of the poll that a receipt names. A client can forge that, so the place and the tenant must fit.
+    /// Returns the changes of the poll that a receipt names. A client can forge that, so the place
+    /// and the tenant must fit.
     pub(super) fn visit(
         &mut self,
         now: Instant,
@@ -218,8 +223,9 @@ impl SharedPoll {
         2 * size_of::<Self>() + ROUND_BYTES + collection.len() + key.len() + self.recent.bytes()
     }
 
-    /// Drops the rounds that are old, or beyond one response, or that take memory which requests may need. The latest round
-    /// stays at least until its watches were woken. Returns when the next one is dropped.
+    /// Drops the rounds that are old, or beyond one response, or that take memory which requests
+    /// may need. The latest round stays at least until its watches were woken. Returns when the
+    /// next one is dropped.
     fn trim(&mut self, now: Instant, budget: &Budget) -> Option<Instant> {
         loop {
             self.reservation.set(self.bytes());
@@ -259,7 +265,8 @@ impl SharedPolls {
         Some(self.polls.get(&id)?.reservation.account().clone())
     }
 
-    /// Takes the result of a round. Returns the watches that have waited for it, and the bytes of its rows.
+    /// Takes the result of a round. Returns the watches that have waited for it, and the bytes of
+    /// its rows.
     pub(crate) fn end_round(
         &mut self,
         now: Instant,
@@ -287,7 +294,8 @@ impl SharedPolls {
         Ok((std::mem::take(&mut poll.waiting), bytes))
     }
 
-    /// Trims the memory of a poll that is still needed. Returns its next round with a deadline, if none is running.
+    /// Trims the memory of a poll that is still needed. Returns its next round with a deadline, if
+    /// none is running.
     pub(crate) fn tend(
         &mut self,
         cluster: ClusterView<'_>,
@@ -342,8 +350,9 @@ const fn rank(tenant: Tenant, salt: u64) -> (u64, u64) {
     (tenant.credential, tenant.subject.wrapping_mul(salt))
 }
 
-/// Returns the tenant that pays for a poll: its only user, or else a further subject of the credential. All polls of the same
-/// users have the same one, so that many polls get no larger share.
+/// Returns the tenant that pays for a poll: its only user, or else a further subject of the
+/// credential. All polls of the same users have the same one, so that many polls get no larger
+/// share.
 fn payer([first, last]: [Tenant; 2]) -> Tenant {
     if first == last {
         first
@@ -352,17 +361,19 @@ fn payer([first, last]: [Tenant; 2]) -> Tenant {
     }
 }
 
-/// Memory of a round beside its `held_bytes`: the operation, and the entries for it and its requests in tables and timers.
-/// `bench/cluster/run watches` measures the sum.
+/// Memory of a round beside its `held_bytes`: the operation, and the entries for it and its
+/// requests in tables and timers. `bench/cluster/run watches` measures the sum.
 const ROUND_BYTES: usize = 1_280;
-/// How long a round stays in memory, and a poll runs without a watch. Guess: a busy client has sent its next request by then.
+/// How long a round stays in memory, and a poll runs without a watch. Guess: a busy client has sent
+/// its next request by then.
 const KEPT_FOR: Duration = Duration::from_secs(5);
-/// How long a round waits for a change. While the replicas have few writes, marks do not grow old, and each round waits
-/// four times as long as the last.
+/// How long a round waits for a change. While the replicas have few writes, marks do not grow old,
+/// and each round waits four times as long as the last.
 const ROUND_WAIT: Duration = Duration::from_secs(15);
 /// Replicas keep the requests of a node that has crashed for this long.
 const ROUND_WAIT_MAX: Duration = Duration::from_secs(240);
 /// Time in which a round must read its keys.
 pub(crate) const READ_WITHIN: Duration = Duration::from_secs(10);
-/// A poll keeps its rounds only while this many times their memory is free, beside that of a response.
+/// A poll keeps its rounds only while this many times their memory is free, beside that of a
+/// response.
 const HEADROOM_FACTOR: usize = 16;

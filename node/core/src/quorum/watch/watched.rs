@@ -17,13 +17,14 @@ use crate::quorum::{ClusterView, Scope, validate};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Watched {
     pub(super) place: Place,
-    /// Whether the request has named the partition. `place` then is the root of a subtree, or has only the keyspace.
+    /// Whether the request has named the partition. `place` then is the root of a subtree, or has
+    /// only the keyspace.
     spans_collections: bool,
     pub(super) partition: Partition,
     pub(super) conflict: Conflict,
     pub(super) has_votes: bool,
-    /// Ties a cursor to the place. The hashes of a keyspace's partitions differ in one byte only, so that their cursors can be
-    /// compressed together.
+    /// Ties a cursor to the place. The hashes of a keyspace's partitions differ in one byte only,
+    /// so that their cursors can be compressed together.
     pub(super) hash: u64,
 }
 
@@ -58,7 +59,8 @@ impl Watched {
             place.partition(info.spec.class)
         };
 
-        // A watch waits for long, and must not keep the whole buffer in which its request has arrived.
+        // A watch waits for long, and must not keep the whole buffer in which its request has
+        // arrived.
         let collection = Bytes::copy_from_slice(&place.collection);
         let key = Bytes::copy_from_slice(&place.key);
         let conflict = info.spec.conflict();
@@ -83,7 +85,8 @@ impl Watched {
         self.spans_collections.then_some(self.partition.index)
     }
 
-    /// Returns the place of a key that a replica names. Its collection counts only if several are watched.
+    /// Returns the place of a key that a replica names. Its collection counts only if several are
+    /// watched.
     pub(super) fn place_of(&self, named: &[u8], key: &[u8]) -> Place {
         let collection = if self.spans_collections {
             Bytes::copy_from_slice(named)
@@ -94,8 +97,9 @@ impl Watched {
     }
 
     /// Returns a tally that needs enough replicas of each active layout to include one with every
-    /// acknowledged write. The client's first request needs more replicas: the client reads all data after it, and each
-    /// of these reads must ask one of the replicas that the cursor has a mark for.
+    /// acknowledged write. The client's first request needs more replicas: the client reads all
+    /// data after it, and each of these reads must ask one of the replicas that the cursor has a
+    /// mark for.
     pub(super) fn quorum(&self, cluster: ClusterView<'_>, is_beginning: bool) -> Tally {
         local_quorum(cluster, self.partition, |numbers| {
             let met_by_reads = if is_beginning { numbers.n - numbers.r + 1 } else { 0 };

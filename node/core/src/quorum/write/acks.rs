@@ -1,9 +1,9 @@
 //! The acks of one write, and which of them count.
 //!
-//! If a store was wiped after its ack, it no longer holds the write, and the ack must not count. The new
-//! store exchanges views with other replicas, which then know its store generation (docs/design/data-model.md#actors)
-//! and name it in their own acks. Every quorum of acks contains one from such a replica. Source:
-//! docs/decisions/0014.
+//! If a store was wiped after its ack, it no longer holds the write, and the ack must not count.
+//! The new store exchanges views with other replicas, which then know its store generation
+//! (docs/design/data-model.md#actors) and name it in their own acks. Every quorum of acks contains
+//! one from such a replica. Source: docs/decisions/0014.
 //! Invariant: an ack that does not count at some moment never counts later.
 
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ use shoal_protocol::sorted::SortedMap;
 /// The acks of one write, with the store generations that they name.
 #[derive(Debug, Default)]
 pub(crate) struct WriteAcks {
-    /// For each node with an ack: the store generation under which it stored the write, and the lsn of the write in
-    /// its change feed.
+    /// For each node with an ack: the store generation under which it stored the write, and the lsn
+    /// of the write in its change feed.
     given: SortedMap<NodeId, (StoreGeneration, Lsn)>,
     /// Later store generations of other nodes, as named in the acks.
     told: Vec<(NodeId, StoreGeneration)>,
@@ -30,8 +30,8 @@ impl WriteAcks {
         self.told.extend(applied.known);
     }
 
-    /// Returns the nodes whose acks do not count, because another ack or `replaced` names a later store generation.
-    /// `replaced` has the store generations that this node's view knows.
+    /// Returns the nodes whose acks do not count, because another ack or `replaced` names a later
+    /// store generation. `replaced` has the store generations that this node's view knows.
     pub(crate) fn void<'a>(
         &'a self,
         replaced: &'a BTreeMap<NodeId, StoreGeneration>,

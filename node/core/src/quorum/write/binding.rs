@@ -1,11 +1,14 @@
-//! Writes of clients without a session: a replica *binds* the operation, which turns it into a delta with a dot.
+//! Writes of clients without a session: a replica *binds* the operation, which turns it into a
+//! delta with a dot.
 //!
-//! Shape: this node's own replica *mints* the operation: it binds and applies it at once. A replica on another node
-//! only binds it, so that the next one can be asked if that node fails. Each replica that is asked binds the
-//! operation for itself. The first delta that comes back becomes the write, and all primaries get it, including the
-//! replica that has bound it. Source: docs/decisions/0042.
-//! Invariants: if several replicas have bound the operation, only one delta is ever applied. If this node's replica may
-//! have minted it, no other replica is asked to bind it, because the operation could then count twice.
+//! Shape: this node's own replica *mints* the operation: it binds and applies it at once. A replica
+//! on another node only binds it, so that the next one can be asked if that node fails. Each
+//! replica that is asked binds the operation for itself. The first delta that comes back becomes
+//! the write, and all primaries get it, including the replica that has bound it. Source:
+//! docs/decisions/0042.
+//! Invariants: if several replicas have bound the operation, only one delta is ever applied. If
+//! this node's replica may have minted it, no other replica is asked to bind it, because the
+//! operation could then count twice.
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
@@ -99,9 +102,10 @@ impl Write {
         Self::new(cluster, info, operate.place, wanted, payload)
     }
 
-    /// Returns the read that must come before this write, if there is one. The first replica may lack the
-    /// one before it. Only a read can tell what a removal without a context must remove and, while clocks differ, which date a put must exceed.
-    /// Under `delete_wins` it also tells whether the document of a patch exists.
+    /// Returns the read that must come before this write, if there is one. The first replica may
+    /// lack the one before it. Only a read can tell what a removal without a context must remove
+    /// and, while clocks differ, which date a put must exceed. Under `delete_wins` it also tells
+    /// whether the document of a patch exists.
     pub(crate) fn read_before(&self, cluster: ClusterView<'_>) -> Option<Get> {
         let is_needed = match &self.payload {
             Payload::Unbound { offline: Some(_), .. } | Payload::Sent => false,
@@ -132,9 +136,10 @@ impl Write {
         }
     }
 
-    /// Takes the result of its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
-    /// But a removal whose client has no capacity for the object has none for its context either. And a removal or patch that
-    /// needs the read goes on only if it is relaxed.
+    /// Takes the result of its `read_before`. If that read has failed, the binding replica goes by
+    /// its own object and clock. But a removal whose client has no capacity for the object has none
+    /// for its context either. And a removal or patch that needs the read goes on only if it is
+    /// relaxed.
     /// Returns an error if the write must not start.
     pub(crate) fn base_on(
         &mut self,
@@ -200,8 +205,8 @@ impl Write {
         found.superseding(&delta, (*must_win)?, wall).filter(|_| !Rule::PutsWin.is_broken())
     }
 
-    /// Returns the memory of the write's context and of its copy in a replica request. A small removal can have a very
-    /// large context.
+    /// Returns the memory of the write's context and of its copy in a replica request. A small
+    /// removal can have a very large context.
     pub(crate) fn held_bytes(&self) -> usize {
         let context = match &self.payload {
             Payload::Unbound { observed, .. } => observed.as_ref(),
@@ -247,9 +252,10 @@ impl Write {
         self.decide(cx)
     }
 
-    /// Handles the late response of a replica that was asked to bind the operation, after another one has bound
-    /// or refused it. The late delta is not used. But `node` binds nothing more for this key under the same
-    /// actor before it knows that (`PeerResponse::Bound`), so it is told. Then it gets the write, like all others.
+    /// Handles the late response of a replica that was asked to bind the operation, after another
+    /// one has bound or refused it. The late delta is not used. But `node` binds nothing more for
+    /// this key under the same actor before it knows that (`PeerResponse::Bound`), so it is told.
+    /// Then it gets the write, like all others.
     pub(super) fn bound_late(
         &mut self,
         cx: &mut OpContext<'_>,

@@ -1,9 +1,11 @@
 //! The actors under which a coordinator binds the sloppy writes that reach no primary.
 //!
-//! Shape: an *author* writes one key, and keeps the merge of its deltas in place of the row. So its next put replaces its last one,
-//! and its next addition continues its total. A write takes an author, and returns it when it is acknowledged.
+//! Shape: an *author* writes one key, and keeps the merge of its deltas in place of the row. So its
+//! next put replaces its last one, and its next addition continues its total. A write takes an
+//! author, and returns it when it is acknowledged.
 //! Source: docs/design/requests.md#sloppy-writes.
-//! Invariant: the author of a failed write is never used again, so no later total includes a refused addition.
+//! Invariant: the author of a failed write is never used again, so no later total includes a
+//! refused addition.
 
 use std::collections::BTreeMap;
 
@@ -141,5 +143,6 @@ impl HintAuthor {
     }
 }
 
-/// Beyond this, all authors are forgotten. Guess: it keeps busy keys from getting an actor for each write.
+/// Beyond this, all authors are forgotten. Guess: it keeps busy keys from getting an actor for each
+/// write.
 const IDLE_BYTES_MAX: usize = 8 << 20;

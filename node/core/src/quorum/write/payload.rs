@@ -12,11 +12,12 @@ use shoal_protocol::time::{Hlc, WallTime};
 /// The content of a write, as long as a replica may still need it.
 #[derive(Debug)]
 pub(crate) enum Payload {
-    /// Bound by the client's session or by a replica. Every replica gets these bytes. `visitor` is the session, if its
-    /// client can write without it. `must_win` is as in `client::Write`, and `None` unless a session writes an `lww` value.
+    /// Bound by the client's session or by a replica. Every replica gets these bytes. `visitor` is
+    /// the session, if its client can write without it. `must_win` is as in `client::Write`, and
+    /// `None` unless a session writes an `lww` value.
     Bound { delta: Bytes, visitor: Option<Actor>, must_win: Option<bool>, has_read: bool },
-    /// Not bound yet. A replica on another node only binds the operation; this node's own replica binds and
-    /// applies it in one step, which is called minting.
+    /// Not bound yet. A replica on another node only binds the operation; this node's own replica
+    /// binds and applies it in one step, which is called minting.
     Unbound {
         operation: Box<Operation>,
         observed: Option<Context>,

@@ -1,10 +1,12 @@
-//! Relays: a write crosses to each other region once, and a holder there passes it on to its replica set.
+//! Relays: a write crosses to each other region once, and a holder there passes it on to its
+//! replica set.
 //!
-//! Shape: the first coordinator has a `FarRegion` for each set that is not its own. The relay runs a `Write` without
-//! validation, and responds with the acks that it has collected. While the quorum needs a region, a relay that fails or
-//! is silent is followed by the next holder.
+//! Shape: the first coordinator has a `FarRegion` for each set that is not its own. The relay runs
+//! a `Write` without validation, and responds with the acks that it has collected. While the quorum
+//! needs a region, a relay that fails or is silent is followed by the next holder.
 //! Source: docs/design/regions.md#levels-and-relays.
-//! Invariant: an owner is asked either directly or as a relay, because a refusal does not say which request it is for.
+//! Invariant: an owner is asked either directly or as a relay, because a refusal does not say which
+//! request it is for.
 
 use std::time::Duration;
 
@@ -82,7 +84,8 @@ impl Relays {
         self.regions.iter().any(|region| !region.waiting.is_empty())
     }
 
-    /// Returns one owner of each region in which none `has` the write. In the others, the relay notes the handoffs.
+    /// Returns one owner of each region in which none `has` the write. In the others, the relay
+    /// notes the handoffs.
     pub(super) fn handoff_targets(
         &self,
         cluster: ClusterView<'_>,
@@ -239,5 +242,6 @@ impl Write {
     }
 }
 
-/// How long a relay may take beyond the round trip before the next one is asked as well. Guess: as for a validator.
+/// How long a relay may take beyond the round trip before the next one is asked as well. Guess: as
+/// for a validator.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(200);

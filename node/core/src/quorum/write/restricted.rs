@@ -1,9 +1,10 @@
 //! Restricted writes: those that only `create`, `delete` or a grant with `fields=` allows.
 //!
-//! Shape: a delta or a context can name any part of a key, so its form proves nothing. The coordinator reads the key, with
-//! all that the write names, and tries the write on that copy.
+//! Shape: a delta or a context can name any part of a key, so its form proves nothing. The
+//! coordinator reads the key, with all that the write names, and tries the write on that copy.
 //! Source: docs/design/login.md#restricted-writes.
-//! Invariants: the write starts only if the trial meets a restriction. Only `delete` can remove what the copy lacked.
+//! Invariants: the write starts only if the trial meets a restriction. Only `delete` can remove
+//! what the copy lacked.
 
 use shoal_protocol::access::{Restriction, WriteRefusal};
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
@@ -20,13 +21,15 @@ use crate::rules::Rule;
 
 #[derive(Debug)]
 pub(super) struct PendingTrial {
-    /// The events of other actors that the write names. A read that lacks some would not show its whole effect.
+    /// The events of other actors that the write names. A read that lacks some would not show its
+    /// whole effect.
     named: EncodedContext,
     restrictions: Vec<Restriction>,
 }
 
 impl Write {
-    /// Lets this write start only if it meets one of the `restrictions`. They have `Delete` only for a removal.
+    /// Lets this write start only if it meets one of the `restrictions`. They have `Delete` only
+    /// for a removal.
     pub(crate) fn restrict(
         &mut self,
         cluster: ClusterView<'_>,
@@ -40,7 +43,8 @@ impl Write {
             Payload::Unbound { observed, .. } => observed.clone(),
             Payload::Sent => None,
         };
-        // A key of an expiring keyspace has one value, and forgets its events. Without a context, a delete removes all.
+        // A key of an expiring keyspace has one value, and forgets its events. Without a context, a
+        // delete removes all.
         let reach = reach.filter(|_| info.spec.ttl_max_s().is_none());
         if reach.is_none() && restrictions.contains(&Restriction::Delete) {
             return Ok(());
@@ -94,7 +98,8 @@ impl Write {
             Ok(_) => return Err(UNREADABLE),
         };
 
-        // A sealed context also proves its gaps, and the write of a gap can be in a hint or on its way.
+        // A sealed context also proves its gaps, and the write of a gap can be in a hint or on its
+        // way.
         let lacks_events = read.is_err();
         let delta = self.pin_to(&found, wall)?;
         let trial = TrialWrite::new(&found, &delta, spec, wall);
@@ -121,7 +126,8 @@ impl Write {
         Ok(())
     }
 
-    /// Keeps an operation from replacing what arrives after `found`. Returns the delta of the write at a replica with that object.
+    /// Keeps an operation from replacing what arrives after `found`. Returns the delta of the write
+    /// at a replica with that object.
     fn pin_to(&mut self, found: &Object, wall: WallTime) -> Result<Object, RequestError> {
         match &mut self.payload {
             Payload::Bound { delta, .. } => decode(delta),
@@ -152,6 +158,7 @@ fn decode(object: &bytes::Bytes) -> Result<Object, RequestError> {
     Object::decode_shared(object).map_err(|_| UNREADABLE)
 }
 
-/// Binds an operation for its trial. It outlasts all real actors, so no floor of a context makes the write look like a repetition.
+/// Binds an operation for its trial. It outlasts all real actors, so no floor of a context makes
+/// the write look like a repetition.
 const TRIAL_ACTOR: Actor = Actor::session(0x7fff, 0);
 const UNREADABLE: RequestError = RequestError::Unavailable { replied: 0, needed: 1, region: None };

@@ -1,5 +1,5 @@
-//! Settles a write for hinted handoff, after its response: notes the replicas that may miss it, and the replica that
-//! can deliver it.
+//! Settles a write for hinted handoff, after its response: notes the replicas that may miss it, and
+//! the replica that can deliver it.
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -10,8 +10,8 @@ use super::payload::Payload;
 use super::{Write, WriteStage};
 
 impl Write {
-    /// Notes the primaries that missed a completed write, once no more acks are expected. Until then, frees the delta
-    /// if possible. `is_over` says that the time to wait for acks has ended.
+    /// Notes the primaries that missed a completed write, once no more acks are expected. Until
+    /// then, frees the delta if possible. `is_over` says that the time to wait for acks has ended.
     pub(super) fn settle(&mut self, cx: &mut OpContext<'_>, is_over: bool) {
         if self.stage != WriteStage::Responded {
             return;
@@ -33,7 +33,8 @@ impl Write {
 
         let has = |node: &NodeId| self.acks.counts(*node, cx.cluster.replaced);
         let far = self.relays.handoff_targets(cx.cluster, has);
-        // If coordinators chose different nodes, `target` would get each missed object several times.
+        // If coordinators chose different nodes, `target` would get each missed object several
+        // times.
         let can_give = |node: &NodeId| has(node) && cx.cluster.alive.contains(node);
         let by = self
             .primaries
@@ -56,8 +57,9 @@ impl Write {
         }
     }
 
-    /// Lets every pair of replicas run anti-entropy on the partition, if no replica has acknowledged the write and any
-    /// of them may have it. This happens to a coordinator that can send to the replicas and receives nothing from them.
+    /// Lets every pair of replicas run anti-entropy on the partition, if no replica has
+    /// acknowledged the write and any of them may have it. This happens to a coordinator that can
+    /// send to the replicas and receives nothing from them.
     fn request_anti_entropy(&self, cx: &mut OpContext<'_>, far: &[NodeId]) {
         // The sender of a relay hands the write off.
         if !self.may_apply() || self.scope == Scope::Relay {

@@ -1,7 +1,8 @@
 //! Sloppy quorum: fallbacks hold a write for primaries that cannot be reached.
 //!
-//! Shape: fallbacks are asked in the order of the preference list, each once, and one for each missing
-//! primary. The ack of a fallback counts in the place of its primary's. A strict write has no fallbacks.
+//! Shape: fallbacks are asked in the order of the preference list, each once, and one for each
+//! missing primary. The ack of a fallback counts in the place of its primary's. A strict write has
+//! no fallbacks.
 //! Source: Dynamo §4.6; docs/design/requests.md#sloppy-writes.
 //! Invariant: no node stands in for two primaries of one write.
 
@@ -71,8 +72,8 @@ impl Fallbacks {
         self.fallbacks.len()
     }
 
-    /// Chooses a fallback to stand in for `primary`. Returns `None` if `primary` has a fallback already, or
-    /// if no fallback is left.
+    /// Chooses a fallback to stand in for `primary`. Returns `None` if `primary` has a fallback
+    /// already, or if no fallback is left.
     pub(crate) fn choose(
         &mut self,
         primary: NodeId,
@@ -150,8 +151,9 @@ impl Write {
         saturating_u8(self.primaries.iter().chain(far).filter(covered).count())
     }
 
-    /// Asks fallbacks to stand in for primaries that will not respond, if the quorum cannot be reached without them.
-    /// Once `hedge_at` has passed, they also stand in for primaries that have not responded yet.
+    /// Asks fallbacks to stand in for primaries that will not respond, if the quorum cannot be
+    /// reached without them. Once `hedge_at` has passed, they also stand in for primaries that have
+    /// not responded yet.
     pub(super) fn send_to_fallbacks(&mut self, cx: &mut OpContext<'_>) {
         if self.fallbacks.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
             return;

@@ -1,4 +1,5 @@
-//! The first half of a write: finds a replica that validates it, then sends it to all other primaries.
+//! The first half of a write: finds a replica that validates it, then sends it to all other
+//! primaries.
 //!
 //! Invariant: a refusal reaches the client only if no replica can have accepted the write.
 
@@ -32,8 +33,9 @@ impl Write {
         self.send_to_next_validator(cx)
     }
 
-    /// Continues a write that no primary has validated. Fallbacks can still hold it, unless a primary has
-    /// refused it for its content, for lack of space, or for the load of its sender: hints are not checked when they are delivered.
+    /// Continues a write that no primary has validated. Fallbacks can still hold it, unless a
+    /// primary has refused it for its content, for lack of space, or for the load of its sender:
+    /// hints are not checked when they are delivered.
     fn not_validated(&mut self, cx: &mut OpContext<'_>) -> Step {
         let may_hint = self.fallbacks.left() > 0 && !self.is_unfit;
         if may_hint && let Err(error) = self.bind_for_fallbacks(cx) {
@@ -132,7 +134,8 @@ impl Write {
                     }
                     self.send_to_next_validator(cx)
                 }
-                // A replica that was asked before may still validate the write, so this refusal is not final.
+                // A replica that was asked before may still validate the write, so this refusal is
+                // not final.
                 Refusal::Request(_) if self.validators.has_passed() && !self.is_unbound() => {
                     self.validators.settle();
                     self.send_to_next_validator(cx)

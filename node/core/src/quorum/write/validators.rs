@@ -2,10 +2,11 @@
 //!
 //! A *validating replica* is one that was asked to check the write against the stored
 //! object.
-//! Shape: the write waits for one validating replica at a time. If a validating replica on another node does not
-//! respond within `VALIDATE_TIMEOUT`, it is *passed*: the next replica is asked, but the passed one may still validate
-//! the write.
-//! Invariant: if several replicas validate the write, only the first response causes it to be sent to the others.
+//! Shape: the write waits for one validating replica at a time. If a validating replica on another
+//! node does not respond within `VALIDATE_TIMEOUT`, it is *passed*: the next replica is asked, but
+//! the passed one may still validate the write.
+//! Invariant: if several replicas validate the write, only the first response causes it to be sent
+//! to the others.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ pub(crate) struct Validators {
     until: Option<Instant>,
 }
 
-/// The replicas that have lately refused a write for lack of disk space, each with the time of its last refusal.
+/// The replicas that have lately refused a write for lack of disk space, each with the time of its
+/// last refusal.
 #[derive(Debug, Default)]
 pub(crate) struct FullReplicas(SortedMap<NodeId, Instant>);
 
@@ -47,14 +49,15 @@ impl Validators {
     pub(crate) fn of(cluster: ClusterView<'_>, primaries: &[NodeId]) -> Self {
         let mut candidates: Vec<NodeId> =
             primaries.iter().copied().filter(|node| cluster.alive.contains(node)).collect();
-        // A replica that is catching up is asked last: it may lack the object that the write is checked
-        // against.
+        // A replica that is catching up is asked last: it may lack the object that the write is
+        // checked against.
         cluster.sort_by_preference(&mut candidates);
         Self { candidates, at: None, passed: SortedSet::new(), until: None }
     }
 
-    /// Keeps only the candidates with full disks, if they are most of the `primaries_count`. Repair would bring them
-    /// whatever another replica validates, so they must decide which writes get their last space.
+    /// Keeps only the candidates with full disks, if they are most of the `primaries_count`. Repair
+    /// would bring them whatever another replica validates, so they must decide which writes get
+    /// their last space.
     pub(crate) fn leave_to_full(
         &mut self,
         full: &FullReplicas,
@@ -73,7 +76,8 @@ impl Validators {
         !self.passed.is_empty()
     }
 
-    /// Returns the replica that must respond next. `None`: the write is validated, or has its result.
+    /// Returns the replica that must respond next. `None`: the write is validated, or has its
+    /// result.
     pub(crate) const fn at(&self) -> Option<NodeId> {
         self.at
     }
@@ -84,7 +88,8 @@ impl Validators {
         while self.at.is_none() && !self.candidates.is_empty() {
             self.at = Some(self.candidates.remove(0)).filter(|node| cluster.alive.contains(node));
         }
-        // This node's own replica has no time limit: it cannot die alone, only be as slow as its disk.
+        // This node's own replica has no time limit: it cannot die alone, only be as slow as its
+        // disk.
         let other = self.at.filter(|node| *node != cluster.me);
         self.until =
             other.map(|node| cluster.now.instant + cluster.crossing(node) + VALIDATE_TIMEOUT);
@@ -137,9 +142,10 @@ impl Validators {
     }
 }
 
-/// How long a replica may take to validate a write before the next one is asked as well. Guess: longer than a
-/// busy disk takes, and short enough that a write ends within half a second if its first replica has just
-/// died.
+/// How long a replica may take to validate a write before the next one is asked as well. Guess:
+/// longer than a busy disk takes, and short enough that a write ends within half a second if its
+/// first replica has just died.
 const VALIDATE_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a replica counts as full after a refusal. Guess: the writes that slip through afterwards take little space.
+/// How long a replica counts as full after a refusal. Guess: the writes that slip through
+/// afterwards take little space.
 const FULL_MEMORY: Duration = Duration::from_secs(600);

@@ -1,4 +1,5 @@
-//! Drives the exchanges of `Repair`: begins them, sends their requests within the budget, and reports their verdicts.
+//! Drives the exchanges of `Repair`: begins them, sends their requests within the budget, and
+//! reports their verdicts.
 
 use std::collections::BTreeSet;
 
@@ -20,15 +21,17 @@ impl Repair {
         exchanges.flat_map(|(peer, exchange)| exchange.walks().map(|partition| (partition, *peer)))
     }
 
-    /// Returns the partitions that this node is walking with any peer, or is about to walk with `requester`.
+    /// Returns the partitions that this node is walking with any peer, or is about to walk with
+    /// `requester`.
     #[must_use]
     pub fn walking(&self, requester: NodeId) -> BTreeSet<Partition> {
         let planned = self.exchanges.get(&requester).into_iter().flat_map(Exchange::unfinished);
         self.walks().map(|(partition, _)| partition).chain(planned).collect()
     }
 
-    /// Returns whether another exchange may begin with a near peer, and with a far one; `None` if with neither. Peers that
-    /// respond late or never must not keep out the others, nor must a slow link to another region.
+    /// Returns whether another exchange may begin with a near peer, and with a far one; `None` if
+    /// with neither. Peers that respond late or never must not keep out the others, nor must a slow
+    /// link to another region.
     fn capacity(&self) -> Option<[bool; 2]> {
         let has_room = |is_far: bool| {
             let is_meant = |node: NodeId| self.regions.map.is_far(node) == is_far;
@@ -186,7 +189,8 @@ impl Repair {
                 self.send_request(to, CallPurpose::Exchange { with, side, tag }, *request, out);
             }
             ExchangeAction::Ingest { tag, partition, rows } => {
-                // This needs no deadline: the rows become durable or are refused, or the store fails.
+                // This needs no deadline: the rows become durable or are refused, or the store
+                // fails.
                 let deadline = NEVER;
                 let purpose = CallPurpose::Ingest { with, tag };
                 let request_id = self.calls.begin(RepairCall {
@@ -238,7 +242,8 @@ impl Repair {
         }
     }
 
-    /// Ends a snapshot. The response is not awaited, because an unused snapshot also ends by itself.
+    /// Ends a snapshot. The response is not awaited, because an unused snapshot also ends by
+    /// itself.
     fn release(&mut self, to: NodeId, cut: CutId, out: &mut Vec<RepairEffect>) {
         if to == self.me || self.alive.contains(&to) {
             let request_id = self.calls.fresh_id();
@@ -268,7 +273,8 @@ fn overhead_bytes(response: &RepairResponse) -> usize {
     codec::encode(response).len()
 }
 
-/// Most exchanges at a time with near peers, and with far ones. Source: docs/design/repair.md#anti-entropy.
+/// Most exchanges at a time with near peers, and with far ones. Source:
+/// docs/design/repair.md#anti-entropy.
 const EXCHANGES_MAX: usize = 2;
 /// About the names, lengths and flags in a page of rows.
 const ROWS_HEADER_BYTES: usize = 32;

@@ -1,10 +1,11 @@
 //! An anti-entropy exchange: compares several partitions with one peer.
 //!
-//! Shape: both sides make a *cut*, a snapshot of the same moment, and tell the roots of up to `ROOTS_MAX` partitions. Where
-//! the roots differ, a `Walk` begins. When the walks have repaired a limited number of ranges, the cut is released, and
-//! they go on under the next one.
-//! Invariants: every partition gets exactly one verdict, unless it is abandoned or deferred. A partition is walked with one peer at a
-//! time, and as a rule under a cut from after its last walk, so that no row is fetched twice.
+//! Shape: both sides make a *cut*, a snapshot of the same moment, and tell the roots of up to
+//! `ROOTS_MAX` partitions. Where the roots differ, a `Walk` begins. When the walks have repaired a
+//! limited number of ranges, the cut is released, and they go on under the next one.
+//! Invariants: every partition gets exactly one verdict, unless it is abandoned or deferred. A
+//! partition is walked with one peer at a time, and as a rule under a cut from after its last walk,
+//! so that no row is fetched twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -31,7 +32,8 @@ pub(crate) struct Exchange {
     stage: ExchangeStage,
     /// The partitions that another exchange has walked since the present cut was requested.
     outdated: BTreeSet<Partition>,
-    /// Those that have waited for a new cut for that reason. They do so once, because the other walks may never stop.
+    /// Those that have waited for a new cut for that reason. They do so once, because the other
+    /// walks may never stop.
     recut: BTreeSet<Partition>,
     walks: SortedMap<Partition, Walk>,
     pages_count: u64,
@@ -48,8 +50,8 @@ pub(crate) struct Exchange {
 pub(crate) struct Plan {
     /// Partitions without a walk that wait for the next cut.
     pub(crate) todo: Vec<Partition>,
-    /// Partitions that the peer compares, too. If the peer lacks much of such a partition, it fetches the rows
-    /// itself, and this node does not send them one by one.
+    /// Partitions that the peer compares, too. If the peer lacks much of such a partition, it
+    /// fetches the rows itself, and this node does not send them one by one.
     pub(crate) mutual: BTreeSet<Partition>,
     /// Partitions that this node has given away, and only hands over.
     pub(crate) leftovers: BTreeSet<Partition>,
@@ -59,7 +61,8 @@ pub(crate) struct Plan {
     pub(crate) overdue: BTreeSet<Partition>,
     /// Whether the peer is in another region.
     pub(crate) is_far: bool,
-    /// Partitions of which that region has missed writes. It may not know that, and would then not fetch them.
+    /// Partitions of which that region has missed writes. It may not know that, and would then not
+    /// fetch them.
     pub(crate) backlogs: BTreeSet<Partition>,
 }
 
@@ -122,7 +125,8 @@ impl Exchange {
         steps
     }
 
-    /// Ends an exchange that `advance` has left idle. Returns its partitions, which other exchanges are walking.
+    /// Ends an exchange that `advance` has left idle. Returns its partitions, which other exchanges
+    /// are walking.
     pub(super) fn take_deferred(&mut self) -> Vec<Partition> {
         if matches!(self.stage, ExchangeStage::Idle) {
             std::mem::take(&mut self.plan.todo)
@@ -376,14 +380,15 @@ impl Exchange {
     }
 }
 
-/// Whether `one` lacks most rows of `other`, or lacks many and is already fetching them. Sending it objects one by one
-/// would cost many times as much, and it would get them twice.
+/// Whether `one` lacks most rows of `other`, or lacks many and is already fetching them. Sending it
+/// objects one by one would cost many times as much, and it would get them twice.
 const fn fills_itself(one: &Root, other: &Root) -> bool {
     other.rows.saturating_sub(one.rows) >= FILLED_MIN
         && (one.rows < other.rows / 2 || one.is_walking)
 }
 
-/// Whether to wait for the peer's walk. If the requests for roots have crossed, both sides back off, for random times.
+/// Whether to wait for the peer's walk. If the requests for roots have crossed, both sides back
+/// off, for random times.
 const fn backs_off(here: &Root, there: &Root) -> bool {
     there.is_walking && here.rows >= BACKOFF_ROWS_MIN && !fills_itself(here, there)
 }

@@ -1,9 +1,10 @@
 //! The last step of a walk: merges the rows of one page that differ.
 //!
-//! Shape: rows that only the peer has are ingested together, without the WAL. For each other key there is a *case*: this
-//! node reads its own object, and sends each side what it lacks. So does it for the rows that its replica refuses to ingest.
-//! Invariants: at most `CASES_MAX` cases are open, and only a few while objects are heavy. A case ends when both sides have
-//! synced their parts. If one fails, the others are merged nevertheless.
+//! Shape: rows that only the peer has are ingested together, without the WAL. For each other key
+//! there is a *case*: this node reads its own object, and sends each side what it lacks. So does it
+//! for the rows that its replica refuses to ingest.
+//! Invariants: at most `CASES_MAX` cases are open, and only a few while objects are heavy. A case
+//! ends when both sides have synced their parts. If one fails, the others are merged nevertheless.
 
 use std::collections::VecDeque;
 
@@ -70,7 +71,8 @@ enum Case {
 }
 
 impl Objects {
-    /// Begins to merge the `differing` rows, and the `new` ones that only the peer has, which must be ascending and valid.
+    /// Begins to merge the `differing` rows, and the `new` ones that only the peer has, which must
+    /// be ascending and valid.
     pub(super) fn new(
         page: PageId,
         differing: Vec<(RowKey, FoundOn)>,
@@ -166,7 +168,8 @@ impl Objects {
                 _,
                 Err(WalkFailure::Refused(_, Refusal::Request(RequestError::KeyspaceGone { .. }))),
             ) => {}
-            // This node's own row is damaged and will be restored (`heal`). The peer's object is merged nevertheless.
+            // This node's own row is damaged and will be restored (`heal`). The peer's object is
+            // merged nevertheless.
             (Case::Reading { key, theirs }, Err(WalkFailure::Refused(_, Refusal::NotSynced))) => {
                 omissions.note(There, WalkFailure::Damaged(Here));
                 self.apply(number, &key, theirs.map(|theirs| (Here, theirs)).into_iter().collect());
@@ -198,7 +201,8 @@ impl Objects {
         self.cases.insert(self.cases_count, Case::Reading { key, theirs });
     }
 
-    /// Returns the delta for each side that lacks something, the peer's last; `None` if an object is malformed.
+    /// Returns the delta for each side that lacks something, the peer's last; `None` if an object
+    /// is malformed.
     fn lacks(
         &mut self,
         key: &RowKey,
@@ -250,7 +254,8 @@ pub(super) fn size(key: &RowKey, object: &Bytes) -> Moved {
     Moved { bytes: (key.as_bytes().len() + object.len()) as u64, objects: 1 }
 }
 
-/// Most open cases. Guess: enough to hide a round trip, and few enough that a failure wastes little.
+/// Most open cases. Guess: enough to hide a round trip, and few enough that a failure wastes
+/// little.
 const CASES_MAX: usize = 32;
 /// Weight of an object whose merge takes a few milliseconds.
 const LIGHT_WEIGHT_MAX: usize = 128 << 10;

@@ -1,7 +1,8 @@
 //! One page of a walk: compares some spans on one level.
 //!
-//! Shape: this node lists its own hashes, and sends them to the peer. Either side may stop early; the spans that are left
-//! go back to the walk. The peer names the ranges that differ, or sends the rows.
+//! Shape: this node lists its own hashes, and sends them to the peer. Either side may stop early;
+//! the spans that are left go back to the walk. The peer names the ranges that differ, or sends the
+//! rows.
 //! Invariant: a key counts as absent on a side only if that side has covered it.
 
 use std::collections::BTreeSet;
@@ -63,7 +64,8 @@ impl WalkPage {
         joined
     }
 
-    /// Ends the page before `next`, and returns the rest. Returns `None` if the page would cover nothing.
+    /// Ends the page before `next`, and returns the rest. Returns `None` if the page would cover
+    /// nothing.
     pub(super) fn split_off(&mut self, next: Option<Bytes>) -> Option<Vec<OpenSpan>> {
         let Some(next) = next else { return Some(Vec::new()) };
         let within = |part: KeySpan| -> Vec<OpenSpan> {
@@ -81,7 +83,8 @@ impl WalkPage {
         self.spans[..begun_count].last().is_some_and(|open| open.span.contains(position))
     }
 
-    /// Pairs the peer's rows with this node's that it has not matched. Returns `None` if the response is malformed.
+    /// Pairs the peer's rows with this node's that it has not matched. Returns `None` if the
+    /// response is malformed.
     pub(super) fn differences(
         &self,
         packed: &[u8],

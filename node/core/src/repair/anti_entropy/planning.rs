@@ -50,8 +50,8 @@ impl Repair {
         self.exchanges = exchanges;
     }
 
-    /// Returns false if this node has given `partition` up. An anti-entropy exchange with `peer` would copy all its
-    /// rows back.
+    /// Returns false if this node has given `partition` up. An anti-entropy exchange with `peer`
+    /// would copy all its rows back.
     fn is_needed(&self, partition: Partition, peer: NodeId) -> bool {
         self.held.contains_key(&partition)
             || !self.states.keyspaces.contains_key(&partition.class)

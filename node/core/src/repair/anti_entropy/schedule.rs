@@ -1,12 +1,13 @@
 //! The schedule of anti-entropy: which partitions are compared with which peer, and when.
 //!
 //! Shape: each peer has a time for the next routine exchange of all shared partitions, and a set of
-//! partitions that are compared earlier, because another part of the node has asked for that or because they
-//! failed. The schedule also keeps the wanted pulls, which are exchanges that rebalancing waits for.
+//! partitions that are compared earlier, because another part of the node has asked for that or
+//! because they failed. The schedule also keeps the wanted pulls, which are exchanges that
+//! rebalancing waits for.
 //! Units: µs of `Instant`.
 //! Source: docs/design/repair.md#anti-entropy.
-//! Invariants: no exchange is due with a peer that cannot be reached. A pull is done only by an exchange that
-//! began after the pull was first wanted.
+//! Invariants: no exchange is due with a peer that cannot be reached. A pull is done only by an
+//! exchange that began after the pull was first wanted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,7 +43,8 @@ struct PeerSchedule {
     soon: BTreeSet<Partition>,
     soon_at: Instant,
     began_at: Option<Instant>,
-    /// Partitions in which the peer may lack writes. They are compared at `rests_until`, or with an earlier exchange.
+    /// Partitions in which the peer may lack writes. They are compared at `rests_until`, or with an
+    /// earlier exchange.
     suspected: BTreeSet<Partition>,
     rests_until: Instant,
     failures_count: u32,
@@ -68,8 +70,8 @@ pub struct Clean {
 /// An exchange that rebalancing waits for.
 #[derive(Clone, Copy, Debug)]
 struct WantedPull {
-    /// The last exchange that began before the pull was wanted. It does not count, and neither do earlier
-    /// ones.
+    /// The last exchange that began before the pull was wanted. It does not count, and neither do
+    /// earlier ones.
     after: u64,
     is_done: bool,
 }
@@ -80,7 +82,8 @@ impl Schedule {
         Self { period, rng: ChaCha8Rng::from_seed(seed), peers, wanted, given_to }
     }
 
-    /// Forgets the exchanges of some partitions, so that the next `hold` plans one with each of their peers.
+    /// Forgets the exchanges of some partitions, so that the next `hold` plans one with each of
+    /// their peers.
     pub(crate) fn forget(&mut self, partitions: &BTreeSet<Partition>) {
         for peer in self.peers.values_mut() {
             peer.shared.retain(|partition, _| !partitions.contains(partition));
@@ -156,8 +159,9 @@ impl Schedule {
         }
     }
 
-    /// Plans an exchange of partitions in which the peer may lack writes. Clients can cause that at will, by short deadlines. So
-    /// the exchange waits for a multiple of the time that the last one has taken.
+    /// Plans an exchange of partitions in which the peer may lack writes. Clients can cause that at
+    /// will, by short deadlines. So the exchange waits for a multiple of the time that the last one
+    /// has taken.
     pub(crate) fn suspect(
         &mut self,
         now: Instant,
@@ -170,7 +174,8 @@ impl Schedule {
         peer.failures_count = 0;
     }
 
-    /// Takes back partitions that are being walked with another peer, so that their exchange does not hold its place.
+    /// Takes back partitions that are being walked with another peer, so that their exchange does
+    /// not hold its place.
     pub(crate) fn defer(&mut self, node: NodeId, partitions: Vec<Partition>) {
         self.peers.or_default(&node).deferred.extend(partitions);
     }
@@ -221,8 +226,8 @@ impl Schedule {
         free.filter_map(|(_, peer)| peer.next_at()).min()
     }
 
-    /// Returns the peer with the most overdue exchange, without busy peers, and the partitions to compare
-    /// with it, wanted pulls first. Returns `None` if no exchange is due.
+    /// Returns the peer with the most overdue exchange, without busy peers, and the partitions to
+    /// compare with it, wanted pulls first. Returns `None` if no exchange is due.
     pub(crate) fn take(
         &mut self,
         now: Instant,
@@ -257,7 +262,8 @@ impl Schedule {
         Some((node, partitions))
     }
 
-    /// Returns those partitions of the last `take` that are compared only as a routine, and were equal not long ago.
+    /// Returns those partitions of the last `take` that are compared only as a routine, and were
+    /// equal not long ago.
     pub(crate) fn take_optional(&mut self, node: NodeId) -> BTreeSet<Partition> {
         self.peers.get_mut(&node).map(|peer| std::mem::take(&mut peer.optional)).unwrap_or_default()
     }
@@ -380,11 +386,13 @@ impl PeerSchedule {
 const RETRY: Duration = Duration::from_secs(1);
 /// Most doublings of `RETRY`.
 const FAILURES_MAX: u32 = 5;
-/// Most backoffs of a partition in a row. With the doublings of `RETRY`, they take about three minutes.
+/// Most backoffs of a partition in a row. With the doublings of `RETRY`, they take about three
+/// minutes.
 const BACKOFFS_MAX: u32 = 8;
 /// Least time between two exchanges with a peer whose connection is lost again and again.
 const GAP_MIN: Duration = Duration::from_secs(2);
-/// Delay before the first exchange of a partition is tried again, if the peer was still catching up.
+/// Delay before the first exchange of a partition is tried again, if the peer was still catching
+/// up.
 const ABSENT_RETRY: Duration = Duration::from_secs(10);
 /// The delay before an exchange for lost writes, as a multiple of the time of the last exchange.
 const REST_FACTOR: u32 = 4;

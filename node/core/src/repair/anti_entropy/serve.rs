@@ -1,10 +1,11 @@
-//! The responding side of anti-entropy: serves roots, pages and sizes of this node's rows, to peers and to this node's
-//! own exchanges.
+//! The responding side of anti-entropy: serves roots, pages and sizes of this node's rows, to peers
+//! and to this node's own exchanges.
 //!
-//! Shape: the stores do the reading. This module collects their results, ends the cuts that are no longer used, and
-//! remembers when rows were lost. Requests are numbered from a random start, and a cut has the number of its request.
-//! Invariants: a page is shown only if this process has made the walk's first cut, and has lost no row of the partition
-//! since. At most `QUERIES_MAX` requests wait.
+//! Shape: the stores do the reading. This module collects their results, ends the cuts that are no
+//! longer used, and remembers when rows were lost. Requests are numbered from a random start, and a
+//! cut has the number of its request.
+//! Invariants: a page is shown only if this process has made the walk's first cut, and has lost no
+//! row of the partition since. At most `QUERIES_MAX` requests wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +30,8 @@ pub enum ServeEffect<T> {
         to: T,
         response: PeerResponse,
     },
-    /// Pass this to `Store::work_on_tree`. Result: `on_read`, or `failed` if the store does not serve.
+    /// Pass this to `Store::work_on_tree`. Result: `on_read`, or `failed` if the store does not
+    /// serve.
     Store(CellId, TreeTask),
 }
 
@@ -81,7 +83,8 @@ enum About {
 }
 
 impl<T> RowServer<T> {
-    /// Creates a server for the rows of `cells_count` cells. `process` is a random number of this process.
+    /// Creates a server for the rows of `cells_count` cells. `process` is a random number of this
+    /// process.
     #[must_use]
     pub fn new(cells_count: u8, process: u64) -> Self {
         let (queries, lost_at, cuts) = Default::default();
@@ -200,7 +203,8 @@ impl<T> RowServer<T> {
         }
     }
 
-    /// Refuses the requests that wait for a cell, because its store has failed. It may come back with fewer rows.
+    /// Refuses the requests that wait for a cell, because its store has failed. It may come back
+    /// with fewer rows.
     pub fn failed(&mut self, cell: CellId) -> Vec<ServeEffect<T>> {
         self.opened_at[usize::from(cell.0)] = self.last;
         let mut out = Vec::new();
@@ -240,7 +244,8 @@ impl<T> RowServer<T> {
         is_own && self.lost_at.get(&partition).is_none_or(|at| *at < number)
     }
 
-    /// Keeps a request that waits for cells. Otherwise returns the response with its roots or sizes.
+    /// Keeps a request that waits for cells. Otherwise returns the response with its roots or
+    /// sizes.
     fn collect(&mut self, now: Instant, id: u64, query: OpenQuery<T>) -> Option<ServeEffect<T>> {
         if !query.cells.is_empty() {
             self.queries.insert(id, query);
@@ -299,8 +304,8 @@ const fn refuse<T>(to: T, refusal: Refusal) -> ServeEffect<T> {
     ServeEffect::Respond { to, response: PeerResponse::Refused(refusal) }
 }
 
-/// Most requests that wait. This node's two exchanges and one of each peer have only a few requests open at
-/// a time.
+/// Most requests that wait. This node's two exchanges and one of each peer have only a few requests
+/// open at a time.
 const QUERIES_MAX: usize = 256;
 /// Time after which an unused snapshot ends: longer than all attempts at a page.
 const CUT_IDLE_MAX: Duration = Duration::from_mins(1);

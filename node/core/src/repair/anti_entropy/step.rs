@@ -60,7 +60,8 @@ pub(crate) struct ObjectTraffic {
     pub(crate) redundant: Moved,
 }
 
-/// Why a walk has not made two replicas equal. What it has merged stays merged, and it is tried again.
+/// Why a walk has not made two replicas equal. What it has merged stays merged, and it is tried
+/// again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WalkFailure {
     /// The peer was lost, or this node has changed in a way that voids what was compared.
@@ -79,18 +80,20 @@ pub(crate) enum WalkFailure {
 pub(crate) enum PartitionVerdict {
     /// Both sides are equal, or were made equal.
     Clean,
-    /// Both sides are equal except for objects that do not fit into a frame. That is enough for a pull, which could
-    /// otherwise never end. It is not enough to drop the partition.
+    /// Both sides are equal except for objects that do not fit into a frame. That is enough for a
+    /// pull, which could otherwise never end. It is not enough to drop the partition.
     CleanButTooLarge,
     /// This node has everything of the peer, but not the reverse.
     OnlyPulled(WalkFailure),
-    /// The peer has everything of this node, which has given the partition away and has fetched nothing.
+    /// The peer has everything of this node, which has given the partition away and has fetched
+    /// nothing.
     HandedOver,
     /// The peer does not hold the partition, or is still catching up.
     Absent,
     /// The peer lacks much of the partition, and fetches it itself.
     Fills,
-    /// The peer is walking this large partition itself. A second walk would find the same differences.
+    /// The peer is walking this large partition itself. A second walk would find the same
+    /// differences.
     BackedOff,
     /// The peer is far, and a neighbor is fetching the partition for this region.
     AwaitsGateway,

@@ -1,12 +1,13 @@
 //! The walk over the Merkle trees of one partition on two nodes, for anti-entropy and transfers.
 //!
-//! Shape: each level has a set of *open spans*; at first, one holds all keys. A `page` takes some spans of a level, and opens
-//! those parts on the next lower one that differ. On level 0 the rows are merged. Several pages are in flight. A span is only
-//! two keys, so it stays valid when the snapshots or the bounds of ranges change.
+//! Shape: each level has a set of *open spans*; at first, one holds all keys. A `page` takes some
+//! spans of a level, and opens those parts on the next lower one that differ. On level 0 the rows
+//! are merged. Several pages are in flight. A span is only two keys, so it stays valid when the
+//! snapshots or the bounds of ranges change.
 //! Source: docs/design/repair.md#the-walk.
-//! Invariant: each key is in an open span or a page, or was found equal or merged in states no older than the first cut, or
-//! `omissions` says why not. So after a clean walk, each side durably has all that the other had synced at the first cut,
-//! except what may be purged.
+//! Invariant: each key is in an open span or a page, or was found equal or merged in states no
+//! older than the first cut, or `omissions` says why not. So after a clean walk, each side durably
+//! has all that the other had synced at the first cut, except what may be purged.
 
 use std::collections::BTreeMap;
 
@@ -34,8 +35,8 @@ pub(super) struct Walk {
     merging: Merging,
     /// By level and first position.
     open: BTreeMap<(u8, Bytes), OpenSpan>,
-    /// Spans that have outgrown a page while the peer had no snapshot. A writer could stay ahead of the walk there, so
-    /// they wait for the next cut.
+    /// Spans that have outgrown a page while the peer had no snapshot. A writer could stay ahead of
+    /// the walk there, so they wait for the next cut.
     outgrown: Vec<OpenSpan>,
     pages: BTreeMap<u64, WalkPage>,
     /// The pages whose rows are being merged.
@@ -99,8 +100,8 @@ impl Walk {
         }
     }
 
-    /// Begins a page. The descent comes first, because it gains most from the snapshots. Returns `None` if no span may be
-    /// compared under this cut.
+    /// Begins a page. The descent comes first, because it gains most from the snapshots. Returns
+    /// `None` if no span may be compared under this cut.
     pub(super) fn begin_page(
         &mut self,
         number: u64,
@@ -279,9 +280,11 @@ impl Walk {
     }
 }
 
-/// What a span above level 0 is expected to cost: to find it, and its ranges. Long ones differ more often than short ones.
+/// What a span above level 0 is expected to cost: to find it, and its ranges. Long ones differ more
+/// often than short ones.
 const UPPER_SPAN_SIZE: Amount = Amount { keys: 32, bytes: 3 * SPAN_BYTES as u64 };
 /// How often a page without a response is requested again. Each time it is smaller (`yielding`).
 const REPEATS_MAX: u8 = 2;
-/// Without the snapshot, recent writes look like differences. So the next cut comes this many times sooner.
+/// Without the snapshot, recent writes look like differences. So the next cut comes this many times
+/// sooner.
 const UNCUT_RANGE_WEIGHT: usize = 16;

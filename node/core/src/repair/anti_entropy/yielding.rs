@@ -1,10 +1,12 @@
 //! Lets anti-entropy give way to clients.
 //!
-//! Shape: while this node serves clients, an exchange has few pages in flight, and small ones. After each
-//! step it is throttled for as long as the step has worked. That time is measured: the duration of the request, less
-//! the round trip to its node. So it includes the processor and the disk of both sides, and the throttles grow when
-//! either side is busy. Each peer also has a *window*, the bytes of all pages that are requested at once. It shrinks
-//! when pages are slow, as on a narrow link or a cold disk. A request that waits for a flush gets more time if the last one was slow.
+//! Shape: while this node serves clients, an exchange has few pages in flight, and small ones.
+//! After each step it is throttled for as long as the step has worked. That time is measured: the
+//! duration of the request, less the round trip to its node. So it includes the processor and the
+//! disk of both sides, and the throttles grow when either side is busy. Each peer also has a
+//! *window*, the bytes of all pages that are requested at once. It shrinks when pages are slow, as
+//! on a narrow link or a cold disk. A request that waits for a flush gets more time if the last one
+//! was slow.
 //! Source: docs/design/repair.md#giving-way-to-clients.
 //! Invariant: without clients, and on a quick link, only the configured rates limit an exchange.
 
@@ -47,7 +49,8 @@ pub(crate) struct Yielding {
 }
 
 impl Yielding {
-    /// Takes the configured rate. A window holds at most the bytes of one second, so that no burst exceeds them by much.
+    /// Takes the configured rate. A window holds at most the bytes of one second, so that no burst
+    /// exceeds them by much.
     pub(crate) fn new(bytes_per_s: usize) -> Self {
         let (span, trips, paused_until, windows, flush_waits) = Default::default();
         let mut yielding = Self {
@@ -82,13 +85,14 @@ impl Yielding {
         }
     }
 
-    /// Gives the next cut of `node` more time, because it may have taken writes that this node has not.
+    /// Gives the next cut of `node` more time, because it may have taken writes that this node has
+    /// not.
     pub(crate) fn expect_slow_flush(&mut self, node: NodeId) {
         self.flush_waits.insert(node, CALL_MAX);
     }
 
-    /// Returns how long to wait for a response of `node`. A client can make flushes slow, and each new request waits
-    /// for a new one.
+    /// Returns how long to wait for a response of `node`. A client can make flushes slow, and each
+    /// new request waits for a new one.
     pub(crate) fn patience(&self, node: NodeId, purpose: &CallPurpose) -> Duration {
         if !purpose.waits_for_flush() {
             return CALL_MAX;
@@ -149,8 +153,8 @@ impl Yielding {
         self.paused_until
     }
 
-    /// Returns the stride of an exchange with `peer`. A far peer gets more pages, because they mostly wait for
-    /// the network.
+    /// Returns the stride of an exchange with `peer`. A far peer gets more pages, because they
+    /// mostly wait for the network.
     pub(crate) fn stride(&self, now: Instant, peer: NodeId) -> Stride {
         let window_bytes = self.window_bytes(now, peer);
         let pages_max = ((window_bytes / PAGE_BYTES_MIN) as usize).clamp(1, Stride::FULL.pages_max);
@@ -202,9 +206,11 @@ const PAGE_BYTES_MIN: u32 = 64 << 10;
 const WINDOW_BYTES_MIN: u32 = 16 << 10;
 /// A slower page halves the window, because the responses for clients wait behind it.
 const PAGE_WITHIN: Duration = Duration::from_secs(1);
-/// How long a window lasts without a page. Guess: longer than the pause before a failed exchange is repeated.
+/// How long a window lasts without a page. Guess: longer than the pause before a failed exchange is
+/// repeated.
 const WINDOW_MEMORY: Duration = Duration::from_secs(300);
-/// Guess: a request waits for up to two full memtables, and a flush can take twice as long as the one before it.
+/// Guess: a request waits for up to two full memtables, and a flush can take twice as long as the
+/// one before it.
 const PATIENCE_FACTOR: u32 = 4;
 /// Guess: a flush to cold rows on a slow disk merges a thousand rows of 1 KB a second.
 const SLOW_FLUSH_BYTES_PER_S: usize = 1 << 20;
@@ -226,7 +232,8 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    /// Lets two steps end after one second with `requests_count` requests. Returns the throttle and the stride.
+    /// Lets two steps end after one second with `requests_count` requests. Returns the throttle and
+    /// the stride.
     fn after(requests_count: u64, steps_ms: [u64; 2]) -> (Duration, Stride) {
         let mut yielding = Yielding::new(usize::MAX);
         let now = Instant::default() + ms(1_000);

@@ -16,8 +16,8 @@ use super::effect::{DeliveryId, HandoffRow};
 pub(crate) struct OutgoingRow {
     /// The node that receives the object.
     pub(crate) to: NodeId,
-    /// The node for which the receiver is to keep the object as a hint; `None` if the receiver is to merge it
-    /// into its own data.
+    /// The node for which the receiver is to keep the object as a hint; `None` if the receiver is
+    /// to merge it into its own data.
     pub(crate) hint_for: Option<NodeId>,
     pub(crate) row: HandoffRow,
 }

@@ -1,5 +1,5 @@
-//! The vocabulary of hinted handoff: its limits, the work that it requests from the node, the results, and its
-//! statistics.
+//! The vocabulary of hinted handoff: its limits, the work that it requests from the node, the
+//! results, and its statistics.
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -17,7 +17,8 @@ pub struct HandoffLimits {
 
 impl Default for HandoffLimits {
     fn default() -> Self {
-        // Usually the disk is the limit. Far beyond this, the slots of `hints` would take new keys for full ones.
+        // Usually the disk is the limit. Far beyond this, the slots of `hints` would take new keys
+        // for full ones.
         Self {
             hint_bytes_per_target_max: 128 << 30,
             hint_bytes_max: 128 << 30,
@@ -59,8 +60,8 @@ pub enum HandoffEffect {
         id: DeliveryId,
         /// The receiver, which can be this node.
         to: NodeId,
-        /// The node for which the receiver is to keep the object; `None` if the receiver is to merge it into
-        /// its own data.
+        /// The node for which the receiver is to keep the object; `None` if the receiver is to
+        /// merge it into its own data.
         hint_for: Option<NodeId>,
         row: HandoffRow,
     },
@@ -74,7 +75,8 @@ pub enum HandoffEffect {
         /// Keep hints that were stored after this lsn.
         through: Lsn,
     },
-    /// This node can no longer tell what `peer` has missed of the partition. The two need anti-entropy.
+    /// This node can no longer tell what `peer` has missed of the partition. The two need
+    /// anti-entropy.
     Lost { peer: NodeId, partition: Partition },
 }
 
@@ -91,18 +93,18 @@ pub struct HandoffRow {
 pub struct HintsPage {
     /// The hints, without those of deleted keyspaces.
     pub rows: Vec<HandoffRow>,
-    /// The receivers: the target itself, the partition's current holders, or a fallback that is to keep the
-    /// hints.
+    /// The receivers: the target itself, the partition's current holders, or a fallback that is to
+    /// keep the hints.
     pub receivers: Vec<NodeId>,
-    /// The target, if the receivers are to keep the hints for it; `None` if they are to merge them into their
-    /// own data.
+    /// The target, if the receivers are to keep the hints for it; `None` if they are to merge them
+    /// into their own data.
     pub hint_for: Option<NodeId>,
     /// The last row of this page, if more pages follow.
     pub next: Option<(Bytes, Bytes)>,
     /// Whether some hints cannot be read.
     pub is_damaged: bool,
-    /// The store's last lsn when the page was requested. The job's pages contain every hint up to the lsn of
-    /// its first page.
+    /// The store's last lsn when the page was requested. The job's pages contain every hint up to
+    /// the lsn of its first page.
     pub at: Lsn,
 }
 

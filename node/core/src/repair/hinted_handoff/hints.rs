@@ -1,10 +1,11 @@
-//! Accounting for hinted handoff: how many bytes this node keeps for each target. The hints themselves are rows in the
-//! stores (`storage::hint`).
+//! Accounting for hinted handoff: how many bytes this node keeps for each target. The hints
+//! themselves are rows in the stores (`storage::hint`).
 //!
-//! Units: bytes as they arrived, including names. Later deltas for the same key are merged, so the rows can
-//! take less.
-//! Invariant: a hint counts from its admission until it was delivered and deleted, so the limits hold for
-//! each target and in total. Beyond them, tenants with few hints have a reserve (`crate::admission::Shares`).
+//! Units: bytes as they arrived, including names. Later deltas for the same key are merged, so the
+//! rows can take less.
+//! Invariant: a hint counts from its admission until it was delivered and deleted, so the limits
+//! hold for each target and in total. Beyond them, tenants with few hints have a reserve
+//! (`crate::admission::Shares`).
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ pub(crate) struct Hints {
     bytes: u64,
     /// The bytes that each tenant has brought since a target last had no hints.
     shares: SortedMap<NodeId, Shares>,
-    /// The bytes of all deltas since there were no hints, added up for each slot of keys. A keyed digest selects the slot, so
-    /// that a client cannot aim at the slot of another client's key.
+    /// The bytes of all deltas since there were no hints, added up for each slot of keys. A keyed
+    /// digest selects the slot, so that a client cannot aim at the slot of another client's key.
     slots: BTreeMap<u128, usize>,
     limits: HandoffLimits,
 }
@@ -82,7 +83,8 @@ impl Hints {
         *self.slots.entry(key.0 % SLOTS_COUNT).or_default() += bytes;
     }
 
-    /// Returns an upper bound of what this process has added to the hints for a key, without reading them.
+    /// Returns an upper bound of what this process has added to the hints for a key, without
+    /// reading them.
     pub(crate) fn bytes_at_most(&self, key: Digest) -> usize {
         self.slots.get(&(key.0 % SLOTS_COUNT)).copied().unwrap_or(0)
     }
@@ -92,7 +94,8 @@ impl Hints {
         self.count(to, HeldHints::one(now, bytes));
     }
 
-    /// Returns the hint partition whose hints for `target` have waited longest for delivery, and since when.
+    /// Returns the hint partition whose hints for `target` have waited longest for delivery, and
+    /// since when.
     pub(crate) fn first(&self, target: NodeId) -> Option<(Instant, Partition)> {
         let of_target = self.held.iter().filter(|((of, _), _)| *of == target);
         of_target.map(|((_, partition), held)| (held.queued_at, *partition)).min()
@@ -102,8 +105,8 @@ impl Hints {
         self.held.get(&to).is_some()
     }
 
-    /// Removes and returns the count of the hints whose delivery begins. Their bytes still count towards the
-    /// limits.
+    /// Removes and returns the count of the hints whose delivery begins. Their bytes still count
+    /// towards the limits.
     pub(crate) fn take(&mut self, to: (NodeId, Partition)) -> Option<HeldHints> {
         self.held.remove(&to)
     }
@@ -123,8 +126,8 @@ impl Hints {
         }
     }
 
-    /// Drops the counts of some partitions, for example because a store was opened again and is searched for
-    /// hints.
+    /// Drops the counts of some partitions, for example because a store was opened again and is
+    /// searched for hints.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(Partition) -> bool) {
         let gone = self.held.take_if(|(_, partition), _| is_gone(*partition));
         for ((target, _), held) in gone {
@@ -143,7 +146,8 @@ impl Hints {
         self.bytes
     }
 
-    /// Returns how many hints wait, without those being delivered, and since when the oldest one does.
+    /// Returns how many hints wait, without those being delivered, and since when the oldest one
+    /// does.
     pub(crate) fn pending(&self) -> (u64, Option<Instant>) {
         (
             self.held.values().map(|held| held.count).sum(),

@@ -1,7 +1,9 @@
-//! Notices of pending handoffs: a coordinator tells a replica that has a write to deliver it to one that has not.
+//! Notices of pending handoffs: a coordinator tells a replica that has a write to deliver it to one
+//! that has not.
 //!
 //! Shape: notices wait for a moment, so that many writes of a partition need only one.
-//! Invariant: a notice is sent again until it is confirmed, or until one of its nodes no longer holds the partition.
+//! Invariant: a notice is sent again until it is confirmed, or until one of its nodes no longer
+//! holds the partition.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,8 +21,8 @@ pub(crate) struct HandoffNotice {
     pub(crate) partition: Partition,
 }
 
-/// The notices that are not confirmed yet. Each has the lsn after which writes were missed, or `None` if both nodes
-/// must run anti-entropy on the partition.
+/// The notices that are not confirmed yet. Each has the lsn after which writes were missed, or
+/// `None` if both nodes must run anti-entropy on the partition.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
     unsent: SortedMap<HandoffNotice, Option<Lsn>>,
@@ -76,7 +78,8 @@ impl Notices {
         }
     }
 
-    /// Drops the notices that name a node which no longer holds the partition. A removed node would never confirm.
+    /// Drops the notices that name a node which no longer holds the partition. A removed node would
+    /// never confirm.
     pub(crate) fn retain(&mut self, holds: impl Fn(NodeId, Partition) -> bool) {
         let is_needed = |&HandoffNotice { by, target, partition }: &_| {
             holds(by, partition) && holds(target, partition)
@@ -94,7 +97,8 @@ impl Notices {
     }
 
     fn queue(&mut self, send_at: Instant, notice: HandoffNotice, after: Option<Lsn>) {
-        // Without capacity for the notice, an anti-entropy exchange of the two nodes finds the pending handoffs.
+        // Without capacity for the notice, an anti-entropy exchange of the two nodes finds the
+        // pending handoffs.
         if self.unsent.len() < COUNT_MAX || self.unsent.contains_key(&notice) {
             let known = self.unsent.or_insert_with(notice, || after);
             // `None` is the smallest: anti-entropy finds every pending handoff.
@@ -106,11 +110,11 @@ impl Notices {
 
 /// Delay before notices are sent, so that many are sent together.
 const SEND_AFTER: Duration = Duration::from_millis(200);
-/// Delay before a notice is sent again that its node did not hear of or did not accept. Guess: long enough for
-/// a node to return.
+/// Delay before a notice is sent again that its node did not hear of or did not accept. Guess: long
+/// enough for a node to return.
 const SEND_AGAIN_AFTER: Duration = Duration::from_secs(2);
-/// Most notices that are kept until their nodes can be reached. Guess: all partitions of some replication classes and
-/// nodes.
+/// Most notices that are kept until their nodes can be reached. Guess: all partitions of some
+/// replication classes and nodes.
 const COUNT_MAX: usize = 16_384;
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Limits how many objects are on their way to a peer, so that deliveries do not slow it down.
 //!
-//! Shape: a window of objects. After each window of responses, the delay of the last one is judged: if it is more
-//! than twice the shortest delay of late, the window is halved; otherwise it grows by one. So deliveries give way
-//! to clients, whose requests wait in the same queues.
-//! Source: LEDBAT (RFC 6817). LEDBAT allows a fixed addition to the shortest delay. Here it is a multiple,
-//! because syncs vary more than network routes.
+//! Shape: a window of objects. After each window of responses, the delay of the last one is judged:
+//! if it is more than twice the shortest delay of late, the window is halved; otherwise it grows by
+//! one. So deliveries give way to clients, whose requests wait in the same queues.
+//! Source: LEDBAT (RFC 6817). LEDBAT allows a fixed addition to the shortest delay. Here it is a
+//! multiple, because syncs vary more than network routes.
 
 use std::time::Duration;
 
@@ -56,22 +56,24 @@ impl Pace {
 const WINDOW_BEGIN: usize = 8;
 /// Enough for the receiver to sync many objects together.
 const WINDOW_MAX: usize = 64;
-/// Each such time in the shortest delay allows another `WINDOW_MAX`. The replicas of a consistent keyspace can be far apart.
+/// Each such time in the shortest delay allows another `WINDOW_MAX`. The replicas of a consistent
+/// keyspace can be far apart.
 const TRIP_PER_WINDOW: Duration = Duration::from_millis(50);
 /// So many windows hold a whole page.
 const WINDOWS_MAX: usize = 4;
-/// Responses in a span. The shortest delay is dropped after one or two spans, because a disk may become slower
-/// for good.
+/// Responses in a span. The shortest delay is dropped after one or two spans, because a disk may
+/// become slower for good.
 const SPAN: usize = 2_000;
-/// Shorter delays count as this long: they consist of a round trip and an iteration of the event loop. Guess.
+/// Shorter delays count as this long: they consist of a round trip and an iteration of the event
+/// loop. Guess.
 const DELAY_MIN: Duration = Duration::from_micros(500);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Adds `count` responses of a peer that takes `each` for every object, one after the other, and `load` for the
-    /// requests of clients.
+    /// Adds `count` responses of a peer that takes `each` for every object, one after the other,
+    /// and `load` for the requests of clients.
     fn run(pace: &mut Pace, each: Duration, load: Duration, count: usize) {
         for _ in 0..count {
             pace.on_response(load + each * u32::try_from(pace.window()).unwrap());

@@ -1,12 +1,14 @@
-//! Pending handoffs: notes that another primary has not acknowledged a write which this node has. This node delivers
-//! such writes later, from its change feed.
+//! Pending handoffs: notes that another primary has not acknowledged a write which this node has.
+//! This node delivers such writes later, from its change feed.
 //!
-//! Shape: for each (target, partition) a *cursor*, the lsn after which the target may have missed changes. Cursors are
-//! kept in memory only, because a restarted node runs anti-entropy with all others anyway.
-//! Invariants: there is at most one cursor for each target and partition. A cursor is removed only when a reading
-//! that began after the last pending handoff has reached the end of the feed: a key that changes again
-//! moves to the end. A reading that does not get there in a few *laps* is left to anti-entropy. The feed may grow
-//! faster than it is delivered, and it does so for ever if the target delivers the same partition to this node.
+//! Shape: for each (target, partition) a *cursor*, the lsn after which the target may have missed
+//! changes. Cursors are kept in memory only, because a restarted node runs anti-entropy with all
+//! others anyway.
+//! Invariants: there is at most one cursor for each target and partition. A cursor is removed only
+//! when a reading that began after the last pending handoff has reached the end of the feed: a key
+//! that changes again moves to the end. A reading that does not get there in a few *laps* is left
+//! to anti-entropy. The feed may grow faster than it is delivered, and it does so for ever if the
+//! target delivers the same partition to this node.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +79,8 @@ impl PendingHandoffs {
         cursor.is_renewed = true;
     }
 
-    /// Begins to read a page of what `target` has missed. Returns the partition that has waited longest, and the lsn to read from.
+    /// Begins to read a page of what `target` has missed. Returns the partition that has waited
+    /// longest, and the lsn to read from.
     pub(crate) fn begin(&mut self, target: NodeId) -> Option<(Partition, Lsn)> {
         let first = Partition { class: ReplicationClass::new(0, 0, 0), index: 0 };
         let cursors =
@@ -139,7 +142,8 @@ impl PendingHandoffs {
     }
 }
 
-/// Most laps of a reading. A lap delivers what the feed had when it began. Guess: if a delivery gains on the feed, the third one is short.
+/// Most laps of a reading. A lap delivers what the feed had when it began. Guess: if a delivery
+/// gains on the feed, the third one is short.
 const LAPS_MAX: u32 = 3;
 
 #[cfg(test)]
@@ -201,7 +205,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_target_without_a_cursor_has_every_change_it_missed(steps in steps()) {
-            // For each key: the lsn of its last write, as in a feed; all its writes; the writes that the target has.
+            // For each key: the lsn of its last write, as in a feed; all its writes; the writes
+            // that the target has.
             let mut feed = [0u64; 4];
             let mut writes = vec![Vec::new(); 4];
             let mut has = vec![Vec::<u64>::new(); 4];

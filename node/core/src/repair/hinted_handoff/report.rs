@@ -1,5 +1,5 @@
-//! The report on what this node still has to deliver to each other node: pending handoffs and hints, also those being
-//! delivered.
+//! The report on what this node still has to deliver to each other node: pending handoffs and
+//! hints, also those being delivered.
 
 use shoal_protocol::healing::{Amount, HandoffBacklog};
 use shoal_protocol::id::NodeId;

@@ -1,9 +1,12 @@
-//! Gateways: one holder fetches what its region lacks of a partition, and its neighbors get it from there.
+//! Gateways: one holder fetches what its region lacks of a partition, and its neighbors get it from
+//! there.
 //!
-//! Shape: a node is *behind* in a partition that is new to it, or whose holders in some region were all unreachable. Its roots
-//! say so, and far peers then send it nothing. The *gateway* is the region's first reachable holder, a complete one if possible.
-//! It is behind until it has pulled from those regions. A neighbor is behind until it has then walked with the gateway.
-//! Invariants: this only orders walks, and no proof rests on it. No wait goes on for a node that keeps failing.
+//! Shape: a node is *behind* in a partition that is new to it, or whose holders in some region were
+//! all unreachable. Its roots say so, and far peers then send it nothing. The *gateway* is the
+//! region's first reachable holder, a complete one if possible. It is behind until it has pulled
+//! from those regions. A neighbor is behind until it has then walked with the gateway.
+//! Invariants: this only orders walks, and no proof rests on it. No wait goes on for a node that
+//! keeps failing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -72,7 +75,8 @@ impl Repair {
         let Some(fetch) = self.regions.fetches.get_mut(&partition) else { return };
         let is_late_enough = self.schedule.began_at(peer) >= fetch.since + GRACE;
         let may_retry = self.now < fetch.since + RETRIES_FOR;
-        // A gateway is slow while it fetches. Without it, far peers would send their rows one by one.
+        // A gateway is slow while it fetches. Without it, far peers would send their rows one by
+        // one.
         let is_busy = *verdict == PartitionVerdict::BackedOff
             || may_retry && matches!(verdict, PartitionVerdict::Failed(WalkFailure::NoResponse(_)));
         if peer == gateway && !was_behind && is_late_enough && !is_busy {
@@ -85,7 +89,8 @@ impl Repair {
         self.review_fetch(partition);
     }
 
-    /// Ends a fetch without sources. Lets waiting walks begin, or plans the next walk with the gateway.
+    /// Ends a fetch without sources. Lets waiting walks begin, or plans the next walk with the
+    /// gateway.
     pub(super) fn review_fetch(&mut self, partition: Partition) {
         let now = self.now;
         let gateway = self.gateway(partition);
@@ -129,8 +134,8 @@ impl Repair {
 
 /// Guess: within this time the gateway has noticed the same return or layout as its neighbor.
 const GRACE: Duration = Duration::from_secs(5);
-/// For this long a source that fails, or a gateway that times out, is tried again. A source refuses for up to a minute while
-/// it delivers pending handoffs.
+/// For this long a source that fails, or a gateway that times out, is tried again. A source refuses
+/// for up to a minute while it delivers pending handoffs.
 const RETRIES_FOR: Duration = Duration::from_secs(90);
 /// Longest time between two walks with a gateway that is behind.
 const POLL_MAX: Duration = Duration::from_secs(30);

@@ -1,8 +1,10 @@
 //! The writes that another region has not confirmed, and the proof that it has all earlier ones.
 //!
-//! Shape: a pending handoff to a far holder becomes a *backlog* of its region. One walk delivers it to any holder there, whose
-//! neighbors are then told to walk with it. A sync needs a walk with each far holder.
-//! Invariant: only an exchange that began after a backlog's last write ends it, and only one after a sync counts for that.
+//! Shape: a pending handoff to a far holder becomes a *backlog* of its region. One walk delivers it
+//! to any holder there, whose neighbors are then told to walk with it. A sync needs a walk with
+//! each far holder.
+//! Invariant: only an exchange that began after a backlog's last write ends it, and only one after
+//! a sync counts for that.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,7 +49,8 @@ impl Repair {
             .min()
     }
 
-    /// Returns the time within which each shared partition was found equal to some holder in a region; `None` if one never was.
+    /// Returns the time within which each shared partition was found equal to some holder in a
+    /// region; `None` if one never was.
     #[must_use]
     pub fn compared_age(&self, now: Instant, region: &str) -> Option<Duration> {
         let mut age = Duration::ZERO;
@@ -187,7 +190,8 @@ impl Repair {
     }
 }
 
-/// Longest rest before the walk for a backlog. A far exchange is long because of its round trips, not because of its work.
+/// Longest rest before the walk for a backlog. A far exchange is long because of its round trips,
+/// not because of its work.
 const BACKLOG_WITHIN: Duration = Duration::from_secs(5);
 /// Most syncs that are remembered. An older one begins again.
 const SYNCS_MAX: usize = 64;

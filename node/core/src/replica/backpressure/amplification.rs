@@ -1,7 +1,9 @@
-//! Delta amplification: limits how fast a replica hands out deltas that are much larger than their operations.
+//! Delta amplification: limits how fast a replica hands out deltas that are much larger than their
+//! operations.
 //!
-//! A removal contains its context, and a floor for each counter that it resets. So a request of a few bytes can have a
-//! response of megabytes, which neither its link nor its coordinator has counted. The queues charge only its time and its write.
+//! A removal contains its context, and a floor for each counter that it resets. So a request of a
+//! few bytes can have a response of megabytes, which neither its link nor its coordinator has
+//! counted. The queues charge only its time and its write.
 //! Units: encoded bytes. Invariant: an operation with a small delta is never refused here.
 
 use std::time::Duration;

@@ -1,9 +1,11 @@
-//! The write queue: lets the writes of a store wait while it has no room, and serves their tenants fairly.
+//! The write queue: lets the writes of a store wait while it has no room, and serves their tenants
+//! fairly.
 //!
-//! Shape: a store has *room* while its WAL's window, its memtables and its flush debt are below their limits. Syncs and
-//! flushes make room, so writes are served at the rate of the disk. That can take seconds. Meanwhile tenants that write
-//! little draw on a *reserve*, up to a hard ceiling.
-//! Source: docs/design/admission.md#writes. Units: the *cost* of a write is its bytes in the WAL plus its flush debt.
+//! Shape: a store has *room* while its WAL's window, its memtables and its flush debt are below
+//! their limits. Syncs and flushes make room, so writes are served at the rate of the disk. That
+//! can take seconds. Meanwhile tenants that write little draw on a *reserve*, up to a hard ceiling.
+//! Source: docs/design/admission.md#writes. Units: the *cost* of a write is its bytes in the WAL
+//! plus its flush debt.
 //! Invariant: while writes wait, the reserve is renewed only after they were given as much.
 
 use shoal_protocol::conditional::VoteRequest;
@@ -23,10 +25,12 @@ use crate::replica::{IncomingRequest, Replica, ReplicaEffect, refuse};
 pub(crate) struct WriteQueue<T> {
     /// Each write with the time at which it is refused.
     waiting: FairQueue<(Instant, IncomingRequest<T>)>,
-    /// The cost that tenants have taken of the reserve, and that of the writes released since its renewal.
+    /// The cost that tenants have taken of the reserve, and that of the writes released since its
+    /// renewal.
     reserve: Shares,
     released: usize,
-    /// What `Immediate` writes have taken. They count apart, so that a tenant's import does not cost it its locks.
+    /// What `Immediate` writes have taken. They count apart, so that a tenant's import does not
+    /// cost it its locks.
     immediate: Shares,
     pub(crate) window: WalWindow,
     expiry_at: Instant,
@@ -80,7 +84,8 @@ impl<T> WriteQueue<T> {
     /// Returns how a request may pass now; `None` if it must go to `push`.
     pub(crate) fn passage(&self, store: &Store, incoming: &IncomingRequest<T>) -> Option<Passage> {
         let Some(kind) = WriteKind::of(&incoming.request) else { return Some(Passage::Free) };
-        // It has waited for its row since. In the queue, it would be behind later writes of its key.
+        // It has waited for its row since. In the queue, it would be behind later writes of its
+        // key.
         // But it has taken no room meanwhile, so the whole queue may have been released with it.
         if incoming.is_released
             && spares_reserve(store)
@@ -112,8 +117,8 @@ impl<T> WriteQueue<T> {
             return Some(passage);
         }
 
-        // Waiting writes take all room that a flush makes, so those that cannot wait get their share of it in advance.
-        // Their debt shrinks by weight as the waiting ones are served.
+        // Waiting writes take all room that a flush makes, so those that cannot wait get their
+        // share of it in advance. Their debt shrinks by weight as the waiting ones are served.
         let (next, _) = self.waiting.peek().filter(|_| kind == WriteKind::Immediate)?;
         let debt_max = store.reserve_bytes() as u64 / 2 * u64::from(tenant.weight)
             / u64::from(next.weight.max(1));
@@ -121,7 +126,8 @@ impl<T> WriteQueue<T> {
         (is_due && spares_reserve(store)).then_some(Passage::Advance)
     }
 
-    /// Lets a write wait, if it can. Refuses writes of the tenant with the most while the queue is too large.
+    /// Lets a write wait, if it can. Refuses writes of the tenant with the most while the queue is
+    /// too large.
     pub(crate) fn push(
         &mut self,
         now: Instant,
@@ -190,7 +196,8 @@ impl<T> WriteQueue<T> {
 }
 
 impl<T: Clone> Replica<T> {
-    /// Serves the writes of a tenant while they are next, the store has room, and the quantum lasts.
+    /// Serves the writes of a tenant while they are next, the store has room, and the quantum
+    /// lasts.
     pub(crate) fn release_writes(
         &mut self,
         now: Now,
@@ -211,7 +218,8 @@ impl<T: Clone> Replica<T> {
         self.wake_writes(now, out);
     }
 
-    /// Refuses the writes that have waited too long. If there is room, asks for the processor for the next one.
+    /// Refuses the writes that have waited too long. If there is room, asks for the processor for
+    /// the next one.
     pub(crate) fn wake_writes(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
         let writes = &mut self.writes;
         if !writes.waiting.is_empty() && writes.expiry_at <= now.instant {

@@ -1,8 +1,9 @@
 //! Decides which writes a disk takes when its space is scarce.
 //!
-//! Each tenant may then add only a share of content, so that one cannot take the rest of the disk from all others.
-//! A removal can make its row larger: it adds dots, resets of counters, and removals that wait for writes that never
-//! come. So each tenant may add only a little in this way, until there is enough space again.
+//! Each tenant may then add only a share of content, so that one cannot take the rest of the disk
+//! from all others. A removal can make its row larger: it adds dots, resets of counters, and
+//! removals that wait for writes that never come. So each tenant may add only a little in this way,
+//! until there is enough space again.
 //! Source: docs/design/storage.md#full-disks. Units: bytes of encoded objects.
 
 use shoal_protocol::id::Tenant;
@@ -43,8 +44,9 @@ pub(crate) struct LastSpace {
 }
 
 impl LastSpace {
-    /// Checks that the disk has free space for a delta that no replica has validated yet. A removal must remove
-    /// something as soon as space is scarce, because one of an absent key would add a row.
+    /// Checks that the disk has free space for a delta that no replica has validated yet. A removal
+    /// must remove something as soon as space is scarce, because one of an absent key would add a
+    /// row.
     pub(crate) fn admit(
         &mut self,
         write: RowWrite<'_>,
@@ -72,7 +74,8 @@ impl LastSpace {
         }
     }
 
-    /// Counts the growth of a row whose object had `before` bytes, if it existed. Refuses it if the tenant is stopped.
+    /// Counts the growth of a row whose object had `before` bytes, if it existed. Refuses it if the
+    /// tenant is stopped.
     pub(crate) fn add(
         &mut self,
         tenant: Option<Tenant>,
@@ -104,8 +107,8 @@ impl LastSpace {
         }
     }
 
-    /// Counts the bytes by which a removal makes its row larger. One that changes nothing can be repeated without end,
-    /// so it counts with its part of the WAL.
+    /// Counts the bytes by which a removal makes its row larger. One that changes nothing can be
+    /// repeated without end, so it counts with its part of the WAL.
     pub(crate) fn remove(
         &mut self,
         key: &RowKey,
@@ -130,7 +133,8 @@ impl LastSpace {
         self.grow(tenant, moved + (after + noted).saturating_sub(before))
     }
 
-    /// Counts the bytes by which a row becomes larger. Refuses them if the tenant has added its share.
+    /// Counts the bytes by which a row becomes larger. Refuses them if the tenant has added its
+    /// share.
     pub(crate) fn grow(&mut self, tenant: Option<Tenant>, bytes: usize) -> Result<(), Refusal> {
         if bytes == 0 {
             return Ok(());
@@ -141,7 +145,8 @@ impl LastSpace {
     }
 }
 
-/// Checks that the disk has free space for a delta of this kind. A nearly full disk takes only small removals.
+/// Checks that the disk has free space for a delta of this kind. A nearly full disk takes only
+/// small removals.
 pub(crate) fn check_space(free_space: DiskSpace, delta: &Object) -> Result<(), Refusal> {
     if free_space < DiskSpace::Low || delta.is_small_removal() {
         Ok(())
@@ -150,15 +155,19 @@ pub(crate) fn check_space(free_space: DiskSpace, delta: &Object) -> Result<(), R
     }
 }
 
-/// Bytes of disk that a delta takes in addition to its content. Guess: a row with its key and its entry in the feed.
+/// Bytes of disk that a delta takes in addition to its content. Guess: a row with its key and its
+/// entry in the feed.
 pub(crate) const ROW_BYTES: usize = 256;
 /// The least space that a write can take in the WAL.
 const WAL_BLOCK_BYTES: usize = 4_096;
-/// The least bytes that a growing row counts. One byte can split a full page, and a share of such splits must fit into the default ballast.
+/// The least bytes that a growing row counts. One byte can split a full page, and a share of such
+/// splits must fit into the default ballast.
 const GROWTH_BYTES_MIN: usize = 128;
-/// A tenant's share of the last space: the deletes of about 8,000 counters, and a thirtieth of the default ballast.
+/// A tenant's share of the last space: the deletes of about 8,000 counters, and a thirtieth of the
+/// default ballast.
 const GROWN_BYTES_MAX: usize = 1 << 20;
-/// A tenant's share of content. A credential that uses its two shares at three replicas fills 3/8 of the default reserve.
+/// A tenant's share of content. A credential that uses its two shares at three replicas fills 3/8
+/// of the default reserve.
 const ADDED_BYTES_MAX: usize = 16 * GROWN_BYTES_MAX;
 
 #[cfg(test)]

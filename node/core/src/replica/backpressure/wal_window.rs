@@ -1,7 +1,9 @@
-//! The WAL's window: how many bytes may wait for a sync. The WAL is written in order, so each ack waits for all of them.
+//! The WAL's window: how many bytes may wait for a sync. The WAL is written in order, so each ack
+//! waits for all of them.
 //!
-//! Shape: as in delay-based congestion control, the window is the measured rate times a target delay. One record at a
-//! time is timed until it is synced. The target grows with the latency of the disk, so that a distant disk stays busy.
+//! Shape: as in delay-based congestion control, the window is the measured rate times a target
+//! delay. One record at a time is timed until it is synced. The target grows with the latency of
+//! the disk, so that a distant disk stays busy.
 //! Source: docs/design/admission.md#writes.
 
 use std::time::Duration;
@@ -73,7 +75,8 @@ impl WalWindow {
             self.latency = (self.latency * 3 + delay) / 4;
         }
 
-        // A small sync tells nothing about the rate, and a quick one only that it is at least so high.
+        // A small sync tells nothing about the rate, and a quick one only that it is at least so
+        // high.
         let target = DELAY_MIN.max(self.latency * 4);
         let fitting = (bytes as u128 * target.as_micros() / delay.as_micros().max(1))
             .min(QUEUE_BYTES_MAX as u128) as usize;
@@ -87,7 +90,8 @@ impl WalWindow {
 const DELAY_MIN: Duration = Duration::from_millis(25);
 /// The wait from which a sync is slow. Guess: twice the target delay of a distant disk.
 const SLOW_AFTER: Duration = Duration::from_millis(500);
-/// How long a disk then counts as slow, so that the warning does not flap, and ends without further writes.
+/// How long a disk then counts as slow, so that the warning does not flap, and ends without further
+/// writes.
 const SLOW_FOR: Duration = Duration::from_secs(100);
 /// A sync of this size takes little longer than an empty one.
 pub(super) const WINDOW_BYTES_MIN: usize = 64 << 10;

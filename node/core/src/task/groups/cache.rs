@@ -1,8 +1,8 @@
 //! The rows of groups that one event loop has read lately.
 //!
 //! Shape: the oldest rows are dropped when they are too old or too many. That only costs a read.
-//! Invariant: the age of a row counts from the start of its read, by the clock that shows more. The monotonic clock stands
-//! still while a machine is suspended, and the wall clock can be set back.
+//! Invariant: the age of a row counts from the start of its read, by the clock that shows more. The
+//! monotonic clock stands still while a machine is suspended, and the wall clock can be set back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

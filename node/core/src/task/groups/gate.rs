@@ -1,9 +1,11 @@
 //! Decides the requests whose rights depend on a group, and keeps those that must wait for its row.
 //!
-//! Shape: a request is checked when it arrives, a read again before its response leaves, and a watch also while it is idle.
+//! Shape: a request is checked when it arrives, a read again before its response leaves, and a
+//! watch also while it is idle.
 //! Source: docs/design/login.md#checking-a-request.
-//! Invariants: only a row within its `Validity` allows. Only a read that began after the request arrived denies. A group has
-//! one read in flight. The requests of one tenant for one group pass in the order of their arrival.
+//! Invariants: only a row within its `Validity` allows. Only a read that began after the request
+//! arrived denies. A group has one read in flight. The requests of one tenant for one group pass in
+//! the order of their arrival.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +27,8 @@ use crate::rules::Rule;
 #[derive(Debug, Default)]
 pub(crate) struct GroupGate {
     cache: GroupCache,
-    /// The requests by their numbers, from their arrival to their response. The number of a request or a read is the id of its task.
+    /// The requests by their numbers, from their arrival to their response. The number of a request
+    /// or a read is the id of its task.
     pub(super) requests: BTreeMap<u64, GatedRequest>,
     queues: BTreeMap<GroupId, GroupQueue>,
     timers: BTreeSet<(Instant, GateTimer)>,
@@ -70,7 +73,8 @@ pub(crate) enum GateTimer {
 struct GroupQueue {
     waiting: BTreeMap<(Tenant, u64), CountedRequest>,
     read: Option<GroupRead>,
-    /// A caller that the last row has allowed. It pays for the next read, so that the limits of outsiders delay no member.
+    /// A caller that the last row has allowed. It pays for the next read, so that the limits of
+    /// outsiders delay no member.
     member: Option<Account>,
     /// The payer of the last read, if that has failed.
     failed: Option<Tenant>,
@@ -142,7 +146,8 @@ impl GroupGate {
         self.requests.get(&number)?.need.permission.as_ref()
     }
 
-    /// Notes the permission of a request that passes. Returns whether a later read of the row could allow more.
+    /// Notes the permission of a request that passes. Returns whether a later read of the row could
+    /// allow more.
     pub(super) fn pass(&mut self, number: u64, request: &DataRequest) -> bool {
         let Some(GatedRequest { need, .. }) = self.requests.get_mut(&number) else { return false };
         let row = self.cache.get(need.group);
@@ -172,7 +177,8 @@ impl GroupGate {
         self.requests.remove(&number);
     }
 
-    /// Decides a request, or lets it wait for a read. Renews a row that has passed half of its lifetime.
+    /// Decides a request, or lets it wait for a read. Renews a row that has passed half of its
+    /// lifetime.
     pub(super) fn check(&mut self, cluster: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
         self.end_wait(number);
         let GatedRequest { account, need, deadline, .. } = self.requests.get(&number)?;
@@ -231,7 +237,8 @@ impl GroupGate {
             .map(|(_, timer)| timer)
     }
 
-    /// Notes the start of a read, and chooses its payer. Returns `None` if no caller needs the row any more.
+    /// Notes the start of a read, and chooses its payer. Returns `None` if no caller needs the row
+    /// any more.
     pub(crate) fn begin_read(
         &mut self,
         cluster: ClusterView<'_>,

@@ -1,6 +1,7 @@
 //! The tasks of the gate: a request whose rights depend on a group, and the read of a group's row.
 //!
-//! Shape: each item of a batch passes the gate by itself, so an unavailable group fails only its own items.
+//! Shape: each item of a batch passes the gate by itself, so an unavailable group fails only its
+//! own items.
 //! Invariant: a `Gated` task starts its request only after the group has allowed it.
 
 use shoal_protocol::access::{Action, Right, Verdict};
@@ -29,7 +30,8 @@ pub(crate) struct Gated {
 enum GateStage {
     Arrived(Box<DataRequest>),
     Running,
-    /// It runs under the restrictions of a row that is older than the request, so a refusal is not final.
+    /// It runs under the restrictions of a row that is older than the request, so a refusal is not
+    /// final.
     Tentative(Box<DataRequest>),
     Watching,
     Leaving(Box<RequestResult>),
@@ -101,7 +103,8 @@ impl Gated {
             {
                 self.pass(cx, *request);
             }
-            // This right comes last, because a write must be decoded to tell whether it is a delete.
+            // This right comes last, because a write must be decoded to tell whether it is a
+            // delete.
             (GateStage::Arrived(request), Err(RequestError::Forbidden { .. }))
                 if need.rights.as_delete(&request, need.action()).is_some() =>
             {

@@ -1,9 +1,10 @@
 //! One request about groups, as a series of reads and proposals in the keyspace `access`.
 //!
-//! Shape: a change reads the group, notes it in the user's row if the user joins, and proposes. `Mine` reads the user's row,
-//! then each group in it, and prunes the row.
+//! Shape: a change reads the group, notes it in the user's row if the user joins, and proposes.
+//! `Mine` reads the user's row, then each group in it, and prunes the row.
 //! Source: docs/design/login.md#groups.
-//! Invariants: the row of a member names the group. A caller without a role or an invitation writes nothing.
+//! Invariants: the row of a member names the group. A caller without a role or an invitation writes
+//! nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -204,7 +205,8 @@ impl GroupTask {
         Ok(())
     }
 
-    /// Tries a change on the row as it was read, and begins its writes. Even a refused proposal would store its outcome.
+    /// Tries a change on the row as it was read, and begins its writes. Even a refused proposal
+    /// would store its outcome.
     fn try_change(
         &mut self,
         cx: &mut TaskContext<'_>,
@@ -378,5 +380,6 @@ impl ListedGroups {
 
 /// Reads of one `Mine` at a time. Guess: all groups of a usual user.
 const READS_IN_FLIGHT: usize = 32;
-/// How long a user's row keeps a group that denies the user, in ms. The change of the group may still be in flight.
+/// How long a user's row keeps a group that denies the user, in ms. The change of the group may
+/// still be in flight.
 const NOTE_KEPT_MS: u64 = 3_600_000;

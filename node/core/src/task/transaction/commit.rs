@@ -1,8 +1,9 @@
 //! Two-phase commit, as its coordinator sees it: begin, prepare, commit, resolve, respond, finish.
 //!
 //! Source: docs/design/transactions.md#the-coordinator.
-//! Invariants: each outcome comes from the record, because another node may work on a repetition. Only the task that has begun
-//! an attempt commits it. While the transaction may have taken effect, each error is `unknown`.
+//! Invariants: each outcome comes from the record, because another node may work on a repetition.
+//! Only the task that has begun an attempt commits it. While the transaction may have taken effect,
+//! each error is `unknown`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,7 +37,8 @@ pub(crate) struct TwoPhaseCommit {
     /// The same in all attempts, so that the transaction becomes the oldest in the end.
     arrived: Stamp,
     give_up_at: Instant,
-    /// When this task's last attempt sent its `Prepare` steps, and twice the time that the last aborted one took from there.
+    /// When this task's last attempt sent its `Prepare` steps, and twice the time that the last
+    /// aborted one took from there.
     attempt_began: Instant,
     blocking_timeout: Duration,
     stamps_left: u32,
@@ -349,7 +351,8 @@ impl TwoPhaseCommit {
         }
     }
 
-    /// Gives another coordinator time for its attempt. `known` is the one that the last `Begin` has found.
+    /// Gives another coordinator time for its attempt. `known` is the one that the last `Begin` has
+    /// found.
     fn wait_for(
         &mut self,
         cx: &mut TaskContext<'_>,
@@ -465,8 +468,10 @@ impl TwoPhaseCommit {
 }
 
 const UNKNOWN: RequestError = RequestError::Unknown { acked: 0, needed: 1 };
-/// Time between two looks at a backup's pause, or at the attempt of another coordinator. Guess: a few transactions.
+/// Time between two looks at a backup's pause, or at the attempt of another coordinator. Guess: a
+/// few transactions.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A repetition waits once more for so many actions, and for so many bytes. Guess: a proposer needs a few rounds for them.
+/// A repetition waits once more for so many actions, and for so many bytes. Guess: a proposer needs
+/// a few rounds for them.
 const ACTIONS_PER_PATIENCE: usize = 32;
 const BYTES_PER_PATIENCE: usize = 1 << 20;

@@ -1,7 +1,8 @@
 //! Recovery: ends the transactions that a sweep has found in one key, if their coordinators do not.
 //!
-//! Shape: the task waits, and then takes one attempt after the other. It reads the record, and aborts the attempt if that is
-//! pending after its coordinator's deadline. Then it resolves the key's intent or, for a committed record of this key, all intents.
+//! Shape: the task waits, and then takes one attempt after the other. It reads the record, and
+//! aborts the attempt if that is pending after its coordinator's deadline. Then it resolves the
+//! key's intent or, for a committed record of this key, all intents.
 //! Source: docs/design/transactions.md#recovery.
 //! Invariant: after an error the attempt stays as it is, so the next sweep finds it again.
 
@@ -134,7 +135,8 @@ impl TransactionRecovery {
             let step = TransactionStep::Resolve { intent: intent.version, commits };
             self.send(cx, step, RecoveryStage::LastStep);
         } else if let Some(RecordState::Committed { attempt, keys }) = record {
-            // A proposer writes large values one after the other, and the next recovery would begin with the first again.
+            // A proposer writes large values one after the other, and the next recovery would begin
+            // with the first again.
             cx.client.deadline =
                 cx.client.deadline + patience(cx.cluster, &self.place) * keys.len() as u32;
             self.round.resolve(cx, open.idempotency_key, &keys);
@@ -154,5 +156,6 @@ impl TransactionRecovery {
     }
 }
 
-/// Before each look at a record, recovery waits so many times as long as a blocked writer. Most transactions end by then.
+/// Before each look at a record, recovery waits so many times as long as a blocked writer. Most
+/// transactions end by then.
 const PATIENCE_FACTOR: u32 = 3;

@@ -1,6 +1,8 @@
-//! A round: requests of a transaction that run in parallel. Those that fail for a passing reason are repeated.
+//! A round: requests of a transaction that run in parallel. Those that fail for a passing reason
+//! are repeated.
 //!
-//! Invariant: a round ends only after all its requests, so none of its results or timers reaches the next round.
+//! Invariant: a round ends only after all its requests, so none of its results or timers reaches
+//! the next round.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,7 +53,8 @@ impl StepRound {
         }
     }
 
-    /// Returns the response in a result. After an error, the request is repeated or the round fails.
+    /// Returns the response in a result. After an error, the request is repeated or the round
+    /// fails.
     pub(super) fn on_result(
         &mut self,
         cx: &mut TaskContext<'_>,
@@ -70,8 +73,8 @@ impl StepRound {
             return None;
         }
 
-        // Before the commit, an early error frees the other keys, and lets the client try another node. An overload may come from
-        // this very round.
+        // Before the commit, an early error frees the other keys, and lets the client try another
+        // node. An overload may come from this very round.
         let is_worth_repeating = self.repeats_count < REPEATS_COUNT_MAX
             || is_resolve
             || matches!(step, Some(TransactionStep::Commit { .. }))
@@ -116,7 +119,8 @@ impl StepRound {
     }
 }
 
-/// Returns the call for a step. Only `Begin` and `Prepare` need the client's rights: a transaction must end even if they are revoked.
+/// Returns the call for a step. Only `Begin` and `Prepare` need the client's rights: a transaction
+/// must end even if they are revoked.
 pub(super) fn step_call(
     cx: &TaskContext<'_>,
     place: &Place,
@@ -132,7 +136,8 @@ pub(super) fn step_call(
     sender.with(DataRequest::Step(Proposal::of_step(place.clone(), idempotency_key, step)))
 }
 
-/// Sends a step once, outside of any round and of the client's deadline. If it fails, recovery does its work.
+/// Sends a step once, outside of any round and of the client's deadline. If it fails, recovery does
+/// its work.
 pub(super) fn send_unawaited(
     cx: &mut TaskContext<'_>,
     place: &Place,
@@ -172,7 +177,8 @@ pub(super) fn is_lasting(error: &RequestError) -> bool {
     !error.is_retryable() && *error != RequestError::Conflict
 }
 
-/// Returns whether an error is about a dropped keyspace, and not about one of which a node has yet to hear.
+/// Returns whether an error is about a dropped keyspace, and not about one of which a node has yet
+/// to hear.
 pub(super) fn is_dropped(cx: &TaskContext<'_>, error: &RequestError) -> bool {
     matches!(error, RequestError::KeyspaceGone { id } if cx.cluster.is_dropped(*id))
 }

@@ -1,7 +1,10 @@
-//! A snapshot: reads all keys until two passes in a row find the same versions. Their values existed together between the passes.
+//! A snapshot: reads all keys until two passes in a row find the same versions. Their values
+//! existed together between the passes.
 //!
-//! Shape: if the keys keep changing, the snapshot tries once to hold their writers off, by a two-phase commit of its own.
-//! Source: docs/design/transactions.md#snapshots; the double collect of Afek et al. (1993), "Atomic snapshots of shared memory".
+//! Shape: if the keys keep changing, the snapshot tries once to hold their writers off, by a
+//! two-phase commit of its own.
+//! Source: docs/design/transactions.md#snapshots; the double collect of Afek et al. (1993), "Atomic
+//! snapshots of shared memory".
 //! Invariant: a pass begins after all reads of the one before it have ended.
 
 use std::time::Duration;
@@ -102,7 +105,8 @@ impl SnapshotRead {
         }
     }
 
-    /// Notes that the client has gone. Returns whether the snapshot may hold keys, and must go on until it has freed them.
+    /// Notes that the client has gone. Returns whether the snapshot may hold keys, and must go on
+    /// until it has freed them.
     pub(super) fn detach(&mut self, now: Instant) -> bool {
         self.give_up_at = now;
         self.locking.as_mut().is_some_and(TwoPhaseCommit::detach)
@@ -167,8 +171,8 @@ impl SnapshotRead {
         self.try_again(cx)
     }
 
-    /// Ends with the results of the two-phase commit if it has all values. Reads find any other outcome themselves, and are
-    /// refused neither for a lease nor for a quota.
+    /// Ends with the results of the two-phase commit if it has all values. Reads find any other
+    /// outcome themselves, and are refused neither for a lease nor for a quota.
     fn end_locking(
         &mut self,
         cx: &mut TaskContext<'_>,
@@ -185,7 +189,8 @@ impl SnapshotRead {
         self.try_again(cx)
     }
 
-    /// Goes on while there is time. Late passes come in pairs, with a growing delay between the pairs.
+    /// Goes on while there is time. Late passes come in pairs, with a growing delay between the
+    /// pairs.
     fn try_again(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
         let now = cx.cluster.now.instant;
         if self.passes_count > 1 && self.give_up_at <= now {

@@ -1,7 +1,7 @@
 //! Decides from the header `Accept` whether a client gets a document, or events as they happen.
 //!
-//! Source: RFC 9110 §12.5.1. If several ranges match a type, the most specific one gives its weight. Ranges that
-//! cannot be parsed are ignored.
+//! Source: RFC 9110 §12.5.1. If several ranges match a type, the most specific one gives its
+//! weight. Ranges that cannot be parsed are ignored.
 
 use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, StatusCode};
@@ -33,8 +33,8 @@ pub(super) fn check_no_events(headers: &HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Returns the weight that the client gives to a type, and how specific the matching range is (2 for the exact
-/// type). If the weights of two types are equal, the more specific range decides.
+/// Returns the weight that the client gives to a type, and how specific the matching range is (2
+/// for the exact type). If the weights of two types are equal, the more specific range decides.
 fn weight(ranges: &[Mime], wanted: &Mime) -> (f32, u8) {
     let fits = |range: &&Mime| {
         (range.type_() == STAR || range.type_() == wanted.type_())

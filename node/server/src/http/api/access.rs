@@ -94,7 +94,8 @@ impl AccessKeyspace {
     }
 
     async fn read(&self, key: String) -> Result<Option<Value>, Problem> {
-        // The rows of a user's thousand groups must not stay in the caller's share until the response.
+        // The rows of a user's thousand groups must not stay in the caller's share until the
+        // response.
         let mut caller = self.caller.clone();
         caller.held = RequestMemory::default();
         let response = caller

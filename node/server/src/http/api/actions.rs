@@ -1,7 +1,7 @@
 //! The JSON of a transaction and of its results. `shoal transaction` uses it, too.
 //!
-//! Shape: `{"idempotency_key"?, "actions": [{"at": ADDRESS, ...}]}`, or only the list. A write has the members of the same
-//! operation on one key.
+//! Shape: `{"idempotency_key"?, "actions": [{"at": ADDRESS, ...}]}`, or only the list. A write has
+//! the members of the same operation on one key.
 //! Source: docs/reference/http.md#transactions.
 
 use axum::http::StatusCode;
@@ -118,7 +118,8 @@ impl JsonTransaction {
         to_raw_value(&ResultsDocument { results: documents.collect() })
     }
 
-    /// Returns the response to the refused transaction, without HTTP's status: `{"code", "detail", "unmet": [...]}`.
+    /// Returns the response to the refused transaction, without HTTP's status:
+    /// `{"code", "detail", "unmet": [...]}`.
     #[must_use]
     pub fn refusal(&self, unmet: &[UnmetAction]) -> serde_json::Value {
         self.problem(unmet).into_members()

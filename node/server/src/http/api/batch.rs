@@ -1,10 +1,11 @@
-//! Batches: many reads and writes in one request. Each gets its own response, and some can fail while others
-//! succeed.
+//! Batches: many reads and writes in one request. Each gets its own response, and some can fail
+//! while others succeed.
 //!
-//! Shape: `[{"at": "KEYSPACE/COLLECTION/KEY", "counter_add": 1}, {"at": ..., "get": true}]`. The operations
-//! are those of `operation`; `context` and `session` replace the headers of single requests. The response is a
-//! list in the same order, in which each item has a `status`.
-//! Invariant: the decoded items, the running ones and the responses count in the client's share of the memory.
+//! Shape: `[{"at": "KEYSPACE/COLLECTION/KEY", "counter_add": 1}, {"at": ..., "get": true}]`. The
+//! operations are those of `operation`; `context` and `session` replace the headers of single
+//! requests. The response is a list in the same order, in which each item has a `status`.
+//! Invariant: the decoded items, the running ones and the responses count in the client's share of
+//! the memory.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -75,8 +76,8 @@ struct DoneResult {
     done: DoneDocument,
 }
 
-/// Performs the operations of a batch, up to `AT_ONCE` at the same time. Without a valid token the whole
-/// batch is refused.
+/// Performs the operations of a batch, up to `AT_ONCE` at the same time. Without a valid token the
+/// whole batch is refused.
 pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Response, Problem> {
     let account = caller.authorize(None).await?;
     let writing: WriteParameters = parameters::read(&uri)?;
@@ -209,7 +210,8 @@ const AT_ONCE: usize = 64;
 const ITEM_BYTES: usize = size_of::<Result<JsonItem, Problem>>() + 256;
 /// Memory of an item while it runs: its future, and its messages to the node.
 const RUNNING_BYTES: usize = 10 << 10;
-/// After this many bytes of responses, the remaining reads are refused, and the client must repeat them.
+/// After this many bytes of responses, the remaining reads are refused, and the client must repeat
+/// them.
 const BYTES_MAX: usize = 16 << 20;
 
 #[cfg(test)]

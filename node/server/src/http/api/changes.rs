@@ -1,9 +1,11 @@
 //! Reports the changes of a collection, a subtree or a keyspace as server-sent events.
 //!
-//! Shape: `changed` and `deleted` have a record; `caught_up` follows the existing rows; after `restarted` all rows follow again.
-//! `error` has a problem, and ends the stream. An id is the position of the watch. That of a keyspace is long, so it is sent at
-//! most once in `POSITION_EVERY` while small keys change. Source: docs/reference/http.md.
-//! Invariants: an id follows all events that its position has passed. A stream is never silent for longer than `HEARTBEAT`.
+//! Shape: `changed` and `deleted` have a record; `caught_up` follows the existing rows; after
+//! `restarted` all rows follow again. `error` has a problem, and ends the stream. An id is the
+//! position of the watch. That of a keyspace is long, so it is sent at most once in
+//! `POSITION_EVERY` while small keys change. Source: docs/reference/http.md.
+//! Invariants: an id follows all events that its position has passed. A stream is never silent for
+//! longer than `HEARTBEAT`.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -60,7 +62,8 @@ struct ChangeStream {
 /// Sends the requests of a stream to this node.
 struct LocalSender(Arc<HttpCaller>);
 
-/// Returns where a watch begins. A browser that reconnects sends its first URL again, so the header overrides the parameter.
+/// Returns where a watch begins. A browser that reconnects sends its first URL again, so the header
+/// overrides the parameter.
 pub(super) fn start(
     parameters: WatchParameters,
     headers: &HeaderMap,
@@ -105,7 +108,8 @@ pub(super) async fn watch(
     if is_whole {
         WatchDemand { count, is_new }.check(&account, (Arc::strong_count(streams) - 1) * count)?;
     }
-    // The limit of watches bounds this memory. A refusal would hit a client whose other streams just list their content.
+    // The limit of watches bounds this memory. A refusal would hit a client whose other streams
+    // just list their content.
     let mut memory = account.reservation();
     memory.set(
         count * REQUEST_BYTES + POSITION_COPIES_COUNT * codec::encode(watcher.position()).len(),
@@ -141,7 +145,8 @@ pub(super) async fn watch(
         .into_response())
 }
 
-/// Refuses a watch that cannot succeed. Errors that may pass are left to the stream, because a browser reconnects only after that.
+/// Refuses a watch that cannot succeed. Errors that may pass are left to the stream, because a
+/// browser reconnects only after that.
 async fn check(caller: &HttpCaller, watch: Watch, is_new: bool) -> Result<(), Problem> {
     let error = caller
         .request_raw(Some(CHECK_MS), ClientRequest::Data(DataRequest::Watch(watch)))
@@ -151,7 +156,8 @@ async fn check(caller: &HttpCaller, watch: Watch, is_new: bool) -> Result<(), Pr
     problem.filter(Problem::is_final).map_or(Ok(()), Err)
 }
 
-/// Fills each silence with comments. They keep proxies from closing the stream, and let a client notice a node that hangs.
+/// Fills each silence with comments. They keep proxies from closing the stream, and let a client
+/// notice a node that hangs.
 fn with_heartbeats(
     texts: impl Stream<Item = Bytes> + Send + 'static,
 ) -> impl Stream<Item = Bytes> + Send {
@@ -289,16 +295,18 @@ const HEADERS: [(&str, &str); 3] = [
 const HEARTBEAT: Duration = Duration::from_secs(3);
 /// Deadline of the request that precedes the stream, in ms. The client hears nothing meanwhile.
 const CHECK_MS: u32 = 1_000;
-/// Pause before a request is repeated. If it fails again, the stream ends, so that the client turns to another node.
+/// Pause before a request is repeated. If it fails again, the stream ends, so that the client turns
+/// to another node.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// How long requests may be refused for their load. A new stream would only add to it.
 const LOAD_PATIENCE: Duration = Duration::from_secs(15);
-/// Longest time from an event of a keyspace to an id. A client that continues gets the events of this time again.
+/// Longest time from an event of a keyspace to an id. A client that continues gets the events of
+/// this time again.
 const POSITION_EVERY: Duration = Duration::from_secs(1);
 /// Time between ids while nothing changes. A position grows old through the writes to other keys.
 const QUIET_POSITION_EVERY: Duration = Duration::from_secs(15);
-/// An id follows events of this length at once. The next ones may find no capacity and end the stream, which must not
-/// repeat these.
+/// An id follows events of this length at once. The next ones may find no capacity and end the
+/// stream, which must not repeat these.
 const LARGE_TEXT_BYTES: usize = 1 << 20;
 /// Writing a position of this length takes less time than waiting for a turn.
 const SHORT_POSITION_BYTES: usize = 512;

@@ -1,5 +1,5 @@
-//! The state of the cluster as JSON, the same as the command line prints with `--json`: status, members,
-//! layouts, repair, and the history of a key.
+//! The state of the cluster as JSON, the same as the command line prints with `--json`: status,
+//! members, layouts, repair, and the history of a key.
 
 use axum::Json;
 use axum::http::Uri;
@@ -59,8 +59,8 @@ pub(super) async fn totals(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     Ok(Json(reports::totals(&views, &keyspaces)))
 }
 
-/// Returns the collections that receive most requests on this node, the largest ones that it holds, and its rows of
-/// each keyspace.
+/// Returns the collections that receive most requests on this node, the largest ones that it holds,
+/// and its rows of each keyspace.
 pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     caller.authorize(Some(Right::Read)).await?;
     let metrics = caller.site.metrics(caller.client()).await.ok_or_else(Problem::stopping)?;
@@ -106,8 +106,8 @@ pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Pr
         ExplainedKey::of(&explanation, &repair, now)
             .map(|known| Json(known.document(&address)).into_response())
     };
-    // The size of the explanation does not show how many writes must be compared, so it always runs on
-    // another thread.
+    // The size of the explanation does not show how many writes must be compared, so it always runs
+    // on another thread.
     caller.beside(usize::MAX, document).await?.map_err(Problem::damaged)
 }
 

@@ -1,9 +1,11 @@
 //! Lists the collections of a keyspace or a subtree, page by page.
 //!
-//! Shape: a page is `{"collections": [{"collection", "keys", "bytes"}], "cursor"?, "complete"}`. The cursor is a
-//! `CollectionListing`, so a collection is counted across as many requests as it needs, and appears once.
-//! A `sorted` page has only names. It comes from a scan of keys that skips the rest of each collection, and has the cursor of that scan.
-//! Bound: a request begins no further scan after `READ_BYTES_MAX` or `WORK_WITHIN`, or when its client's share is full.
+//! Shape: a page is `{"collections": [{"collection", "keys", "bytes"}], "cursor"?, "complete"}`.
+//! The cursor is a `CollectionListing`, so a collection is counted across as many requests as it
+//! needs, and appears once. A `sorted` page has only names. It comes from a scan of keys that skips
+//! the rest of each collection, and has the cursor of that scan.
+//! Bound: a request begins no further scan after `READ_BYTES_MAX` or `WORK_WITHIN`, or when its
+//! client's share is full.
 
 use std::time::Duration;
 
@@ -175,7 +177,8 @@ fn listing_of(parameters: CollectionsParameters) -> Result<CollectionListing, Pr
 
 /// Collections of a page, if the request sets no limit.
 const COLLECTIONS_COUNT: u32 = 100;
-/// Keys of one scan of a sorted listing. Guess: they cost little beside the search of all partitions.
+/// Keys of one scan of a sorted listing. Guess: they cost little beside the search of all
+/// partitions.
 const SKIPPING_ROWS_COUNT: u32 = 32;
 /// The pages that a request has read count in its client's share until it is served.
 const READ_BYTES_MAX: usize = 4 << 20;

@@ -1,7 +1,8 @@
 //! Conditional requests, for the keys of consistent keyspaces.
 //!
-//! Shape: the version of a key is its `ETag`. A write names its condition in `If-Match` or `If-None-Match`, or in members of its
-//! JSON operation. A condition that does not hold is refused with 412, other refusals with 409.
+//! Shape: the version of a key is its `ETag`. A write names its condition in `If-Match` or
+//! `If-None-Match`, or in members of its JSON operation. A condition that does not hold is refused
+//! with 412, other refusals with 409.
 //! Source: docs/reference/http.md#consistent-keyspaces; RFC 9110 §13.
 //! Invariant: a condition is never ignored. A keyspace that cannot check it refuses the request.
 
@@ -288,7 +289,8 @@ impl From<Unmet> for Problem {
     }
 }
 
-/// Returns the response to a read whose conditions do not hold for the key's `version`; `None` if they hold.
+/// Returns the response to a read whose conditions do not hold for the key's `version`; `None` if
+/// they hold.
 pub(super) fn unmet_read(headers: &HeaderMap, version: Option<Version>) -> Option<Response> {
     let matches = |name| {
         let mut tags = headers
@@ -319,7 +321,8 @@ pub(super) fn etag(version: Option<Version>) -> HeaderMap {
         .collect()
 }
 
-/// Reads an entity tag. A proxy that compresses responses marks it as weak, but the version is still exact.
+/// Reads an entity tag. A proxy that compresses responses marks it as weak, but the version is
+/// still exact.
 fn version_in(tag: &str) -> Option<Version> {
     tag.trim().trim_start_matches("W/").trim_matches('"').parse().ok().map(Version)
 }

@@ -1,4 +1,5 @@
-//! Contexts as text: in the header `Shoal-Context` of requests and responses, and in JSON documents.
+//! Contexts as text: in the header `Shoal-Context` of requests and responses, and in JSON
+//! documents.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
@@ -38,8 +39,8 @@ impl SeenContext {
 }
 
 impl SeenContext {
-    /// Checks that a write of a whole value says what the client has seen, if the keyspace keeps siblings.
-    /// Otherwise the node could not know which siblings the new value replaces.
+    /// Checks that a write of a whole value says what the client has seen, if the keyspace keeps
+    /// siblings. Otherwise the node could not know which siblings the new value replaces.
     pub(super) fn is_said(&self, kind: KeyspaceKind) -> Result<(), Problem> {
         match kind {
             KeyspaceKind::Merging { conflict: Conflict::Siblings, .. }
@@ -51,8 +52,8 @@ impl SeenContext {
         }
     }
 
-    /// Adapts an operation to what the client has seen: a new value replaces the values seen and becomes a sibling of
-    /// all others, and a delete removes the values seen.
+    /// Adapts an operation to what the client has seen: a new value replaces the values seen and
+    /// becomes a sibling of all others, and a delete removes the values seen.
     pub(super) fn settle(
         &self,
         operation: Operation,

@@ -1,8 +1,9 @@
 //! Writes of documents: a whole document, a merge patch, or a list of operations on fields.
 //!
-//! Shape: the JSON stays text until the keyspace is known. A keyspace that merges gets the parts of a patch; a consistent
-//! one gets the text. Source: docs/reference/http.md#documents-and-queries.
-//! Invariant: the parts count in the client's share of the memory, because each repeats the names above it.
+//! Shape: the JSON stays text until the keyspace is known. A keyspace that merges gets the parts of
+//! a patch; a consistent one gets the text. Source: docs/reference/http.md#documents-and-queries.
+//! Invariant: the parts count in the client's share of the memory, because each repeats the names
+//! above it.
 
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
@@ -138,7 +139,9 @@ fn object(json: Value) -> Result<Value, Problem> {
 
 /// Source: RFC 7396 §4.
 const MERGE_PATCH: &str = "application/merge-patch+json";
-/// A patch may take this many bytes more than its text without a reservation, which costs a message to the node.
+/// A patch may take this many bytes more than its text without a reservation, which costs a message
+/// to the node.
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
-/// Longest `lifetime` in a write: 512 bytes for each field of the largest patch. Its tree takes far more memory than its text.
+/// Longest `lifetime` in a write: 512 bytes for each field of the largest patch. Its tree takes far
+/// more memory than its text.
 const LIFETIME_BYTES_MAX: usize = 128 << 10;

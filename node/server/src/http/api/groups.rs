@@ -1,7 +1,9 @@
 //! Groups, their members and their invitations, under `/v1/groups`.
 //!
-//! Shape: each route but the list of all groups is one `GroupRequest`. Ids, nonces and secrets have 32 hex digits.
-//! Source: docs/reference/http.md#groups. Invariant: a secret is never part of a path, because paths are logged.
+//! Shape: each route but the list of all groups is one `GroupRequest`. Ids, nonces and secrets have
+//! 32 hex digits.
+//! Source: docs/reference/http.md#groups. Invariant: a secret is never part of a path, because
+//! paths are logged.
 
 use std::str::FromStr;
 

@@ -102,5 +102,6 @@ pub(super) fn named(name: String) -> Result<KeyspaceName, Problem> {
     KeyspaceName::new(name).map_err(Problem::request)
 }
 
-/// Largest body with the settings of a keyspace, in bytes. All settings together have a few hundred.
+/// Largest body with the settings of a keyspace, in bytes. All settings together have a few
+/// hundred.
 const SETTINGS_BYTES_MAX: u32 = 4 << 10;

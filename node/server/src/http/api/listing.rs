@@ -1,6 +1,7 @@
 //! Lists a collection, a subtree or a whole keyspace page by page.
 //!
-//! Shape: a page is `{"rows": [records], "cursor"?, "complete"}`. A client that prefers `text/event-stream` gets `changes` instead.
+//! Shape: a page is `{"rows": [records], "cursor"?, "complete"}`. A client that prefers
+//! `text/event-stream` gets `changes` instead.
 
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
@@ -153,7 +154,8 @@ pub(super) async fn respond(
     Ok(([(CONTENT_TYPE, JSON)], text).into_response())
 }
 
-/// Writes rows as JSON. Leaves out those whose values have expired since the coordinator has examined them.
+/// Writes rows as JSON. Leaves out those whose values have expired since the coordinator has
+/// examined them.
 fn records_of(
     spec: KeyspaceSpec,
     representation: Representation,
@@ -172,8 +174,8 @@ pub(super) fn row_bytes(row: &Row) -> usize {
     row.collection.len() + row.key.len() + row.object.len()
 }
 
-/// Splits items into pieces that end with the item that fills `PIECE_BYTES`. Other clients get their quantum between
-/// two pieces; a whole page of nested maps takes seconds.
+/// Splits items into pieces that end with the item that fills `PIECE_BYTES`. Other clients get
+/// their quantum between two pieces; a whole page of nested maps takes seconds.
 pub(super) fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut pieces: Vec<Vec<T>> = Vec::new();
     let mut bytes = 0;
@@ -191,7 +193,8 @@ pub(super) fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Ve
     pieces
 }
 
-/// Returns the JSON of a row; `None` if its object shows nothing. A row that came without its object has only its key.
+/// Returns the JSON of a row; `None` if its object shows nothing. A row that came without its
+/// object has only its key.
 pub(super) fn record_of(
     spec: KeyspaceSpec,
     representation: Representation,

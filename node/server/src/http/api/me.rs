@@ -1,7 +1,8 @@
-//! `/v1/me`: tells a caller its user id, which a page needs for the names of its collections and keys, and stores the
-//! user's profile.
+//! `/v1/me`: tells a caller its user id, which a page needs for the names of its collections and
+//! keys, and stores the user's profile.
 //!
-//! Source: docs/decisions/0137. Invariant: no response waits for the write of a profile, or fails with it.
+//! Source: docs/decisions/0137. Invariant: no response waits for the write of a profile, or fails
+//! with it.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -35,7 +36,8 @@ pub(super) async fn show(caller: HttpCaller) -> Result<Response, Problem> {
     Ok(([(CACHE_CONTROL, "no-store")], Json(reports::caller(&info))).into_response())
 }
 
-/// Begins to store the profile of a caller whose request has just succeeded, if that is a user and it is due.
+/// Begins to store the profile of a caller whose request has just succeeded, if that is a user and
+/// it is due.
 pub(super) fn refresh_profile(caller: &HttpCaller) {
     let Some(user) = caller.principal().and_then(|principal| principal.rights.user()) else {
         return;
@@ -97,13 +99,15 @@ impl RecentProfiles {
     }
 }
 
-/// An unchanged profile is compared again after this time, because a delete or a restore can have removed it.
+/// An unchanged profile is compared again after this time, because a delete or a restore can have
+/// removed it.
 const EQUAL_AFTER: Duration = Duration::from_secs(3_600);
 /// Least time between two writes for one user, who can have tokens with different names.
 const CHANGED_AFTER: Duration = Duration::from_secs(10);
 /// Most comparisons at a time. A user beyond that is compared at a later request. Guess.
 const IN_FLIGHT_COUNT_MAX: usize = 32;
-/// Most users that a node remembers, with about 100 bytes each. A forgotten one costs one more read.
+/// Most users that a node remembers, with about 100 bytes each. A forgotten one costs one more
+/// read.
 const USERS_COUNT_MAX: usize = 1 << 15;
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Reads operations from JSON.
 //!
-//! Shape: an object with one member, named after the operation, and optionally `path` for a field of a map:
-//! `{"counter_add": 2}`, `{"set_add": "milk", "path": ["basket"]}`, `{"flag": true}`, `{"put": {"any": "JSON"}}`,
-//! `{"delete": true}`. Elements of sets are strings, whole numbers or `{"base64"}`.
-//! The names are those of `OperationKind`. A test compares `openapi.json` and docs/reference/http.md with them.
+//! Shape: an object with one member, named after the operation, and optionally `path` for a field
+//! of a map: `{"counter_add": 2}`, `{"set_add": "milk", "path": ["basket"]}`, `{"flag": true}`,
+//! `{"put": {"any": "JSON"}}`, `{"delete": true}`. Elements of sets are strings, whole numbers or
+//! `{"base64"}`.
+//! The names are those of `OperationKind`. A test compares `openapi.json` and
+//! docs/reference/http.md with them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -100,7 +102,8 @@ pub(super) fn patch(list: &[u8]) -> Result<Operation, String> {
     Patch::new(parts).map(Operation::Patch).map_err(|error| error.to_string())
 }
 
-/// Returns the parts that write a JSON value: one for each field of an object, so that later patches can change them singly.
+/// Returns the parts that write a JSON value: one for each field of an object, so that later
+/// patches can change them singly.
 fn puts(path: Path, value: Value) -> Result<Vec<(Path, Operation)>, String> {
     if path.is_empty() || !value.bytes.starts_with(b"{\"") {
         return Ok(vec![(path, Operation::Put { value })]);
@@ -176,7 +179,8 @@ fn one<T: DeserializeOwned>(name: &str, about: &RawValue) -> Result<T, String> {
     serde_json::from_str(about.get()).map_err(|error| format!("{name}: {}", reason_of(&error)))
 }
 
-/// Reads an element by its first character. An untagged enum would first build a tree of any argument.
+/// Reads an element by its first character. An untagged enum would first build a tree of any
+/// argument.
 fn element(name: &str, about: &RawValue) -> Result<Element, String> {
     #[derive(Deserialize)]
     struct RawElement {
@@ -309,7 +313,8 @@ mod tests {
         let document: serde_json::Value = serde_json::from_str(DESCRIPTION).unwrap();
         let schemas = &document["components"]["schemas"];
         for schema in ["Operation", "BatchItem"] {
-            // Not `oneOf`: generators would make a type that holds only one member, without `path` and `context`.
+            // Not `oneOf`: generators would make a type that holds only one member, without `path`
+            // and `context`.
             let choices = schemas[schema]["x-exactly-one-of"].as_array().unwrap().iter();
             let described = choices.map(|choice| choice.as_str().unwrap());
             // `conditional.rs` reads the operations of consistent keyspaces.

@@ -1,7 +1,7 @@
 //! The query parameters of requests. Unknown parameters are refused.
 //!
-//! A new parameter needs a field here and in the request of `shoal_protocol::client` that carries it to the node.
-//! A test compares `openapi.json` and docs/reference/http.md with these fields.
+//! A new parameter needs a field here and in the request of `shoal_protocol::client` that carries
+//! it to the node. A test compares `openapi.json` and docs/reference/http.md with these fields.
 
 use std::num::NonZeroU32;
 

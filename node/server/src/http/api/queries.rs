@@ -1,6 +1,7 @@
 //! Queries: `POST /v1/query/KEYSPACE[/COLLECTION]` with a `QueryForm` as its body.
 //!
-//! Shape: a page is `{"rows" | "count", "cursor"?, "complete", "index", "examined"}`. Aggregates follow the count.
+//! Shape: a page is `{"rows" | "count", "cursor"?, "complete", "index", "examined"}`. Aggregates
+//! follow the count.
 //! Source: docs/reference/http.md#documents-and-queries.
 
 use axum::body::Bytes;

@@ -1,9 +1,10 @@
-//! Sessions for HTTP clients: a numbered write counts once, however often and through whichever nodes it is
-//! sent.
+//! Sessions for HTTP clients: a numbered write counts once, however often and through whichever
+//! nodes it is sent.
 //!
-//! Shape: `POST /v1/sessions` grants a session, and the header `Shoal-Session: SESSION:NUMBER` numbers a
-//! write in it. Nodes store nothing about sessions. The node that receives the write reads its footprint from a
-//! quorum, which shows the last number of the session there, and binds the operation in place of the client.
+//! Shape: `POST /v1/sessions` grants a session, and the header `Shoal-Session: SESSION:NUMBER`
+//! numbers a write in it. Nodes store nothing about sessions. The node that receives the write
+//! reads its footprint from a quorum, which shows the last number of the session there, and binds
+//! the operation in place of the client.
 //! Source: `shoal_protocol::object::Numbered`.
 
 use axum::Json;
@@ -27,8 +28,8 @@ pub(super) struct WriteNumber {
 #[derive(Serialize)]
 struct Granted {
     session: String,
-    /// When the client must request a new session, in ms since 1970. Writes that were sent before can still
-    /// be repeated for some time.
+    /// When the client must request a new session, in ms since 1970. Writes that were sent before
+    /// can still be repeated for some time.
     expires_at: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Reads and writes a single key, with or without a session.
 //!
-//! Invariant: without a session, a replica creates the dot of a write, so a repeated write counts again. In a
-//! session the write has a number, and counts once.
+//! Invariant: without a session, a replica creates the dot of a write, so a repeated write counts
+//! again. In a session the write has a number, and counts once.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
@@ -183,7 +183,8 @@ impl AddressedObject {
         self.decide(caller, &writing, change, terms).await.map(MadeWrite::Decided)
     }
 
-    /// Checks that the values of a write can live until `expiry`. A failed read does not turn the write away.
+    /// Checks that the values of a write can live until `expiry`. A failed read does not turn the
+    /// write away.
     async fn check_expiry(
         &self,
         caller: &HttpCaller,

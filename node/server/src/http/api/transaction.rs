@@ -1,7 +1,8 @@
 //! Transactions and snapshots: `POST /v1/transaction`. Their JSON is in `actions`.
 //!
 //! Source: docs/reference/http.md#transactions.
-//! Invariant: the response to a commit is never replaced by `overloaded`, which would say that nothing has changed.
+//! Invariant: the response to a commit is never replaced by `overloaded`, which would say that
+//! nothing has changed.
 
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;

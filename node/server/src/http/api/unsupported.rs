@@ -1,8 +1,8 @@
-//! Headers and parameters that this API does not support. A request with one of them is refused, and the error names
-//! it: the client relies on an effect that the request would not have.
+//! Headers and parameters that this API does not support. A request with one of them is refused,
+//! and the error names it: the client relies on an effect that the request would not have.
 //!
-//! Source: RFC 9110 §8.4 (`Content-Encoding`), §13 (conditions) and §14.4 (`Content-Range`); RFC 9112 §6.1
-//! (`Transfer-Encoding`).
+//! Source: RFC 9110 §8.4 (`Content-Encoding`), §13 (conditions) and §14.4 (`Content-Range`); RFC
+//! 9112 §6.1 (`Transfer-Encoding`).
 
 use axum::http::header::{
     CONTENT_ENCODING, CONTENT_RANGE, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
@@ -87,7 +87,8 @@ pub(super) fn check_unconditional(headers: &HeaderMap, is_read: bool) -> Result<
 const OF_VERSIONS: [HeaderName; 2] = [IF_MATCH, IF_NONE_MATCH];
 /// Not supported in any request.
 const OF_ALL: [HeaderName; 2] = [IF_MATCH, IF_UNMODIFIED_SINCE];
-/// Not supported in writes. Reads may ignore the others, which only spare a client what it has already.
+/// Not supported in writes. Reads may ignore the others, which only spare a client what it has
+/// already.
 const OF_WRITES: [HeaderName; 6] =
     [IF_MATCH, IF_UNMODIFIED_SINCE, IF_NONE_MATCH, IF_MODIFIED_SINCE, IF_RANGE, CONTENT_RANGE];
 /// Prefix of Shoal's own headers.

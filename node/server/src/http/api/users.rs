@@ -1,6 +1,7 @@
 //! `/v1/users`: finds users by their profiles, and lists their groups.
 //!
-//! Source: docs/reference/http.md#users-and-the-policy. Bound: a search reads one page of profiles for each request.
+//! Source: docs/reference/http.md#users-and-the-policy. Bound: a search reads one page of profiles
+//! for each request.
 
 use axum::Json;
 use axum::extract::Path;

@@ -1,7 +1,8 @@
 //! Reads the body of a `PUT` as the value of a register.
 //!
-//! If the media type is JSON, the body is checked, and white space between its tokens is removed. For every
-//! other type, `application/ld+json` included, the bytes are stored as they are, with the full content type.
+//! If the media type is JSON, the body is checked, and white space between its tokens is removed.
+//! For every other type, `application/ld+json` included, the bytes are stored as they are, with the
+//! full content type.
 
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;

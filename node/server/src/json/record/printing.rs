@@ -6,8 +6,8 @@ use shoal_protocol::object::{DocumentLifetime, View};
 
 use super::{Name, RecordType, Typed, typed};
 
-/// Returns the lines for a row: normally one. If concurrent writes left several types, each has a line. An absent
-/// object has a line with its name only.
+/// Returns the lines for a row: normally one. If concurrent writes left several types, each has a
+/// line. An absent object has a line with its name only.
 pub fn lines(collection: &Bytes, key: &Bytes, view: &View) -> std::io::Result<Vec<String>> {
     saved_lines(collection, key, view, None)
 }

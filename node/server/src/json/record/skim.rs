@@ -1,6 +1,7 @@
 //! Reads the name of a record without parsing its content, for merging backups.
 //!
-//! Only for lines that `lines` and `deleted` have written: their members have a fixed order, and no white space.
+//! Only for lines that `lines` and `deleted` have written: their members have a fixed order, and no
+//! white space.
 
 use bytes::Bytes;
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};

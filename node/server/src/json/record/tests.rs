@@ -1,5 +1,5 @@
-//! Tests of records: their exact form, which lines are refused, and that no content is lost between writing and
-//! reading.
+//! Tests of records: their exact form, which lines are refused, and that no content is lost between
+//! writing and reading.
 
 use proptest::prelude::*;
 

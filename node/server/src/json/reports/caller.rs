@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use shoal_protocol::access::CallerInfo;
 
-/// Returns `{user, issuer, email, grants}`. The first three are `null` unless the caller is a user of an issuer.
+/// Returns `{user, issuer, email, grants}`. The first three are `null` unless the caller is a user
+/// of an issuer.
 #[must_use]
 pub fn caller(info: &CallerInfo) -> Value {
     let user = info.user.as_ref();

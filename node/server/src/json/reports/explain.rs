@@ -1,9 +1,9 @@
-//! Explains the content of a key: each piece with the write that created it, and the writes that this one may
-//! have replaced.
+//! Explains the content of a key: each piece with the write that created it, and the writes that
+//! this one may have replaced.
 //!
-//! An object stores the set of all writes ever seen, but not which of them a given write had observed.
-//! Therefore the explanation lists the writes that a value replaced *at most*: those that were seen and left
-//! nothing, but no sibling.
+//! An object stores the set of all writes ever seen, but not which of them a given write had
+//! observed. Therefore the explanation lists the writes that a value replaced *at most*: those that
+//! were seen and left nothing, but no sibling.
 
 use std::collections::BTreeMap;
 
@@ -113,8 +113,8 @@ impl<'a> ExplainedKey<'a> {
         holders
     }
 
-    /// Returns the first pieces of the content and their total number; an object can have hundreds of
-    /// thousands.
+    /// Returns the first pieces of the content and their total number; an object can have hundreds
+    /// of thousands.
     pub fn first_pieces(&self) -> (Vec<Live<'_>>, usize) {
         let mut live = self.whole.live();
         let count = live.len();
@@ -122,8 +122,9 @@ impl<'a> ExplainedKey<'a> {
         (live, count)
     }
 
-    /// Returns content that some replica still shows although it was replaced or deleted: the write, its
-    /// content, and the writes of which at least one replaced it. If there are none, the content was deleted.
+    /// Returns content that some replica still shows although it was replaced or deleted: the
+    /// write, its content, and the writes of which at least one replaced it. If there are none, the
+    /// content was deleted.
     pub fn outdated(&self) -> Vec<(Dot, String, Vec<Dot>)> {
         let live = self.first_pieces().0;
         let mut found = BTreeMap::new();
@@ -200,7 +201,8 @@ impl<'a> ExplainedKey<'a> {
     }
 }
 
-/// Returns the actors under which these stores have written to `object`, each with the name of its node.
+/// Returns the actors under which these stores have written to `object`, each with the name of its
+/// node.
 fn writers_of_stores(object: &Object, stores: &[(Actor, String)]) -> BTreeMap<Actor, String> {
     let named = |actor: Actor| {
         Some((actor, stores.iter().find(|(store, _)| actor.is_of(*store))?.1.clone()))
@@ -213,7 +215,8 @@ fn writers_of_stores(object: &Object, stores: &[(Actor, String)]) -> BTreeMap<Ac
         .collect()
 }
 
-/// Returns the actor that has written a piece, and the number of its write if the piece has only one.
+/// Returns the actor that has written a piece, and the number of its write if the piece has only
+/// one.
 const fn writer(piece: &Live<'_>) -> (Actor, Option<u64>) {
     match piece.by {
         Writer::Write(dot) => (dot.actor, Some(dot.n)),
@@ -221,7 +224,8 @@ const fn writer(piece: &Live<'_>) -> (Actor, Option<u64>) {
     }
 }
 
-/// Whether a write may have observed another one that left nothing. A writer's own later writes are excluded.
+/// Whether a write may have observed another one that left nothing. A writer's own later writes are
+/// excluded.
 fn may_have_seen(dot: Dot, old: Dot) -> bool {
     old.actor != dot.actor || old.n <= dot.n
 }
@@ -239,7 +243,8 @@ fn content(piece: &Live<'_>, now: WallTime) -> String {
     path + &short(&what)
 }
 
-/// Returns somewhat more of an element than is shown. A large element can have a thousand pieces, one for each write.
+/// Returns somewhat more of an element than is shown. A large element can have a thousand pieces,
+/// one for each write.
 fn beginning(element: &Element) -> Element {
     let bytes_max = 2 * TEXT_BYTES_MAX;
     match element {
@@ -251,8 +256,8 @@ fn beginning(element: &Element) -> Element {
     }
 }
 
-/// Returns the fields that lead to a piece. Long names are shortened and the last fields may be omitted,
-/// because every piece below repeats the path.
+/// Returns the fields that lead to a piece. Long names are shortened and the last fields may be
+/// omitted, because every piece below repeats the path.
 fn path(piece: &Live<'_>) -> Vec<String> {
     let mut bytes = 0;
     let is_within = |field: &String| {
@@ -294,8 +299,8 @@ fn ranges_document(ranges: impl Iterator<Item = Range>) -> Json {
 const PIECES_COUNT_MAX: usize = 1_000;
 /// Largest number of other writes, or ranges of them, that are listed with a piece.
 const WRITES_COUNT_MAX: usize = 64;
-/// Largest excerpt of a value, an element or a field name, in bytes. An explanation shows the origin of
-/// content, not all of it.
+/// Largest excerpt of a value, an element or a field name, in bytes. An explanation shows the
+/// origin of content, not all of it.
 const TEXT_BYTES_MAX: usize = 200;
 /// Longest path of fields, in bytes.
 const PATH_BYTES_MAX: usize = 1_000;
@@ -317,8 +322,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns how many bytes are allocated to explain a set of 1,000 elements. Its writer has made `gone_count` other
-    /// writes that left nothing.
+    /// Returns how many bytes are allocated to explain a set of 1,000 elements. Its writer has made
+    /// `gone_count` other writes that left nothing.
     fn allocated_bytes(gone_count: u64) -> u64 {
         let dot = |n| Dot { actor: Actor(1), n };
         let mut object = Object::of_context((0..gone_count).map(|at| dot(2 * at + 1)).collect());

@@ -1,5 +1,5 @@
-//! The writes that an object has seen and that left nothing in it: they were replaced or deleted, or wrote to other
-//! keys.
+//! The writes that an object has seen and that left nothing in it: they were replaced or deleted,
+//! or wrote to other keys.
 
 use std::collections::BTreeSet;
 
@@ -44,8 +44,9 @@ impl Gone {
         self.0.iter().copied()
     }
 
-    /// Returns the writes that a write which left something may have observed. A writer's own later writes are
-    /// excluded. The cost does not depend on their number, because an object can have many pieces and many ranges.
+    /// Returns the writes that a write which left something may have observed. A writer's own later
+    /// writes are excluded. The cost does not depend on their number, because an object can have
+    /// many pieces and many ranges.
     pub fn before(&self, dot: Dot) -> impl Iterator<Item = Range> {
         let others = self.first_from(Dot { actor: dot.actor, n: u64::MAX });
         self.0[..self.first_from(dot)].iter().chain(&self.0[others..]).copied()
@@ -72,7 +73,8 @@ mod tests {
         Dot { actor, n }
     }
 
-    /// Returns an object with one value for each of the `live` writes. It has also seen the `gone` ones.
+    /// Returns an object with one value for each of the `live` writes. It has also seen the `gone`
+    /// ones.
     fn object(live: &[Dot], gone: impl Iterator<Item = Dot>) -> Object {
         let mut object = Object::of_context(gone.collect());
         for dot in live {

@@ -5,7 +5,8 @@ use shoal_protocol::index::{IndexInfo, IndexSpec};
 
 use crate::json::record::Name;
 
-/// An index. `progress` is that of the slowest node, from 0 to 1; `entries` and `bytes` are sums over all replicas.
+/// An index. `progress` is that of the slowest node, from 0 to 1; `entries` and `bytes` are sums
+/// over all replicas.
 #[derive(Serialize)]
 pub struct IndexDocument {
     name: String,

@@ -67,8 +67,8 @@ const fn three() -> u8 {
     3
 }
 
-/// Whether `replies` is lower than the keyspace's `r`, so that a page may lack rows; `None` stands for the
-/// keyspace's own value.
+/// Whether `replies` is lower than the keyspace's `r`, so that a page may lack rows; `None` stands
+/// for the keyspace's own value.
 pub fn is_weak(replies: Option<u8>, class: ReplicationClass) -> bool {
     let usual = if class.r == 0 { class.n / 2 + 1 } else { class.r };
     replies.is_some_and(|replies| replies < usual)

@@ -20,7 +20,8 @@ pub fn status(status: &Status) -> Json {
     })
 }
 
-/// Completes the sentence "The node serves ..." if it lacks a majority; `None` if it serves all requests or none.
+/// Completes the sentence "The node serves ..." if it lacks a majority; `None` if it serves all
+/// requests or none.
 pub fn limitation(status: &Status) -> Option<String> {
     let holders = || status.members.iter().filter(|member| member.in_layout);
     let count = holders().count();

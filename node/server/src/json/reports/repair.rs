@@ -28,7 +28,8 @@ impl Names {
     }
 }
 
-/// Describes the repair on every node. `lists_partitions` adds an entry for each partition and peer, which makes megabytes.
+/// Describes the repair on every node. `lists_partitions` adds an entry for each partition and
+/// peer, which makes megabytes.
 pub fn repair(views: &[RepairView], lists_partitions: bool) -> Json {
     let names = Names::of(views);
     views.iter().map(|view| document(view, &names, lists_partitions)).collect()

@@ -1,7 +1,8 @@
 //! The keys, bytes and requests of the whole cluster, added up from the reports of its nodes.
 //!
-//! Shape: `keys = rows · partitions of the keyspace / copies of partitions`, over the nodes that have responded. So a
-//! replica is no further key, and a silent node does not lower the result. Bytes are those of all replicas.
+//! Shape: `keys = rows · partitions of the keyspace / copies of partitions`, over the nodes that
+//! have responded. So a replica is no further key, and a silent node does not lower the result.
+//! Bytes are those of all replicas.
 
 use std::collections::BTreeMap;
 

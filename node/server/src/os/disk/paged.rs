@@ -1,8 +1,10 @@
-//! A file of B-tree pages: tells the pool of readers when a read waits for the disk, and limits the kernel's read-ahead.
+//! A file of B-tree pages: tells the pool of readers when a read waits for the disk, and limits the
+//! kernel's read-ahead.
 //!
-//! Shape: each read is timed. After a slow one, the next few are expected to be slow, too. The kernel takes a read beside a
-//! cached page for a sequential one, and would fetch many pages that belong to other keys. So its read-ahead is off, and
-//! is requested only for a thread that has read many neighbouring pages.
+//! Shape: each read is timed. After a slow one, the next few are expected to be slow, too. The
+//! kernel takes a read beside a cached page for a sequential one, and would fetch many pages that
+//! belong to other keys. So its read-ahead is off, and is requested only for a thread that has read
+//! many neighbouring pages.
 //! Source: docs/design/storage.md#read-ahead. Units: bytes.
 //! Invariant: no lock is held during a read.
 
@@ -32,7 +34,8 @@ pub struct PagedFile {
 #[derive(Clone, Copy, Default)]
 struct SequentialReads {
     end: u64,
-    /// Reads that began shortly after the one before. Any other read halves this, because branch pages interrupt a pass.
+    /// Reads that began shortly after the one before. Any other read halves this, because branch
+    /// pages interrupt a pass.
     count: u32,
     requested_end: u64,
 }
@@ -139,7 +142,8 @@ impl StorageBackend for PagedFile {
     }
 }
 
-/// Asks the kernel to fetch the `needed` bytes; with `None`, never to read ahead by itself. Advice may be ignored.
+/// Asks the kernel to fetch the `needed` bytes; with `None`, never to read ahead by itself. Advice
+/// may be ignored.
 #[cfg(target_os = "linux")]
 fn advise(file: &File, needed: Option<Range<u64>>) {
     use rustix::fs::{Advice, fadvise};
@@ -155,12 +159,13 @@ fn advise(file: &File, needed: Option<Range<u64>>) {
 #[cfg(not(target_os = "linux"))]
 fn advise(_: &File, _: Option<Range<u64>>) {}
 
-/// Longest read from the kernel's cache, beside a nanosecond for each byte. Guess: less than an SSD takes, and more than
-/// waking a thread.
+/// Longest read from the kernel's cache, beside a nanosecond for each byte. Guess: less than an SSD
+/// takes, and more than waking a thread.
 const CACHED_READ_MAX: Duration = Duration::from_micros(40);
 /// Quick reads after which a file counts as cached again. Guess.
 const EXPECTED_WAITS: u32 = 16;
-/// Neighbouring reads that make a pass. Guess: more than the pages of a few ranges of the Merkle tree.
+/// Neighbouring reads that make a pass. Guess: more than the pages of a few ranges of the Merkle
+/// tree.
 const SEQUENTIAL_COUNT: u32 = 32;
 /// Bytes that are fetched ahead of a pass: no more than it has read.
 const WINDOW_BYTES: u64 = SEQUENTIAL_COUNT as u64 * 4096;

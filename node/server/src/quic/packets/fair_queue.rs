@@ -1,9 +1,10 @@
-//! Datagrams that have left the kernel and wait for QUIC. Each sender gets the same share of the time and of the
-//! capacity.
+//! Datagrams that have left the kernel and wait for QUIC. Each sender gets the same share of the
+//! time and of the capacity.
 //!
-//! Shape: datagrams leave in the order in which they would end if all senders were served at the same speed.
-//! A sender may hold as much as is still free; its further datagrams are dropped.
-//! Source: self-clocked fair queueing (Golestani, 1994); dynamic thresholds (Choudhury and Hahne, 1998).
+//! Shape: datagrams leave in the order in which they would end if all senders were served at the
+//! same speed. A sender may hold as much as is still free; its further datagrams are dropped.
+//! Source: self-clocked fair queueing (Golestani, 1994); dynamic thresholds (Choudhury and Hahne,
+//! 1998).
 //! Units: bytes, of which a small packet counts `DATAGRAM_BYTES_MIN`.
 //! Invariant: the datagrams of one sender stay in order.
 
@@ -45,7 +46,8 @@ impl FairQueue {
     /// Adds the batch at the start of `buffer`, or drops it if its sender has no capacity.
     pub(super) fn push(&mut self, meta: RecvMeta, buffer: &[u8]) {
         let held = self.senders.get(&meta.addr).map_or(0, |sender| sender.weight);
-        // Counting the batch twice leaves capacity for smaller ones, however many senders there are.
+        // Counting the batch twice leaves capacity for smaller ones, however many senders there
+        // are.
         if self.weight + held + 2 * weight(&meta) > WEIGHT_MAX {
             return;
         }
@@ -101,12 +103,14 @@ pub(super) fn weight(meta: &RecvMeta) -> usize {
     meta.len.div_ceil(meta.stride.max(1)).max(1) * meta.stride.max(DATAGRAM_BYTES_MIN)
 }
 
-/// Returns whether a datagram of a batch belongs to a handshake. Such a batch must be split, because QUIC can keep the datagram for long.
+/// Returns whether a datagram of a batch belongs to a handshake. Such a batch must be split,
+/// because QUIC can keep the datagram for long.
 pub(super) fn has_handshake(meta: &RecvMeta, buffer: &[u8]) -> bool {
     buffer[..meta.len].iter().step_by(meta.stride.max(1)).any(|first| first & LONG_HEADER != 0)
 }
 
-/// Returns the first packets of a datagram, and their number. It could have hundreds (RFC 9000 §12.2).
+/// Returns the first packets of a datagram, and their number. It could have hundreds (RFC 9000
+/// §12.2).
 fn first_packets(datagram: &[u8]) -> (&[u8], usize) {
     let ids = FixedLengthConnectionIdParser::new(0);
     let mut rest = BytesMut::from(datagram);

@@ -1,10 +1,13 @@
-//! Runs QUIC on the node's thread so that a flood of datagrams takes neither all memory nor all time.
+//! Runs QUIC on the node's thread so that a flood of datagrams takes neither all memory nor all
+//! time.
 //!
-//! Shape: quinn reads the socket as fast as it can, and puts each datagram into a channel without a limit. So the socket gives it
-//! only `ROUND_BYTES` in each round through the node's tasks, and the rest waits in a `FairQueue`.
+//! Shape: quinn reads the socket as fast as it can, and puts each datagram into a channel without a
+//! limit. So the socket gives it only `ROUND_BYTES` in each round through the node's tasks, and the
+//! rest waits in a `FairQueue`.
 //! The runtime also starts the task of each connection, so the node can end it (`task`).
 //! Source: docs/design/admission.md#connections.
-//! Invariant: the task of a connection empties its channel whenever it runs, so the channels hold the datagrams of one round at most.
+//! Invariant: the task of a connection empties its channel whenever it runs, so the channels hold
+//! the datagrams of one round at most.
 
 use std::cell::Cell;
 use std::io::{self, IoSliceMut};
@@ -74,7 +77,8 @@ impl Runtime for FairRuntime {
 }
 
 impl FairSocket {
-    /// Moves datagrams from the kernel into the queue. A full buffer in the kernel would drop those of all senders.
+    /// Moves datagrams from the kernel into the queue. A full buffer in the kernel would drop those
+    /// of all senders.
     fn fill(
         &self,
         queue: &mut FairQueue,
@@ -151,8 +155,8 @@ impl AsyncUdpSocket for FairSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        // Anyone can send from port 0. The kernel refuses the response, and quinn would then stop using segmentation
-        // offload.
+        // Anyone can send from port 0. The kernel refuses the response, and quinn would then stop
+        // using segmentation offload.
         if transmit.destination.port() == 0 { Ok(()) } else { self.socket.try_send(transmit) }
     }
 
@@ -173,7 +177,8 @@ impl AsyncUdpSocket for FairSocket {
     }
 }
 
-/// The weight of the datagrams of one round. Guess: QUIC takes about as long for them as a client's quantum lasts.
+/// The weight of the datagrams of one round. Guess: QUIC takes about as long for them as a client's
+/// quantum lasts.
 const ROUND_BYTES: usize = 512 << 10;
 /// Reads that fill the queue in one round. Each takes up to 32 batches of datagrams.
 const ROUND_READS_COUNT: usize = 32;

@@ -1,8 +1,10 @@
-//! The task in which QUIC runs an incoming connection, and its end: early after a close, and without harm after a panic.
+//! The task in which QUIC runs an incoming connection, and its end: early after a close, and
+//! without harm after a panic.
 //!
-//! Shape: a panic of quinn poisons the lock of one connection. Each stream takes that lock when it is dropped, and so do the last
-//! two handles of any kind. A second panic while the first one unwinds would abort the process. So each stream is `Contained`, and
-//! `ConnectionTask` keeps two contained handles for longer than all others.
+//! Shape: a panic of quinn poisons the lock of one connection. Each stream takes that lock when it
+//! is dropped, and so do the last two handles of any kind. A second panic while the first one
+//! unwinds would abort the process. So each stream is `Contained`, and `ConnectionTask` keeps two
+//! contained handles for longer than all others.
 //! Source: docs/design/security.md#pieces-from-the-network.
 //! Invariant: the streams of a client are dropped before its `ConnectionTask`.
 
@@ -37,9 +39,11 @@ pub(crate) type Contained<T> = Pin<CatchingDrop<T>>;
 pub(crate) struct CatchingDrop<T>(Option<T>);
 
 impl ConnectionTask {
-    /// Begins a handshake at an endpoint of `FairRuntime`. Returns `None` if its first packet is refused.
+    /// Begins a handshake at an endpoint of `FairRuntime`. Returns `None` if its first packet is
+    /// refused.
     pub(crate) fn accept(incoming: Incoming) -> Option<(Accepted, Self)> {
-        // This never fails at a server. It is the only way to get a handle before the handshake has ended.
+        // This never fails at a server. It is the only way to get a handle before the handshake has
+        // ended.
         let (connection, ended) = incoming.accept().ok()?.into_0rtt().ok()?;
         let last_handles = [(); 2].map(|()| contain(connection.clone()));
         let task =
@@ -62,8 +66,9 @@ impl ConnectionTask {
         self.task = None;
     }
 
-    /// Closes the connection if it is open, and frees it. QUIC would keep it with its buffers for three of its timeouts, and the
-    /// client can make these last for minutes. A client that has missed the close gets a stateless reset for its next packet.
+    /// Closes the connection if it is open, and frees it. QUIC would keep it with its buffers for
+    /// three of its timeouts, and the client can make these last for minutes. A client that has
+    /// missed the close gets a stateless reset for its next packet.
     pub(crate) async fn end(self, code: VarInt) {
         if self.task.is_some() {
             self.last_handles[0].close(code, b"");

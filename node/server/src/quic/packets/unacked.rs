@@ -1,11 +1,12 @@
 //! Counts the records that QUIC keeps of sent packets which a client has not acknowledged.
 //!
-//! quinn limits such packets by their bytes, and an acknowledgement has none that count. So a client that never acknowledges
-//! can make it keep a thousand records for each small response.
-//! Shape: the count restarts when the client acknowledges a packet that was sent since it last began. quinn then drops
-//! all older records, as acknowledged or as lost.
+//! quinn limits such packets by their bytes, and an acknowledgement has none that count. So a
+//! client that never acknowledges can make it keep a thousand records for each small response.
+//! Shape: the count restarts when the client acknowledges a packet that was sent since it last
+//! began. quinn then drops all older records, as acknowledged or as lost.
 //! Source: `PacketSpace::sent` of quinn-proto 0.11.19.
-//! Invariant: quinn keeps about twice `PACKETS_COUNT_MAX` records at most. A client that only sends keep-alives is never refused.
+//! Invariant: quinn keeps about twice `PACKETS_COUNT_MAX` records at most. A client that only sends
+//! keep-alives is never refused.
 
 /// The count of one connection.
 #[derive(Debug, Default)]
@@ -25,7 +26,8 @@ impl Unacked {
         self.next = number + 1;
         self.tail_count = if is_ack { self.tail_count + 1 } else { 0 };
         if self.tail_count > TAIL_COUNT_MAX {
-            // quinn forgets an earlier packet for this one, and ignores the acknowledgement of a forgotten packet.
+            // quinn forgets an earlier packet for this one, and ignores the acknowledgement of a
+            // forgotten packet.
             self.awaited = number;
         } else {
             self.count += 1;
@@ -60,8 +62,8 @@ const PACKETS_COUNT_MAX: usize = 8_192;
 mod tests {
     use super::*;
 
-    /// Sends 100,000 packets, of which each `ack_every`th is a response. `ack` returns the client's acknowledgement
-    /// after a packet.
+    /// Sends 100,000 packets, of which each `ack_every`th is a response. `ack` returns the client's
+    /// acknowledgement after a packet.
     fn stays_within_limit(ack_every: u64, ack: impl Fn(u64) -> Option<u64>) -> bool {
         let mut unacked = Unacked::default();
         (1..100_000).all(|number| {

@@ -1,16 +1,20 @@
 //! Counts the memory and the time that QUIC wastes on the packets of one connection.
 //!
-//! quinn counts a whole packet for each frame of a stream in it. When that is much more than the stream's data, it copies all
-//! pieces into a new buffer, and keeps that buffer as long as one of them is unread. So a client with many small or
-//! repeated frames can make it copy without end, and keep hundreds of such buffers.
-//! Shape: each stream has a count. A frame adds the length of its packet, and each new byte takes `NEW_BYTE_WORTH` away.
-//! quinn also copies the unread data after each thousand pieces, however small they are. A second count of each stream
-//! adds that cost. Frames about connection ids are counted, too, because quinn sends each through a channel without a
-//! limit. Their reset tokens are replaced. Acknowledgements go to `unacked`.
-//! A frame can be one byte, and takes as long as hundreds of bytes of data. So each packet pays for `PACKET_FRAMES_COUNT` frames, and a
-//! connection with more loses packets.
-//! Source: RFC 9000 §19 for the frames; `connection/assembler.rs` of quinn-proto 0.11.19. Units: bytes.
-//! Invariant: the count of a sender that fills its packets stays near 0, also if many of them are lost.
+//! quinn counts a whole packet for each frame of a stream in it. When that is much more than the
+//! stream's data, it copies all pieces into a new buffer, and keeps that buffer as long as one of
+//! them is unread. So a client with many small or repeated frames can make it copy without end, and
+//! keep hundreds of such buffers.
+//! Shape: each stream has a count. A frame adds the length of its packet, and each new byte takes
+//! `NEW_BYTE_WORTH` away. quinn also copies the unread data after each thousand pieces, however
+//! small they are. A second count of each stream adds that cost. Frames about connection ids are
+//! counted, too, because quinn sends each through a channel without a limit. Their reset tokens are
+//! replaced. Acknowledgements go to `unacked`.
+//! A frame can be one byte, and takes as long as hundreds of bytes of data. So each packet pays for
+//! `PACKET_FRAMES_COUNT` frames, and a connection with more loses packets.
+//! Source: RFC 9000 §19 for the frames; `connection/assembler.rs` of quinn-proto 0.11.19. Units:
+//! bytes.
+//! Invariant: the count of a sender that fills its packets stays near 0, also if many of them are
+//! lost.
 
 use std::collections::BTreeMap;
 
@@ -85,7 +89,8 @@ impl Waste {
                 Some(QuicFrame::Piece(piece)) => {
                     let unread = self.unread();
                     let stream = self.streams.entry(piece.stream).or_default();
-                    // quinn accepts an end before the data so far, and its count for the receive window then overflows.
+                    // quinn accepts an end before the data so far, and its count for the receive
+                    // window then overflows.
                     if piece.is_last && piece.offset + piece.len < stream.end {
                         return false;
                     }
@@ -105,7 +110,8 @@ impl Waste {
         self.is_within_limits()
     }
 
-    /// Counts a decrypted packet of the handshake. QUIC can still drop it, so nothing in it lowers a count.
+    /// Counts a decrypted packet of the handshake. QUIC can still drop it, so nothing in it lowers
+    /// a count.
     pub(super) fn admits_in_handshake(&mut self, packet: &[u8]) -> bool {
         let mut frames = packet;
         while !frames.is_empty() {
@@ -168,9 +174,11 @@ impl StreamWaste {
     }
 }
 
-/// Overwrites the tokens with which a client could reset its connection. Returns `None` if that fails.
+/// Overwrites the tokens with which a client could reset its connection. Returns `None` if that
+/// fails.
 ///
-/// quinn goes on with the packets of a connection that was reset, and can then free it twice. That ends the process.
+/// quinn goes on with the packets of a connection that was reset, and can then free it twice. That
+/// ends the process.
 pub(super) fn replace_reset_tokens(packet: &mut [u8]) -> Option<()> {
     let mut end = 0;
     while end < packet.len() {
@@ -296,7 +304,8 @@ const UNPAID_FRAMES_COUNT_MAX: u64 = 2_048;
 const STREAMS_COUNT_MAX: usize = 32;
 /// The end of a frame that announces a connection id.
 const RESET_TOKEN_BYTES: usize = 16;
-/// Most frames about connection ids in the life of a connection. It cannot move, so a client announces a few ids and keeps them.
+/// Most frames about connection ids in the life of a connection. It cannot move, so a client
+/// announces a few ids and keeps them.
 const ID_FRAMES_COUNT_MAX: usize = 128;
 
 #[cfg(test)]

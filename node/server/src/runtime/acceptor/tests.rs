@@ -1,4 +1,5 @@
-//! Tests of incoming connections in which quinn panics. A second panic during the first one would abort the test.
+//! Tests of incoming connections in which quinn panics. A second panic during the first one would
+//! abort the test.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +29,8 @@ use crate::quic::windows::NARROW_BYTES;
 use crate::tls::web_certificate::WebCertificates;
 use crate::tls::{ClusterCa, NODE_SERVER_NAME, Role, client_config, provider};
 
-/// A congestion controller that panics once after it was armed. quinn calls it while it holds the connection's lock.
+/// A congestion controller that panics once after it was armed. quinn calls it while it holds the
+/// connection's lock.
 #[derive(Clone, Debug, Default)]
 struct Trap(Arc<AtomicBool>);
 
@@ -113,7 +115,8 @@ impl Rig {
         self.client.connect_with(quinn::ClientConfig::new(tls), address, NODE_SERVER_NAME).unwrap()
     }
 
-    /// Opens a stream that begins with `prefix` and a hello. Returns the stream, and the event that keeps the hello waiting.
+    /// Opens a stream that begins with `prefix` and a hello. Returns the stream, and the event that
+    /// keeps the hello waiting.
     async fn say_hello(
         &mut self,
         connection: &Connection,
@@ -138,7 +141,8 @@ impl Rig {
         (send, receive, event)
     }
 
-    /// Makes the server panic when it sends its next packet. Checks that it frees the connection and serves another one.
+    /// Makes the server panic when it sends its next packet. Checks that it frees the connection
+    /// and serves another one.
     async fn survives_a_panic(mut self) {
         self.trap.0.store(true, Ordering::Relaxed);
         while self.trap.0.load(Ordering::Relaxed) {

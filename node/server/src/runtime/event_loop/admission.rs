@@ -1,7 +1,8 @@
 //! Admission of clients, HTTP callers and other nodes.
 //!
-//! Invariants: every client is authenticated by the `Authenticator`. Refused clients are in the audit log, and
-//! refused nodes in the log. A stopping node accepts no new connections, except for gossip.
+//! Invariants: every client is authenticated by the `Authenticator`. Refused clients are in the
+//! audit log, and refused nodes in the log. A stopping node accepts no new connections, except for
+//! gossip.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -129,7 +130,8 @@ impl EventLoop<'_> {
         Ok(found)
     }
 
-    /// Ends the connections whose principals are no longer valid. Their refusals must have been queued before.
+    /// Ends the connections whose principals are no longer valid. Their refusals must have been
+    /// queued before.
     pub(super) fn check_tokens(&mut self, began: Instant) {
         let node = self.node.read();
         self.token_checks.run_if_due(began, node.policy(), |principal| {
@@ -174,8 +176,8 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Checks that a caller has `right` on every keyspace, and returns its account. `None` only checks that
-    /// the caller is authenticated.
+    /// Checks that a caller has `right` on every keyspace, and returns its account. `None` only
+    /// checks that the caller is authenticated.
     pub(super) fn authorize(
         &mut self,
         now: Now,
@@ -184,7 +186,8 @@ impl EventLoop<'_> {
     ) -> Result<Account, RequestError> {
         let known = self.recognize(now, credentials)?;
         let account = self.node.read().budget().account(known.tenant);
-        // An authentication-only check is followed by the real request, and that one is rate-limited.
+        // An authentication-only check is followed by the real request, and that one is
+        // rate-limited.
         let Some(right) = right else { return Ok(account) };
         self.admit_operation(now, &known)?;
         let permitted = known.rights.check_everywhere(right);
@@ -239,7 +242,8 @@ impl EventLoop<'_> {
         hello: PeerHello,
         outbox: Rc<Outbox>,
     ) -> Result<(), RequestError> {
-        // The check gathers the node, so the node hears of all links in the order in which they are counted.
+        // The check gathers the node, so the node hears of all links in the order in which they are
+        // counted.
         self.admit(&hello)?;
         let Member { node, boot_nonce, .. } = hello.member;
         self.count_traffic(&hello.member, &outbox);
@@ -264,8 +268,8 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Accepts a gossip connection. A stopping node does so, too, because it tells the others by gossip that
-    /// it leaves.
+    /// Accepts a gossip connection. A stopping node does so, too, because it tells the others by
+    /// gossip that it leaves.
     pub(super) fn gossip_up(
         &mut self,
         hello: &PeerHello,

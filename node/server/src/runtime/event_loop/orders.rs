@@ -28,8 +28,8 @@ pub(crate) enum Control {
     AwaitServing { serves: oneshot::Sender<()> },
     /// Compare all partitions with their other holders now.
     AntiEntropy,
-    /// Close the connections to these nodes and allow no new ones. All other nodes can connect again. For
-    /// tests.
+    /// Close the connections to these nodes and allow no new ones. All other nodes can connect
+    /// again. For tests.
     Cut {
         nodes: BTreeSet<NodeId>,
         /// Dropped when no more bytes are sent to these nodes.

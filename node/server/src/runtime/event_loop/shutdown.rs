@@ -1,6 +1,8 @@
-//! The graceful stop of a node: open requests finish, other nodes are told, and every connection gets a goodbye.
+//! The graceful stop of a node: open requests finish, other nodes are told, and every connection
+//! gets a goodbye.
 //!
-//! Invariant: each stage has a deadline, so a stop always ends, unless a disk or a name lookup hangs.
+//! Invariant: each stage has a deadline, so a stop always ends, unless a disk or a name lookup
+//! hangs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -92,7 +94,8 @@ impl EventLoop<'_> {
     }
 
     pub(super) async fn finish(self) -> LoopEnd {
-        // The other ends close their connections after the goodbye. Only those that do not are cut off.
+        // The other ends close their connections after the goodbye. Only those that do not are cut
+        // off.
         let endpoints = || self.peers.endpoints().chain([&self.endpoint]);
         let _ = timeout(PART_WITHIN, join_all(endpoints().map(Endpoint::wait_idle))).await;
         for endpoint in endpoints() {
@@ -106,10 +109,11 @@ impl EventLoop<'_> {
     }
 }
 
-/// How long a stop waits for open requests, and for other nodes to take hints. Few requests have a later
-/// deadline.
+/// How long a stop waits for open requests, and for other nodes to take hints. Few requests have a
+/// later deadline.
 const DRAIN_WITHIN: Duration = Duration::from_secs(5);
-/// How long a stop may spend on telling the other nodes. A node that is not told notices the end by itself.
+/// How long a stop may spend on telling the other nodes. A node that is not told notices the end by
+/// itself.
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
 /// How long the connections have to close after the goodbye.
 const PART_WITHIN: Duration = Duration::from_secs(1);

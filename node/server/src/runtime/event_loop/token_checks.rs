@@ -1,10 +1,12 @@
-//! Ends the connections of clients whose token has expired or was revoked, or whose rights are from an earlier policy.
+//! Ends the connections of clients whose token has expired or was revoked, or whose rights are from
+//! an earlier policy.
 //!
-//! Why: the requests of such a client are refused, but its connection could still hold a permit and memory. They would count
-//! against a new token with the same name.
-//! Shape: the first failed check leaves the connection open, so that the client can finish its requests and move to a new
-//! token. The second one sends a goodbye. The third one closes a connection that has not read the goodbye.
-//! After a change of the policy the goodbye comes at once, because the client has no reason of its own to connect again.
+//! Why: the requests of such a client are refused, but its connection could still hold a permit and
+//! memory. They would count against a new token with the same name.
+//! Shape: the first failed check leaves the connection open, so that the client can finish its
+//! requests and move to a new token. The second one sends a goodbye. The third one closes a
+//! connection that has not read the goodbye. After a change of the policy the goodbye comes at
+//! once, because the client has no reason of its own to connect again.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
-//! Creates the parts of a node: opens its stores, certificates and endpoints, and divides them among its event loops.
+//! Creates the parts of a node: opens its stores, certificates and endpoints, and divides them
+//! among its event loops.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,7 +51,8 @@ pub(super) struct Assembled {
     pub(super) renewal: Renewal,
 }
 
-/// Creates all parts of a node that has an event loop in each of these runtimes. Must be called in the first of them.
+/// Creates all parts of a node that has an event loop in each of these runtimes. Must be called in
+/// the first of them.
 pub(super) fn assemble(
     config: ServerConfig,
     sockets: Sockets,
@@ -240,8 +242,8 @@ fn web_files(config: &ServerConfig) -> Result<http::Files, StartError> {
     config.web.dir.as_ref().map_or_else(|| Ok(http::Files::built_in()), read)
 }
 
-/// Opens every store of the data directory, which is created if it does not exist, and starts the threads of
-/// each. Returns them by event loop, and whether files were set aside.
+/// Opens every store of the data directory, which is created if it does not exist, and starts the
+/// threads of each. Returns them by event loop, and whether files were set aside.
 fn open_storage(
     config: &ServerConfig,
     node: NodeId,

@@ -1,6 +1,8 @@
-//! Decides when another node counts as linked: while every event loop has a link to the same process of it.
+//! Decides when another node counts as linked: while every event loop has a link to the same
+//! process of it.
 //!
-//! Then each coordinator can ask that node, and all acks come from the process that the directory check knows.
+//! Then each coordinator can ask that node, and all acks come from the process that the directory
+//! check knows.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

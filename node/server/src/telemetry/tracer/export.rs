@@ -1,11 +1,11 @@
 //! Sends spans to a collector, as OTLP over HTTP in its JSON form.
 //!
-//! Shape: `POST {collector}/v1/traces` with an `ExportTraceServiceRequest` that contains the spans of about
-//! `GATHER`. Each request uses a new connection.
-//! Units: nanoseconds since 1970, as text, because the JSON form of Protobuf writes 64-bit numbers so. Source:
-//! OTLP 1.x.
-//! Invariant: at most `SPANS_COUNT_MAX` spans wait for the collector. Spans that it does not accept are dropped,
-//! and the log says so once.
+//! Shape: `POST {collector}/v1/traces` with an `ExportTraceServiceRequest` that contains the spans
+//! of about `GATHER`. Each request uses a new connection.
+//! Units: nanoseconds since 1970, as text, because the JSON form of Protobuf writes 64-bit numbers
+//! so. Source: OTLP 1.x.
+//! Invariant: at most `SPANS_COUNT_MAX` spans wait for the collector. Spans that it does not accept
+//! are dropped, and the log says so once.
 
 use std::time::Duration;
 

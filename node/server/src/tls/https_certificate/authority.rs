@@ -1,11 +1,12 @@
 //! The authority of the certificates that nodes issue for HTTPS.
 //!
-//! Shape: an ECDSA P-256 key with a self-signed certificate. Both are derived from the cluster secret, so a
-//! client that has this certificate can verify every node. The cluster's other authority (`tls`) is not used for
-//! HTTPS, because browsers and the TLS libraries of macOS and Windows do not support its Ed25519 key.
+//! Shape: an ECDSA P-256 key with a self-signed certificate. Both are derived from the cluster
+//! secret, so a client that has this certificate can verify every node. The cluster's other
+//! authority (`tls`) is not used for HTTPS, because browsers and the TLS libraries of macOS and
+//! Windows do not support its Ed25519 key.
 //! Source: RFC 5280; RFC 6979 for signatures without randomness.
-//! Invariant: a certificate of this authority gives no access to the protocols of nodes and native clients,
-//! because these trust another authority.
+//! Invariant: a certificate of this authority gives no access to the protocols of nodes and native
+//! clients, because these trust another authority.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -86,8 +87,8 @@ impl HttpsAuthority {
     }
 }
 
-/// Returns a host in the form that certificates use. Returns `None` if it is neither an IP address nor a DNS
-/// name, because one invalid name would make the certificate unusable for the others.
+/// Returns a host in the form that certificates use. Returns `None` if it is neither an IP address
+/// nor a DNS name, because one invalid name would make the certificate unusable for the others.
 fn named_host(host: &str) -> Option<SanType> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Some(SanType::IpAddress(address));
@@ -97,8 +98,8 @@ fn named_host(host: &str) -> Option<SanType> {
     Ia5String::try_from(host).ok().filter(|_| is_name).map(SanType::DnsName)
 }
 
-/// Signs the same text with the same signature each time, so that all nodes compute the same certificate. `ring`
-/// does not do that.
+/// Signs the same text with the same signature each time, so that all nodes compute the same
+/// certificate. `ring` does not do that.
 struct Steady {
     key: EcdsaKey,
     public: Vec<u8>,

@@ -1,9 +1,11 @@
 //! A certificate for HTTPS from files that can change while the node runs.
 //!
-//! Shape: the files are read every second and compared with their earlier content. That also works if files are
-//! replaced by links, as Kubernetes does, and needs no signal. A change is used after the content has stayed the
-//! same for a second, because two files are never written at the same moment.
-//! Invariant: if a new certificate cannot be used, the log says so once, and the node keeps the current one.
+//! Shape: the files are read every second and compared with their earlier content. That also works
+//! if files are replaced by links, as Kubernetes does, and needs no signal. A change is used after
+//! the content has stayed the same for a second, because two files are never written at the same
+//! moment.
+//! Invariant: if a new certificate cannot be used, the log says so once, and the node keeps the
+//! current one.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -105,8 +107,8 @@ struct LastContent {
 }
 
 impl LastContent {
-    /// Notes a new reading. Returns whether it must be checked: once for each change, when two readings in a row
-    /// are equal.
+    /// Notes a new reading. Returns whether it must be checked: once for each change, when two
+    /// readings in a row are equal.
     fn settles(&mut self, text: Result<Text, String>) -> bool {
         if text != self.text {
             *self = Self { text, is_judged: false };

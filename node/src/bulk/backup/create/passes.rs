@@ -1,6 +1,8 @@
-//! The schedule at the end of a backup: passes until none is needed, and pauses of transactions if they do not catch up.
+//! The schedule at the end of a backup: passes until none is needed, and pauses of transactions if
+//! they do not catch up.
 //!
-//! Shape: a *pass* saves the stale partitions, and checks again. Source: docs/design/transactions.md#backups.
+//! Shape: a *pass* saves the stale partitions, and checks again. Source:
+//! docs/design/transactions.md#backups.
 //! Invariant: success needs a check that began after the last read, and found no stale partition.
 
 use std::time::Duration;
@@ -36,7 +38,8 @@ pub(super) async fn run(backup: &mut impl PassSteps, jobs_min: usize) -> Result<
     Ok(false)
 }
 
-/// Makes passes while they get shorter. Returns the jobs for the next one; `None` if the backup is whole.
+/// Makes passes while they get shorter. Returns the jobs for the next one; `None` if the backup is
+/// whole.
 async fn catch_up(backup: &mut impl PassSteps, jobs_min: usize) -> Result<Option<usize>, Failure> {
     let mut jobs = jobs_min;
     let mut previous = Duration::MAX;
@@ -50,7 +53,8 @@ async fn catch_up(backup: &mut impl PassSteps, jobs_min: usize) -> Result<Option
         let took = began.elapsed();
         is_shrinking = took >= SHORT_PASS && took < previous / 10 * 9;
 
-        // The next pass has the changes of this time. If they are few, its own time is that of its round trips.
+        // The next pass has the changes of this time. If they are few, its own time is that of its
+        // round trips.
         let fitting = (HELD_CHANGES_S / took.as_secs().max(1)).min(PARTITIONS_COUNT.into());
         jobs = jobs_min.max(usize::try_from(fitting).unwrap_or(0));
         previous = took;
@@ -89,7 +93,8 @@ async fn pass_until(
 const PAUSES_MAX: usize = 3;
 /// A pause has time for several such passes.
 const SHORT_PASS: Duration = Duration::from_millis(500);
-/// Seconds of one partition's changes that all jobs together keep in memory. Guess: a minute for each of 32.
+/// Seconds of one partition's changes that all jobs together keep in memory. Guess: a minute for
+/// each of 32.
 const HELD_CHANGES_S: u64 = 32 * 60;
 
 #[cfg(test)]
@@ -98,7 +103,8 @@ mod tests {
 
     use super::*;
 
-    /// A keyspace in which transactions make every partition stale, except during a pause. All times are virtual.
+    /// A keyspace in which transactions make every partition stale, except during a pause. All
+    /// times are virtual.
     struct BusyKeyspace {
         round_trip: Duration,
         paused_at: Option<Instant>,
@@ -116,7 +122,8 @@ mod tests {
 
         async fn save_stale(&mut self, jobs: usize) -> Result<(), Failure> {
             self.saved_at = Some(Instant::now());
-            // Each partition takes a position, a listing, a pinned read and the read through a proposer.
+            // Each partition takes a position, a listing, a pinned read and the read through a
+            // proposer.
             let waves_count = u32::from(PARTITIONS_COUNT).div_ceil(u32::try_from(jobs).unwrap());
             advance(self.round_trip * 5 * waves_count).await;
             Ok(())

@@ -1,7 +1,7 @@
 //! Ends a backup so that it has each transaction whole or not at all.
 //!
-//! Shape: a partition is *stale* if a transaction may have prepared one of its keys after the backup's position, or if it has
-//! no position. `passes` decides when to save such partitions.
+//! Shape: a partition is *stale* if a transaction may have prepared one of its keys after the
+//! backup's position, or if it has no position. `passes` decides when to save such partitions.
 //! Source: docs/design/transactions.md#backups.
 
 use futures_util::future::try_join_all;
@@ -98,7 +98,8 @@ impl PassSteps for FinalPasses<'_, '_> {
 }
 
 impl FinalPasses<'_, '_> {
-    /// Adds the consistent keyspaces that were created during the backup. It may have read the other part of their transactions.
+    /// Adds the consistent keyspaces that were created during the backup. It may have read the
+    /// other part of their transactions.
     async fn add_new_keyspaces(&mut self) -> Result<(), Failure> {
         let client = self.backup.client;
         for info in insist(async || client.list_keyspaces().await).await? {
@@ -109,7 +110,8 @@ impl FinalPasses<'_, '_> {
                     "note: `{}` was created during the backup, and is saved, too",
                     info.name
                 ));
-                // This makes the client forget a dropped keyspace of that name. Otherwise `in_keyspace` fails.
+                // This makes the client forget a dropped keyspace of that name. Otherwise
+                // `in_keyspace` fails.
                 drop(client.show_keyspace(info.name.as_str()).await);
                 let mut saved = Saved::new(&info);
                 read_settings(client, std::slice::from_mut(&mut saved)).await?;

@@ -1,7 +1,9 @@
 //! Lists the files of a repository, and passes over those of other programs.
 //!
-//! Why: `object_store` fails a whole listing for one odd name, unreadable directory or cycle of links.
-//! Invariant: only the path decides whether a file belongs to the repository. No other file is opened or deleted.
+//! Why: `object_store` fails a whole listing for one odd name, unreadable directory or cycle of
+//! links.
+//! Invariant: only the path decides whether a file belongs to the repository. No other file is
+//! opened or deleted.
 
 use std::io;
 use std::path::Path;
@@ -26,7 +28,8 @@ pub(super) fn id_of_manifest(path: &str) -> Option<BackupId> {
     below(MANIFESTS, path)?.strip_suffix(".json.zst")?.to_owned().try_into().ok()
 }
 
-/// Returns the number of the backup that has written a part or its damage marker, whether finished or not.
+/// Returns the number of the backup that has written a part or its damage marker, whether finished
+/// or not.
 pub(in crate::bulk::backup) fn number_of_part(path: &str) -> Option<u64> {
     let (folder, name) = path.rsplit_once('/')?;
     let (unique, suffix) = after_keyspace(name)?.split_once(".ndjson.zst")?;

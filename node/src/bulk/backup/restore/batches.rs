@@ -1,7 +1,7 @@
 //! The stored progress of a restore into one keyspace.
 //!
-//! Shape: each batch of records is one import, with a ledger of its own. A small file counts the finished batches, so
-//! neither memory nor disk grows with the number of counters.
+//! Shape: each batch of records is one import, with a ledger of its own. A small file counts the
+//! finished batches, so neither memory nor disk grows with the number of counters.
 //! Invariant: a ledger is deleted only after its batch is durably counted as finished.
 
 use std::fs::File;

@@ -1,4 +1,5 @@
-//! The regions of a restored keyspace: the saved ones, unless the operator has created the keyspace elsewhere.
+//! The regions of a restored keyspace: the saved ones, unless the operator has created the keyspace
+//! elsewhere.
 
 use shoal_client::{Client, KeyspaceInfo};
 use shoal_protocol::address::KeyspaceName;

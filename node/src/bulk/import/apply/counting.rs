@@ -63,7 +63,8 @@ impl Applier<'_> {
             for ((at, id, bound), response) in sending.into_iter().zip(responses) {
                 match response {
                     Ok(_) => done.push(id),
-                    // A session ends early when the calendar catches up after an outage. This first attempt has stored nothing.
+                    // A session ends early when the calendar catches up after an outage. This first
+                    // attempt has stored nothing.
                     Err(error @ Error::Request(RequestError::SessionExpired))
                         if fresh_ids.contains(&id) =>
                     {
@@ -76,7 +77,8 @@ impl Applier<'_> {
                     )) => {
                         return Err(foreign_session());
                     }
-                    // An earlier attempt may be stored, and later totals of the session include this addition.
+                    // An earlier attempt may be stored, and later totals of the session include
+                    // this addition.
                     Err(error) if is_the_lines(&error, self.is_restore) => {
                         tried[at] = Some(Tried::refused(
                             &error,
@@ -91,7 +93,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Binds a counter operation in the shared session. The inner error means that the line is wrong.
+    /// Binds a counter operation in the shared session. The inner error means that the line is
+    /// wrong.
     async fn bind(
         &self,
         place: &Place,
@@ -114,7 +117,8 @@ impl Applier<'_> {
                 };
                 match session.bind(now, &intent) {
                     Ok(bound) => {
-                        // No operation in the ledger is taken out of the totals, so the next one need not wait for its outcome.
+                        // No operation in the ledger is taken out of the totals, so the next one
+                        // need not wait for its outcome.
                         session.verdict(bound.dot, Verdict::Unknown);
                         return Ok(Ok(bound));
                     }

@@ -1,7 +1,9 @@
-//! Decides what the empty cells of a table mean, and its cells `{}`. That depends on the other rows.
+//! Decides what the empty cells of a table mean, and its cells `{}`. That depends on the other
+//! rows.
 //!
-//! Shape: a table that writes empty cells in several ways means null by the last of `Blank`, and the empty text by the others.
-//! `{}` is an array in a column whose other braces are arrays. Rows are read ahead until one decides, and wait in a temporary file.
+//! Shape: a table that writes empty cells in several ways means null by the last of `Blank`, and
+//! the empty text by the others. `{}` is an array in a column whose other braces are arrays. Rows
+//! are read ahead until one decides, and wait in a temporary file.
 //! Invariant: the meaning of an empty cell does not depend on the order of the rows.
 
 use std::collections::{BTreeMap, BTreeSet};

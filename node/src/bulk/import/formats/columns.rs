@@ -1,7 +1,7 @@
 //! Makes a record from a user's row: a line of a table, or a JSON object.
 //!
-//! Shape: a row becomes a register with the whole row as its JSON value. If a column is a counter, set or flag, the row
-//! becomes a map instead, with one field for each column.
+//! Shape: a row becomes a register with the whole row as its JSON value. If a column is a counter,
+//! set or flag, the row becomes a map instead, with one field for each column.
 //! Invariant: the order of columns, and the digits of numbers, stay as they were written.
 
 use std::collections::BTreeMap;
@@ -19,13 +19,14 @@ use crate::terminal::output::excerpt;
 /// The options that describe a user's rows.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Columns {
-    /// The column or JSON member that is the key of each row, or a path such as `user.id`. Several are joined by `:`,
-    /// and a backslash escapes each colon and backslash in all but the last.
+    /// The column or JSON member that is the key of each row, or a path such as `user.id`. Several
+    /// are joined by `:`, and a backslash escapes each colon and backslash in all but the last.
     /// Without this option, the input consists of records as `shoal export` prints them.
     #[arg(long = "key", value_name = "COLUMN")]
     pub(crate) keys: Vec<String>,
-    /// The type of a column: text, number, bool, json or array; or counter, set or flag, which make each row a map. Can be
-    /// repeated [default: cells that look like numbers, true or false become those, and empty ones null].
+    /// The type of a column: text, number, bool, json or array; or counter, set or flag, which make
+    /// each row a map. Can be repeated [default: cells that look like numbers, true or false become
+    /// those, and empty ones null].
     #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type, requires = "keys")]
     pub(crate) types: Vec<(String, ColumnType)>,
 }
@@ -165,7 +166,8 @@ impl RowCell<'_> {
 
     /// Returns the JSON for a cell without a `--type`.
     fn guessed(self) -> String {
-        // A long run of digits is an id, and one such as `12e34` a code. Many readers of JSON would round them.
+        // A long run of digits is an id, and one such as `12e34` a code. Many readers of JSON would
+        // round them.
         let is_amount = |text: &str| {
             is_number(text)
                 && !text.contains(['e', 'E'])
@@ -210,7 +212,8 @@ fn key_part(name: &str, cells: &[(&str, RowCell<'_>)]) -> Result<String, String>
     })
 }
 
-/// Splits a path: `a.b`, or a JSON Pointer (RFC 6901) such as `/a/b`, whose names can contain dots. `.` has no steps.
+/// Splits a path: `a.b`, or a JSON Pointer (RFC 6901) such as `/a/b`, whose names can contain dots.
+/// `.` has no steps.
 pub(super) fn path_steps(path: &str) -> Vec<String> {
     match path.strip_prefix('/') {
         Some(pointer) => {

@@ -1,7 +1,8 @@
 //! Finds the live documents in CouchDB's `_all_docs` and in the files of couchbackup.
 //!
-//! Shape: a backup has all leaf revisions of a document, one after the other. As in CouchDB, the winner is the one that
-//! is not deleted and has the highest number, then the highest hash. The others are *obsolete*. A document stays as it is written.
+//! Shape: a backup has all leaf revisions of a document, one after the other. As in CouchDB, the
+//! winner is the one that is not deleted and has the highest number, then the highest hash. The
+//! others are *obsolete*. A document stays as it is written.
 
 use std::io;
 
@@ -83,7 +84,8 @@ fn in_value<'a>(row: &'a str, name: &str) -> Option<&'a str> {
     member(member(row, "value")?, name)
 }
 
-/// Returns how a revision compares with another one of its document. A descendant wins even if it is a deletion.
+/// Returns how a revision compares with another one of its document. A descendant wins even if it
+/// is a deletion.
 fn rank<'a>(document: &'a str, other: &str) -> (bool, bool, Option<(u64, &'a str)>) {
     let history = member(document, "_revisions").and_then(|revisions| member(revisions, "ids"));
     let descends = history

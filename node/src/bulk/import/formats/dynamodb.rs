@@ -1,6 +1,7 @@
 //! Converts DynamoDB's typed JSON, such as `{"id":{"N":"1"}}`, into plain JSON.
 //!
-//! Shape: sets become arrays, and binary values stay text in base64. Source: `AttributeValue` in DynamoDB's API reference.
+//! Shape: sets become arrays, and binary values stay text in base64. Source: `AttributeValue` in
+//! DynamoDB's API reference.
 //! Invariant: a number keeps all its digits.
 
 use serde_json::Value;
@@ -8,7 +9,8 @@ use serde_json::value::RawValue;
 
 use super::columns::{ObjectMembers, is_number};
 
-/// Returns the member with the items, if these are the members of a response or of a line of an export.
+/// Returns the member with the items, if these are the members of a response or of a line of an
+/// export.
 pub(super) fn rows_member(names: &[String]) -> Option<&str> {
     let mut others = names.iter().map(String::as_str).filter(|name| !METADATA.contains(name));
     others.next().filter(|name| matches!(*name, "Items" | "Item") && others.next().is_none())

@@ -1,8 +1,10 @@
 //! Reads the rows of a JSON text, without holding more than one.
 //!
-//! Shape: the rows are the objects at the end of a path of member names. An array on the way stands for each of its
-//! items, and several documents can follow each other. serde reads whole values only, so the brackets around the rows are read here.
-//! Invariant: an object on the path that lacks the next member is reported as a row, never passed over.
+//! Shape: the rows are the objects at the end of a path of member names. An array on the way stands
+//! for each of its items, and several documents can follow each other. serde reads whole values
+//! only, so the brackets around the rows are read here.
+//! Invariant: an object on the path that lacks the next member is reported as a row, never passed
+//! over.
 
 use std::io::{self, BufRead, Read};
 
@@ -164,7 +166,8 @@ impl<R: BufRead> TrackedText<R> {
         value.map_err(|error| self.mistake(&reason_of(&error)))
     }
 
-    /// Reads an open object up to the value of a wanted member. Returns false after the end of the object.
+    /// Reads an open object up to the value of a wanted member. Returns false after the end of the
+    /// object.
     fn find_member(&mut self, mut is_wanted: impl FnMut(&str) -> bool) -> io::Result<bool> {
         while self.skip_while(|byte| byte.is_ascii_whitespace() || byte == b',')? != Some(b'}') {
             let name: String = self.value(LINE_BYTES_MAX)?;

@@ -1,7 +1,8 @@
 //! Converts Cassandra's collection literals and PostgreSQL's arrays into JSON.
 //!
-//! Shape: sets `{'a', 'b'}`, lists `[1, 2]` and tuples `(1, 'a')` become arrays. Maps `{'a': 1}` and user-defined types
-//! `{a: 1}` become objects. A word without quotes, such as a UUID, is text unless it is a number, a boolean or null.
+//! Shape: sets `{'a', 'b'}`, lists `[1, 2]` and tuples `(1, 'a')` become arrays. Maps `{'a': 1}`
+//! and user-defined types `{a: 1}` become objects. A word without quotes, such as a UUID, is text
+//! unless it is a number, a boolean or null.
 //! Invariant: a number keeps all its digits.
 
 use serde_json::Value;
@@ -18,7 +19,8 @@ pub(super) fn json(text: &str) -> Option<String> {
     })
 }
 
-/// Returns the elements of a set or list, as a record has them. Booleans, and numbers that are no `i64`, become text.
+/// Returns the elements of a set or list, as a record has them. Booleans, and numbers that are no
+/// `i64`, become text.
 pub(super) fn elements(text: &str) -> Option<Value> {
     let json = json(text)?;
     let items: Vec<&RawValue> =

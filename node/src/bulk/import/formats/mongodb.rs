@@ -1,7 +1,8 @@
 //! Converts MongoDB's Extended JSON, such as `{"n":{"$numberInt":"1"}}`, into plain JSON.
 //!
-//! Shape: numbers become numbers, ids and binary values texts. Dates become texts of one width in UTC, which sort by time.
-//! What has no plain form, such as `NaN` or `$minKey`, stays as it is. Source: Extended JSON v2, canonical and relaxed, and v1.
+//! Shape: numbers become numbers, ids and binary values texts. Dates become texts of one width in
+//! UTC, which sort by time. What has no plain form, such as `NaN` or `$minKey`, stays as it is.
+//! Source: Extended JSON v2, canonical and relaxed, and v1.
 //! Invariant: a number keeps all its digits.
 
 use base64::Engine as _;
@@ -99,7 +100,8 @@ fn binary(json: &str, subtype: &str) -> Option<String> {
     ))
 }
 
-/// Returns the milliseconds since 1970 for a number, or for a text such as `2023-11-14T15:13:20.5-07:00`.
+/// Returns the milliseconds since 1970 for a number, or for a text such as
+/// `2023-11-14T15:13:20.5-07:00`.
 fn date_ms(json: &str) -> Option<i64> {
     let Ok(text) = serde_json::from_str::<String>(json) else {
         return number(member(json, "$numberLong").unwrap_or(json))?.parse().ok();

@@ -1,7 +1,10 @@
-//! Reads a table: CSV (RFC 4180), and the dialects that databases write. Choices: docs/decisions/0061.
+//! Reads a table: CSV (RFC 4180), and the dialects that databases write. Choices:
+//! docs/decisions/0061.
 //!
-//! Shape: a column without a name is called by its number, and left out where it is empty. Empty rows are skipped.
-//! Invariant: text after a closing quote is an error of the read. Otherwise one stray quote would swallow the following rows.
+//! Shape: a column without a name is called by its number, and left out where it is empty. Empty
+//! rows are skipped.
+//! Invariant: text after a closing quote is an error of the read. Otherwise one stray quote would
+//! swallow the following rows.
 
 use std::io::{self, BufRead, Read};
 
@@ -15,16 +18,19 @@ use crate::terminal::output::plural;
 /// The options that describe a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub(super) struct TableOptions {
-    /// The text between the cells of a table; `\t` is a tab [default: a tab, comma, semicolon or bar, as in the first line].
+    /// The text between the cells of a table; `\t` is a tab [default: a tab, comma, semicolon or
+    /// bar, as in the first line].
     #[arg(long, visible_alias = "separator", value_name = "TEXT", value_parser = delimiter)]
     delimiter: Option<String>,
     /// The quotes around cells [default: double].
     #[arg(long, value_enum)]
     quote: Option<Quote>,
-    /// What a backslash in a table means [default: nothing, but a table that seems to have escapes is refused].
+    /// What a backslash in a table means [default: nothing, but a table that seems to have escapes
+    /// is refused].
     #[arg(long, value_enum)]
     escape: Option<Escape>,
-    /// Which empty cells are null; the others are texts [default: the last of these kinds that the table has].
+    /// Which empty cells are null; the others are texts [default: the last of these kinds that the
+    /// table has].
     #[arg(long, value_enum)]
     null: Option<Blank>,
     /// The table has no header; its columns are called 1, 2, 3 and so on.
@@ -44,7 +50,8 @@ enum Quote {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Escape {
-    /// It escapes a quote, the delimiter, a line end or itself; `\n` and `\t` are as in C, and the cell `\N` is null.
+    /// It escapes a quote, the delimiter, a line end or itself; `\n` and `\t` are as in C, and the
+    /// cell `\N` is null.
     Backslash,
     /// It is an ordinary character.
     None,
@@ -140,7 +147,8 @@ fn check_width(cells: Vec<TableCell>, wanted: usize) -> Result<Vec<TableCell>, S
     Err(format!("{}, but the table has {wanted}; {remedy}", plural(cells.len(), "column")))
 }
 
-/// Chooses the delimiter by the first line. A wrong choice shows in the names of a header, but not in data such as `1;2,5`.
+/// Chooses the delimiter by the first line. A wrong choice shows in the names of a header, but not
+/// in data such as `1;2,5`.
 fn guess_delimiter(first: &str, has_header: bool) -> io::Result<char> {
     let found: Vec<_> = DELIMITERS.into_iter().filter(|one| first.contains(*one)).collect();
     match found[..] {
@@ -196,7 +204,8 @@ struct TableReader<R> {
     text: R,
     delimiter: String,
     quote: Option<u8>,
-    /// Whether the table looks like a dump of MySQL or PostgreSQL, in which a quote is an ordinary character.
+    /// Whether the table looks like a dump of MySQL or PostgreSQL, in which a quote is an ordinary
+    /// character.
     doubts_quotes: bool,
     escape: Option<Escape>,
     /// The number of the last line that was read.
@@ -328,7 +337,8 @@ impl<R: BufRead> TableReader<R> {
         self.escape.map(|escape| escape == Escape::Backslash).ok_or_else(unknown)
     }
 
-    /// Returns what a backslash and this byte stand for; `None` if they are no escape, and both stay.
+    /// Returns what a backslash and this byte stand for; `None` if they are no escape, and both
+    /// stay.
     fn unescaped(&self, byte: u8) -> Option<u8> {
         let control = b"0btnvfrZ"
             .iter()
@@ -339,7 +349,8 @@ impl<R: BufRead> TableReader<R> {
     }
 }
 
-/// The delimiters that are recognized. A tab always wins; of others that are equally frequent, the later one.
+/// The delimiters that are recognized. A tab always wins; of others that are equally frequent, the
+/// later one.
 pub(super) const DELIMITERS: [char; 4] = ['\t', '|', ';', ','];
 const QUOTE_REMEDY: &str =
     "try --escape backslash, --quote none or --delimiter, or write a quote inside a cell twice";

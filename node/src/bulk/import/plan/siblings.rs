@@ -1,8 +1,10 @@
 //! `shoal import --as-siblings`: adds values beside the present ones.
 //!
-//! Shape: the edits of a field apply to all its values. So before a number or an array joins a field with edits, the present values
-//! are written again as they show: 10 with an addition of -3 becomes 7.
-//! Invariant: all steps are bound to one read, and the one that replaces it follows the copies. So an interruption loses no value.
+//! Shape: the edits of a field apply to all its values. So before a number or an array joins a
+//! field with edits, the present values are written again as they show: 10 with an addition of -3
+//! becomes 7.
+//! Invariant: all steps are bound to one read, and the one that replaces it follows the copies. So
+//! an interruption loses no value.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,10 +14,12 @@ use shoal_protocol::object::{Operation, Path, View};
 use super::{ImportStep, as_base_of, is_base, values_in};
 use crate::bulk::import::merged::types_of;
 
-/// Changes `steps` so that the values in `there` stay, and are not added again. `has_edits` gets the path of a field.
+/// Changes `steps` so that the values in `there` stay, and are not added again. `has_edits` gets
+/// the path of a field.
 ///
 /// # Errors
-/// A number would become the base of a counter that shows by itself, or an array that of such a set.
+/// A number would become the base of a counter that shows by itself, or an array that of such a
+/// set.
 pub(in crate::bulk::import) fn beside<'a>(
     steps: Vec<ImportStep<'a>>,
     there: &View,
@@ -48,7 +52,8 @@ pub(in crate::bulk::import) fn beside<'a>(
                 ));
             }
 
-            // A replacement would also remove a counter or a set that shows by itself. A reset removes one kind of edits and its bases.
+            // A replacement would also remove a counter or a set that shows by itself. A reset
+            // removes one kind of edits and its bases.
             let (copies, removal) =
                 if views.iter().any(|view| matches!(view, View::Counter(_) | View::Set(_))) {
                     (

@@ -1,7 +1,9 @@
-//! What the loops over rows read ahead: the rows of their next keys, or their next ranges of the Merkle tree.
+//! What the loops over rows read ahead: the rows of their next keys, or their next ranges of the
+//! Merkle tree.
 //!
-//! Shape: a loop calls its `ReadAhead` at each step, which does nothing until the thread has waited for the disk. The
-//! bounds of the ranges divide an ordered pass among several threads, and their totals tell how far it will come.
+//! Shape: a loop calls its `ReadAhead` at each step, which does nothing until the thread has waited
+//! for the disk. The bounds of the ranges divide an ordered pass among several threads, and their
+//! totals tell how far it will come.
 //! Source: docs/design/storage.md#read-ahead. Units: plain bytes.
 //! Invariant: a loop fetches nothing twice, and no ranges or pieces beyond its own limits.
 
@@ -30,7 +32,8 @@ use super::strays::Search;
 pub(super) struct ReadAhead {
     snapshot: Weak<Snapshot>,
     window: Window,
-    /// The partition and the position that an ordered pass has fetched up to; `None` stands for its end.
+    /// The partition and the position that an ordered pass has fetched up to; `None` stands for its
+    /// end.
     fetched: Option<(Partition, Option<Bytes>)>,
 }
 
@@ -85,7 +88,8 @@ impl ReadAhead {
             let is_new = !snapshot.fetch_row(key, &left)?;
             read_ahead::decline();
             let (range, _) = level.find(&snapshot.ranges, key.position())?;
-            // The table is small, and mostly cached. If it is not, the siblings of the range will be missing, too.
+            // The table is small, and mostly cached. If it is not, the siblings of the range will
+            // be missing, too.
             if read_ahead::is_offered() {
                 let (parent, _) =
                     Level { number: 2, ..level }.find(&snapshot.ranges, key.position())?;
@@ -177,7 +181,8 @@ impl Snapshot {
         row.map_or(Ok(()), |row| self.objects.fetch(key.as_bytes(), &row)).map(|()| true)
     }
 
-    /// Divides the beginning of a pass at the bounds of ranges. Returns each part with what the pass has left there.
+    /// Divides the beginning of a pass at the bounds of ranges. Returns each part with what the
+    /// pass has left there.
     fn divide(
         &self,
         partition: Partition,
@@ -247,7 +252,8 @@ impl Snapshot {
     }
 }
 
-/// Returns the rows that the next `count` entries of the feed or the expiries name, from the entry `from` on.
+/// Returns the rows that the next `count` entries of the feed or the expiries name, from the entry
+/// `from` on.
 pub(super) fn named_rows(
     table: &ReadBytes,
     from: &[u8],

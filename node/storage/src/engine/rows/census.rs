@@ -1,7 +1,8 @@
 //! Finds the largest collections of a file in its Merkle trees, without reading a row.
 //!
-//! Shape: a range whose bounds are in one collection counts for it. Any other range is replaced by its children, unless it is
-//! small. So a size is never too high, and lacks at most two ranges of level 1, or 1/32 of the partition.
+//! Shape: a range whose bounds are in one collection counts for it. Any other range is replaced by
+//! its children, unless it is small. So a size is never too high, and lacks at most two ranges of
+//! level 1, or 1/32 of the partition.
 //! Units: uncompressed bytes of keys and objects.
 
 use std::cmp::Reverse;
@@ -98,7 +99,8 @@ const PARTITIONS_MAX: usize = 5;
 const PARTITION_BYTES_MIN: u64 = 16 << 10;
 /// Ranges and changes below this fraction of a partition are ignored.
 const PRECISION: u64 = 64;
-/// Results are dropped after so many sweeps, because the content can change while the size does not.
+/// Results are dropped after so many sweeps, because the content can change while the size does
+/// not.
 const REUSES_MAX: u64 = 256;
 /// More than a range has.
 const CHILDREN_MAX: usize = 1_024;

@@ -1,11 +1,13 @@
 //! The copy that a compaction makes of a run of partitions in a rows file.
 //!
-//! Shape: table after table is copied in key order, behind a cursor. Nothing is computed again, so a damaged row stays
-//! damaged and a lost one is still missed. Each commit of the source is repeated in the copy, for the keys that the
-//! cursor has passed. The source stores these keys in that commit, and the copy stores its cursor in each of its own.
+//! Shape: table after table is copied in key order, behind a cursor. Nothing is computed again, so
+//! a damaged row stays damaged and a lost one is still missed. Each commit of the source is
+//! repeated in the copy, for the keys that the cursor has passed. The source stores these keys in
+//! that commit, and the copy stores its cursor in each of its own.
 //! Source: docs/design/storage.md#compaction.
-//! Invariants: below its cursor, a copy equals the source's last commit, or after a crash the one before. A copy that
-//! meets a stray row is given up, because the key that the stray hides would be absent in it.
+//! Invariants: below its cursor, a copy equals the source's last commit, or after a crash the one
+//! before. A copy that meets a stray row is given up, because the key that the stray hides would be
+//! absent in it.
 
 use std::borrow::Cow;
 use std::ops::Bound::Unbounded;
@@ -149,7 +151,8 @@ impl RowsCopy {
         Ok(CopiedChunk::Written(written))
     }
 
-    /// Reads sorted entries of the run until `left` bytes are spent or their table ends, and moves the cursor.
+    /// Reads sorted entries of the run until `left` bytes are spent or their table ends, and moves
+    /// the cursor.
     fn advance(
         &mut self,
         source: &ReadBytes,
@@ -171,7 +174,8 @@ impl RowsCopy {
         while let Some(entry) = entries.next() {
             let (key, value) = entry.map_err(failed)?;
             let key = key.value();
-            // A damaged key can be out of order. As a cursor it would skip entries, or return to earlier ones.
+            // A damaged key can be out of order. As a cursor it would skip entries, or return to
+            // earlier ones.
             let following = entries.peek().and_then(|entry| entry.as_ref().ok());
             let is_in_order = *start < *key
                 && *last < *key
@@ -259,7 +263,8 @@ impl RowsCopy {
         self.commit(transaction)
     }
 
-    /// Gives a complete copy the state of its source, and returns it as the file `number`. It takes `file_bytes` on the disk.
+    /// Gives a complete copy the state of its source, and returns it as the file `number`. It takes
+    /// `file_bytes` on the disk.
     pub(super) fn finish(
         self,
         from: &RowsWriter,
@@ -295,7 +300,8 @@ impl RowsWriter {
         !self.copies.borrow().is_empty()
     }
 
-    /// Copies the next chunk into the first unfinished copy, or gives up. Also returns whether all copies are complete.
+    /// Copies the next chunk into the first unfinished copy, or gives up. Also returns whether all
+    /// copies are complete.
     pub(super) fn copy_chunk(&mut self) -> Result<(WriteVolume, bool), StoreFailure> {
         let chunk = self.with_copies(|copies| {
             let unfinished = copies.iter_mut().find(|copy| !copy.is_complete());
@@ -324,7 +330,8 @@ impl RowsWriter {
         Ok((written, self.is_copied() && self.copies.borrow().iter().all(RowsCopy::is_complete)))
     }
 
-    /// Runs `work` on the copies. If it fails, they are given up and the store goes on, because this file has everything.
+    /// Runs `work` on the copies. If it fails, they are given up and the store goes on, because
+    /// this file has everything.
     pub(super) fn with_copies<T>(
         &self,
         work: impl FnOnce(&mut Vec<RowsCopy>) -> Result<T, StoreFailure>,
@@ -369,7 +376,8 @@ impl RowsWriter {
         Ok(())
     }
 
-    /// Returns whether the file has no rows, and so few other entries that one commit can take them.
+    /// Returns whether the file has no rows, and so few other entries that one commit can take
+    /// them.
     pub(super) fn is_empty(&self) -> Result<bool, StoreFailure> {
         if !self.reader().snapshot().rows.is_empty().map_err(failed)? {
             return Ok(false);
@@ -378,7 +386,8 @@ impl RowsWriter {
         Ok(absorbed_tables().map(count).sum::<Result<u64, _>>()? <= ABSORBED_COUNT_MAX)
     }
 
-    /// Takes what is left in the empty file `number`, such as the floors of feeds and the marks of dropped rows.
+    /// Takes what is left in the empty file `number`, such as the floors of feeds and the marks of
+    /// dropped rows.
     pub(super) fn absorb(&self, from: &Self, number: u64) -> Result<(), StoreFailure> {
         let mut transaction = Transaction::begin(&self.database)?;
         for table in absorbed_tables() {
@@ -406,7 +415,8 @@ impl RowsWriter {
     }
 }
 
-/// Returns a key beside a stray, if there is one among or next to the rows or index entries from `start` on that `goes_on` accepts.
+/// Returns a key beside a stray, if there is one among or next to the rows or index entries from
+/// `start` on that `goes_on` accepts.
 fn stray(
     table: u8,
     pairs: &impl ReadPairs,
@@ -517,7 +527,8 @@ impl StoredPair {
     }
 }
 
-/// Returns the index of a table in `TABLES`; `None` for the pieces, which are copied with their rows.
+/// Returns the index of a table in `TABLES`; `None` for the pieces, which are copied with their
+/// rows.
 pub(super) fn followed_table(table: Pairs) -> Option<u8> {
     let index = (0..)
         .zip(TABLES)
@@ -536,8 +547,8 @@ fn absorbed_tables() -> impl Iterator<Item = u8> {
     (ROWS_TABLE + 1..INDEXES_TABLE).filter(|table| Some(*table) != followed_table(FEED))
 }
 
-/// The tables, each with the offset of the partition in its keys. The cursor begins after the dictionaries, so a copy
-/// gets only those that its rows need or that change meanwhile.
+/// The tables, each with the offset of the partition in its keys. The cursor begins after the
+/// dictionaries, so a copy gets only those that its rows need or that change meanwhile.
 pub(super) const TABLES: [(Pairs, Option<usize>); 9] = [
     (DICTIONARIES, None),
     (ROWS, Some(0)),
@@ -559,7 +570,8 @@ const NOTES: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("copy"
 const CURSOR: &str = "cursor";
 /// In a source: its last commit, and the keys which that has changed.
 const CHANGED: &str = "changed";
-/// Only rows can be read ahead in order. So a chunk of another table is this many times shorter if it waits for the disk.
+/// Only rows can be read ahead in order. So a chunk of another table is this many times shorter if
+/// it waits for the disk.
 const COLD_FACTOR: usize = 8;
 /// Memory of a `StoredPair` besides its bytes.
 const PAIR_BYTES: usize = 64;

@@ -1,9 +1,10 @@
 //! Compares a part of a partition's Merkle tree with the hashes of another replica.
 //!
-//! Shape: a page reads one level within some spans, until it has read its limit, and says how far it came.
+//! Shape: a page reads one level within some spans, until it has read its limit, and says how far
+//! it came.
 //! Source: docs/design/repair.md#the-walk.
-//! Invariant: each position that a page covers lies in a range that is reported, or that the other replica has with the
-//! same bounds and the same rows.
+//! Invariant: each position that a page covers lies in a range that is reported, or that the other
+//! replica has with the same bounds and the same rows.
 
 use std::collections::BTreeMap;
 
@@ -98,7 +99,8 @@ impl Snapshot {
         Ok(TreeResult::Page { partition: request.partition, page, suspects })
     }
 
-    /// Adds the ranges of a span to the page. Returns the first position of the span that is left, if any.
+    /// Adds the ranges of a span to the page. Returns the first position of the span that is left,
+    /// if any.
     fn diff_ranges(
         &self,
         request: &PageRequest,
@@ -171,8 +173,9 @@ impl Snapshot {
     }
 }
 
-/// Returns a hash of the rows and both bounds of a range; `None` if it is damaged. Without the end, a replica that has a
-/// further bound would match by the part before it, and the rows after it would be missed.
+/// Returns a hash of the rows and both bounds of a range; `None` if it is damaged. Without the end,
+/// a replica that has a further bound would match by the part before it, and the rows after it
+/// would be missed.
 fn range_hash(TreeRange { span, hash, .. }: &TreeRange) -> Option<ShortHash> {
     let mut hasher = blake3::Hasher::new();
     hasher

@@ -1,10 +1,11 @@
 //! Removing rows for good.
 //!
-//! Shape: rows are removed chunk by chunk, one transaction each, with their ranges and counts. The first
-//! chunk of a drop resets the partition's feed. The WAL may still have the removed rows, so a mark keeps them
-//! from being replayed, until the WAL no longer reaches back that far (`marks`).
+//! Shape: rows are removed chunk by chunk, one transaction each, with their ranges and counts. The
+//! first chunk of a drop resets the partition's feed. The WAL may still have the removed rows, so a
+//! mark keeps them from being replayed, until the WAL no longer reaches back that far (`marks`).
 //! Invariants: a row with a newer last delta than the given lsn stays; at every commit ranges and
-//! counts describe exactly the remaining rows; an interrupted removal can be repeated with the same result.
+//! counts describe exactly the remaining rows; an interrupted removal can be repeated with the same
+//! result.
 
 use std::ops::Bound;
 
@@ -72,7 +73,8 @@ impl RemovedRow {
 }
 
 impl RowsWriter {
-    /// Removes one chunk of rows, and then calls `throttle`, which may sleep. Also returns where the next step begins, if one is needed.
+    /// Removes one chunk of rows, and then calls `throttle`, which may sleep. Also returns where
+    /// the next step begins, if one is needed.
     pub(crate) fn drop_rows(
         &mut self,
         work: &DropRows,
@@ -113,8 +115,8 @@ impl RowsWriter {
     }
 }
 
-/// Removes rows with their ranges, counts, row counts and expiries, until `chunk` is full. Their feed entries stay.
-/// Returns the start of the next chunk, or `None` after the last.
+/// Removes rows with their ranges, counts, row counts and expiries, until `chunk` is full. Their
+/// feed entries stay. Returns the start of the next chunk, or `None` after the last.
 pub(super) fn remove_rows(
     tables: &mut RowTables<'_>,
     removal: &Removal<'_>,
@@ -174,7 +176,8 @@ fn indexes_of(
     tables.kept_indexes(std::iter::once(Extent { partition, keyspace: None }), &Indexes::new())
 }
 
-/// Takes removed rows out of the row counts, indexes, expiries, ranges and counts, and trims the feed to its new limit.
+/// Takes removed rows out of the row counts, indexes, expiries, ranges and counts, and trims the
+/// feed to its new limit.
 fn forget(
     tables: &mut RowTables<'_>,
     partition: Partition,
@@ -203,7 +206,8 @@ fn forget(
     Ok(())
 }
 
-/// Removes the unwanted rows and calls `is_full` with each, until it returns true. Returns where to continue.
+/// Removes the unwanted rows and calls `is_full` with each, until it returns true. Returns where to
+/// continue.
 fn extract(
     rows: &mut Bytes<'_>,
     removal: &Removal<'_>,

@@ -1,8 +1,11 @@
-//! Lists the rows of consistent keyspaces that a proposer must read: held locks, open transactions and expired values.
+//! Lists the rows of consistent keyspaces that a proposer must read: held locks, open transactions
+//! and expired values.
 //!
-//! Shape: a sweep cannot change such a row, so it stays in the expiries. Sweeps go through them in laps, one chunk at a time.
+//! Shape: a sweep cannot change such a row, so it stays in the expiries. Sweeps go through them in
+//! laps, one chunk at a time.
 //! Source: docs/design/conditional-writes.md#expiry.
-//! Invariant: a row that stays due is no unfinished work, so sweeps do not spin while its key has no majority.
+//! Invariant: a row that stays due is no unfinished work, so sweeps do not spin while its key has
+//! no majority.
 
 use redb::AccessGuard;
 use shoal_protocol::object::{Object, Versioned};
@@ -18,8 +21,8 @@ use super::RowsWriter;
 use super::expiries::{self, HELD, LEDGERS, PURGE};
 use super::snapshot::Snapshot;
 
-/// A pass through the expired values. It follows the time for a while before the next one begins, because the values that it has
-/// listed stay in the rows until their deletes are flushed.
+/// A pass through the expired values. It follows the time for a while before the next one begins,
+/// because the values that it has listed stay in the rows until their deletes are flushed.
 #[derive(Debug, Default)]
 pub(super) struct LedgerLap {
     /// Where the next sweep continues; `None` before the first entry.
@@ -31,7 +34,8 @@ pub(super) struct LedgerLap {
 }
 
 impl LedgerLap {
-    /// Returns whether the next lap may begin. A lap lasts a millisecond for each entry, so a few values are listed again soon.
+    /// Returns whether the next lap may begin. A lap lasts a millisecond for each entry, so a few
+    /// values are listed again soon.
     fn has_ended(&self, by: WallTime) -> bool {
         !self.is_behind
             && by.0.abs_diff(self.began.0) >= self.listed_count.clamp(LAP_MS_MIN, LAP_MS_MAX)
@@ -39,7 +43,8 @@ impl LedgerLap {
 }
 
 impl RowsWriter {
-    /// Adds the next chunk of the held locks and open transactions to `swept`. After the last chunk comes the first.
+    /// Adds the next chunk of the held locks and open transactions to `swept`. After the last chunk
+    /// comes the first.
     pub(super) fn list_held(&mut self, swept: &mut Swept) -> Result<(), StoreFailure> {
         let snapshot = self.reader().snapshot();
         let next = self.next_lock.take().unwrap_or_else(|| HELD.0.to_be_bytes().to_vec());
@@ -66,8 +71,9 @@ impl RowsWriter {
         self.remove_stale(&stale, swept)
     }
 
-    /// Adds the next chunk of the values that have expired `by` this time to `swept`. Only its first rows are read: a wrong
-    /// entry costs the proposer a read, and comes first when the others have gone.
+    /// Adds the next chunk of the values that have expired `by` this time to `swept`. Only its
+    /// first rows are read: a wrong entry costs the proposer a read, and comes first when the
+    /// others have gone.
     pub(super) fn list_expired(
         &mut self,
         by: WallTime,
@@ -145,5 +151,6 @@ impl Snapshot {
 const HELD_COUNT_MAX: usize = 512;
 /// Shortest lap: less than the usual time between two sweeps.
 const LAP_MS_MIN: u64 = 500;
-/// Longest lap that has kept up. The next one repeats the values of about six seconds, which is a fifth of this.
+/// Longest lap that has kept up. The next one repeats the values of about six seconds, which is a
+/// fifth of this.
 const LAP_MS_MAX: u64 = 30_000;

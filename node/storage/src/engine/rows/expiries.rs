@@ -1,11 +1,12 @@
 //! Expiries: the rows that a sweep must look at, in the order in which they are due.
 //!
-//! Shape: time (8, big-endian, ms since 1970), row key -> nothing. An entry needs no checksum, because it only
-//! says where to look: the row itself says what has expired. Locks and open transactions come last, under the time `HELD`.
-//! Before them are the rows that tombstone GC will change: `PURGE` (8), partition (5), day (2), the rest of the row key.
-//! Before those are the values of consistent keyspaces, under their expiry plus `LEDGERS`.
-//! Invariant: every readable row that is due at some time has an entry for that time. Other entries are stale, and
-//! are removed when they are due.
+//! Shape: time (8, big-endian, ms since 1970), row key -> nothing. An entry needs no checksum,
+//! because it only says where to look: the row itself says what has expired. Locks and open
+//! transactions come last, under the time `HELD`. Before them are the rows that tombstone GC will
+//! change: `PURGE` (8), partition (5), day (2), the rest of the row key. Before those are the
+//! values of consistent keyspaces, under their expiry plus `LEDGERS`.
+//! Invariant: every readable row that is due at some time has an entry for that time. Other entries
+//! are stale, and are removed when they are due.
 
 use shoal_protocol::id::Partition;
 use shoal_protocol::object::{Object, Versioned};
@@ -52,7 +53,8 @@ impl Due {
     }
 }
 
-/// Returns when a sweep must look at a row of `row_bytes`: to take its expired values, which watches see, or at its end.
+/// Returns when a sweep must look at a row of `row_bytes`: to take its expired values, which
+/// watches see, or at its end.
 pub(super) fn due_at(
     object: &Object,
     row_bytes: usize,
@@ -73,8 +75,9 @@ pub(super) fn of_ledger(expires_at: WallTime) -> WallTime {
     WallTime(LEDGERS.0.saturating_add(expires_at.0).min(PURGE.0 - 1))
 }
 
-/// Returns when a row loses expired values: when an eighth of it has expired, but an hour after its first value at
-/// the latest. Otherwise a large map whose fields expire one by one would be written again every second.
+/// Returns when a row loses expired values: when an eighth of it has expired, but an hour after its
+/// first value at the latest. Otherwise a large map whose fields expire one by one would be written
+/// again every second.
 fn emptied_at(object: &Object, row_bytes: usize) -> Option<WallTime> {
     let mut values = object.expiring();
     values.sort_unstable();
@@ -88,7 +91,8 @@ fn emptied_at(object: &Object, row_bytes: usize) -> Option<WallTime> {
     Some(worthwhile.map_or(latest, |value| value.at.min(latest)))
 }
 
-/// Moves the entries of rows, from when each was due to when it is. Returns the number of bytes written.
+/// Moves the entries of rows, from when each was due to when it is. Returns the number of bytes
+/// written.
 pub(super) fn reschedule(
     tables: &mut RowTables<'_>,
     moved: &[(&RowKey, Due, Due)],
@@ -157,11 +161,14 @@ pub(super) fn decode(entry: &[u8]) -> (WallTime, Option<RowKey>) {
     }
 }
 
-/// The first time of consistent values. They lie apart, because they stay due until a proposer has deleted them.
+/// The first time of consistent values. They lie apart, because they stay due until a proposer has
+/// deleted them.
 pub(super) const LEDGERS: WallTime = WallTime(1 << 63);
-/// The time of the entries that have a day. It never comes, because no wall clock may move the horizon.
+/// The time of the entries that have a day. It never comes, because no wall clock may move the
+/// horizon.
 pub(super) const PURGE: WallTime = WallTime(HELD.0 - 1);
-/// The time of a held lock or an open transaction. It never comes, because no wall clock may end them.
+/// The time of a held lock or an open transaction. It never comes, because no wall clock may end
+/// them.
 pub(super) const HELD: WallTime = WallTime(u64::MAX);
 /// Longest time that an expired value keeps its bytes because it is a small part of its object.
 const DELAY_MS_MAX: u64 = 3_600_000;

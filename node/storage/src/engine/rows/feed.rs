@@ -1,10 +1,12 @@
 //! The change feed of a partition: the keys of its latest changes, in lsn order.
 //!
-//! Shape: partition (5), lsn (8, big-endian) -> sealed: version (1), the row key without its partition. Every
-//! chunk adds entries. They stay when their row changes again or is removed. Only the oldest ones go, when the feed is
-//! beyond its limit, and the floor rises to the last of them. Entries at or below the floor are never read.
+//! Shape: partition (5), lsn (8, big-endian) -> sealed: version (1), the row key without its
+//! partition. Every chunk adds entries. They stay when their row changes again or is removed. Only
+//! the oldest ones go, when the feed is beyond its limit, and the floor rises to the last of them.
+//! Entries at or below the floor are never read.
 //! Source: docs/design/storage.md#change-feed.
-//! Invariants: every change of a row above the floor has an entry. A reader that meets damage is told that it has missed changes.
+//! Invariants: every change of a row above the floor has an entry. A reader that meets damage is
+//! told that it has missed changes.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -125,7 +127,8 @@ pub(super) struct Trim {
 }
 
 impl Trim {
-    /// Returns the trim after a chunk that has led to `counts`, and has added `added_bytes` to the feed.
+    /// Returns the trim after a chunk that has led to `counts`, and has added `added_bytes` to the
+    /// feed.
     pub(super) fn after(
         counts: &PartitionCounts,
         added_bytes: u64,
@@ -144,7 +147,8 @@ impl Trim {
     }
 }
 
-/// Removes the oldest entries that are below the floor or beyond the limit, and stores `counts`. Returns the number of bytes written.
+/// Removes the oldest entries that are below the floor or beyond the limit, and stores `counts`.
+/// Returns the number of bytes written.
 pub(super) fn trim(
     tables: &mut RowTables<'_>,
     partition: Partition,
@@ -218,7 +222,8 @@ pub(super) fn remove_stray(tables: &mut RowTables<'_>, key: &[u8]) -> Result<(),
     if is_removed { reset_all(tables) } else { Ok(()) }
 }
 
-/// Lets all feeds begin again: in an empty file, and after damage, because an entry then does not tell which partition it belonged to.
+/// Lets all feeds begin again: in an empty file, and after damage, because an entry then does not
+/// tell which partition it belonged to.
 pub(super) fn reset_all(tables: &mut RowTables<'_>) -> Result<(), StoreFailure> {
     let mut partitions = Vec::new();
     for pair in tables.counts.iter().map_err(failed)? {
@@ -426,7 +431,9 @@ const VERSION: u8 = 1;
 const UNUSABLE: Lsn = Lsn(u64::MAX);
 /// The feed of a large partition has the stored bytes of its rows divided by this.
 const SHARE_DIVISOR: u64 = 20;
-/// A feed may be larger than its rows by `Bounds::feed_bytes_min` divided by this: some hundred changes of a few busy rows.
+/// A feed may be larger than its rows by `Bounds::feed_bytes_min` divided by this: some hundred
+/// changes of a few busy rows.
 const SLACK_DIVISOR: u64 = 64;
-/// Most rows searched for one page, so that a long run of outdated entries does not block the reader. Guess: a second of a slow disk.
+/// Most rows searched for one page, so that a long run of outdated entries does not block the
+/// reader. Guess: a second of a slow disk.
 const SEARCHES_MAX: usize = 1_024;

@@ -1,10 +1,12 @@
 //! The rows files of a store. Each holds a run of partitions, with all their tables.
 //!
-//! Shape: the runs cover all partitions in key order, and the last one has all hints. A new store has one
-//! file. `compaction` shrinks and splits files, and removes empty ones. Work is divided among the files here.
+//! Shape: the runs cover all partitions in key order, and the last one has all hints. A new store
+//! has one file. `compaction` shrinks and splits files, and removes empty ones. Work is divided
+//! among the files here.
 //! Source: docs/design/storage.md#rows-files.
-//! Invariants: no transaction spans files. Work on several files records its progress only in the last of them. So the
-//! progress of the store is the highest of any file, and every file has its part of it.
+//! Invariants: no transaction spans files. Work on several files records its progress only in the
+//! last of them. So the progress of the store is the highest of any file, and every file has its
+//! part of it.
 
 mod compaction;
 mod directory;
@@ -113,8 +115,8 @@ impl RowsFiles {
         self.files.iter_mut().flat_map(|file| file.writer.new_quarantines())
     }
 
-    /// Notes the progress of several files in the meta file. Call it before the progress is reported, because an older
-    /// version of one file would not show in the progress of the store.
+    /// Notes the progress of several files in the meta file. Call it before the progress is
+    /// reported, because an older version of one file would not show in the progress of the store.
     pub(in crate::engine) fn note_progress(&mut self) -> Result<(), StoreFailure> {
         if self.files.len() > 1 && self.listed_at != self.at() { self.list() } else { Ok(()) }
     }

@@ -1,7 +1,7 @@
 //! The floors of single keyspaces in the change feed of a partition.
 //!
-//! Keyspaces share the feed, so a busy one raises its floor. A watch or a backup of another one has missed nothing by that,
-//! unless an entry of its own keyspace has gone.
+//! Keyspaces share the feed, so a busy one raises its floor. A watch or a backup of another one has
+//! missed nothing by that, unless an entry of its own keyspace has gone.
 //! Shape: the few keyspaces with the highest floors are named, and all others have a common floor.
 //! Source: docs/design/storage.md#change-feed.
 //! Invariant: a keyspace has no change between its own floor and that of the feed.
@@ -42,7 +42,8 @@ impl KeyspaceFloors {
         }
     }
 
-    /// Returns the numbers to store after the feed's `floor`: none if all keyspaces have that floor.
+    /// Returns the numbers to store after the feed's `floor`: none if all keyspaces have that
+    /// floor.
     pub(super) fn encode(&self, floor: Lsn) -> impl Iterator<Item = u64> {
         let named = self.named.iter().flatten().flat_map(|(lsn, keyspace)| [keyspace.0, lsn.0]);
         [self.common.0].into_iter().chain(named).filter(move |_| self.common < floor)

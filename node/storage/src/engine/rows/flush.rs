@@ -1,11 +1,13 @@
 //! Writing rows in sorted chunks, one transaction each.
 //!
-//! Shape: a chunk has up to 8,000 rows or 8 MiB in row order, or fewer if redb's page cache is small. They
-//! are joined with the stored rows; then feed, counts and trees are updated, partition by partition. The
-//! last chunk also records the progress of the flush or load. A small delta can cost as much as its whole object, so a
-//! flush pauses when it has merged much. Other work then runs.
+//! Shape: a chunk has up to 8,000 rows or 8 MiB in row order, or fewer if redb's page cache is
+//! small. They are joined with the stored rows; then feed, counts and trees are updated, partition
+//! by partition. The last chunk also records the progress of the flush or load. A small delta can
+//! cost as much as its whole object, so a flush pauses when it has merged much. Other work then
+//! runs.
 //! Invariant: interrupted work can be repeated from its beginning with the same result.
-//! Source: docs/design/storage.md#rows. One transaction for all rows would double the file and stall writers.
+//! Source: docs/design/storage.md#rows. One transaction for all rows would double the file and
+//! stall writers.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -53,9 +55,9 @@ pub(super) struct Bounds {
 }
 
 impl Bounds {
-    /// Returns the limits for a page cache of `cache_bytes`. redb holds changed pages in half of it until the
-    /// commit. Pages that do not fit are written twice, because the commit reads every page again for its
-    /// checksum.
+    /// Returns the limits for a page cache of `cache_bytes`. redb holds changed pages in half of it
+    /// until the commit. Pages that do not fit are written twice, because the commit reads every
+    /// page again for its checksum.
     pub(super) fn within(cache_bytes: usize) -> Self {
         // An eighth is reserved for the feed and the counts.
         let pages_max = cache_bytes / 2 / PAGE_BYTES * 7 / 8;
@@ -71,8 +73,9 @@ impl Bounds {
         }
     }
 
-    /// Lowers the limits for a file with `file_bytes` of entries. Each row can change a leaf of its own. In a large file it also
-    /// has branches and a page of ranges to itself, which all rows share in a small one.
+    /// Lowers the limits for a file with `file_bytes` of entries. Each row can change a leaf of its
+    /// own. In a large file it also has branches and a page of ranges to itself, which all rows
+    /// share in a small one.
     pub(super) fn fitted(self, file_bytes: u64) -> Self {
         let shared_pages =
             usize::try_from(file_bytes / BYTES_PER_SHARED_PAGE).unwrap_or(usize::MAX);
@@ -96,8 +99,8 @@ impl Default for Bounds {
 }
 
 impl RowsWriter {
-    /// Joins a piece of a memtable into the rows. `throttle` is called after each committed chunk, and may
-    /// sleep. If the flush pauses, it also returns the first key that it has left.
+    /// Joins a piece of a memtable into the rows. `throttle` is called after each committed chunk,
+    /// and may sleep. If the flush pauses, it also returns the first key that it has left.
     pub(crate) fn flush(
         &mut self,
         work: &Flush,
@@ -124,8 +127,9 @@ impl RowsWriter {
         Ok((written, left.first().map(|row| row.key.clone())))
     }
 
-    /// Joins sorted rows with unique keys into the rows, without WAL and memtable. They are durable when this
-    /// returns. They do not repair a damaged row, because they have the state of only one other replica.
+    /// Joins sorted rows with unique keys into the rows, without WAL and memtable. They are durable
+    /// when this returns. They do not repair a damaged row, because they have the state of only one
+    /// other replica.
     pub(crate) fn ingest(
         &mut self,
         rows: &[IngestRow],
@@ -147,8 +151,8 @@ impl RowsWriter {
         Ok(self.write(rows, rules, &marks, throttle)?.0)
     }
 
-    /// Writes those of the rows that belong to this file, and the marks with the last of all rows. Returns the volume,
-    /// and the rows that are left after a pause.
+    /// Writes those of the rows that belong to this file, and the marks with the last of all rows.
+    /// Returns the volume, and the rows that are left after a pause.
     fn write<'a, T: JoinSource>(
         &mut self,
         mut rest: &'a [T],
@@ -338,12 +342,14 @@ pub(super) fn put_counts(
 
 /// Size of redb's pages.
 const PAGE_BYTES: usize = 4096;
-/// Pages that one row changes in a large file: its leaf, the leaf of its range, and a branch above each.
+/// Pages that one row changes in a large file: its leaf, the leaf of its range, and a branch above
+/// each.
 const ROW_PAGES_MAX: usize = 4;
-/// Bytes of entries for which a file has one branch or page of ranges. Guess, for keys of some ten bytes.
+/// Bytes of entries for which a file has one branch or page of ranges. Guess, for keys of some ten
+/// bytes.
 const BYTES_PER_SHARED_PAGE: u64 = 32 * PAGE_BYTES as u64;
-/// Fewest rows of a full chunk, however small the cache is. With fewer, the two syncs of each chunk cost more
-/// than writing pages twice.
+/// Fewest rows of a full chunk, however small the cache is. With fewer, the two syncs of each chunk
+/// cost more than writing pages twice.
 const CHUNK_ROWS_MIN: usize = 256;
 /// Rows of a chunk. Source: docs/design/storage.md#rows.
 const CHUNK_ROWS_MAX: usize = 8_000;

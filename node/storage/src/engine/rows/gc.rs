@@ -1,9 +1,11 @@
 //! Tombstone garbage collection: one chunk of the pass that purges ended actors.
 //!
-//! Shape: the pass reads the rows that the expiries list for a day up to the horizon, partition by partition.
+//! Shape: the pass reads the rows that the expiries list for a day up to the horizon, partition by
+//! partition.
 //! Source: docs/design/tombstone-gc.md#the-pass.
-//! Invariants: an entry only says where to look; the row and the horizon decide. A row that is not completely readable
-//! stays as it is. A rewritten row keeps its lsn, because no reader sees a difference, so the pass adds nothing to the feed.
+//! Invariants: an entry only says where to look; the row and the horizon decide. A row that is not
+//! completely readable stays as it is. A rewritten row keeps its lsn, because no reader sees a
+//! difference, so the pass adds nothing to the feed.
 
 use shoal_protocol::healing::Amount;
 use shoal_protocol::object::{Object, Purged};
@@ -33,7 +35,8 @@ struct Findings {
 }
 
 impl RowsWriter {
-    /// Continues a pass: adds the rows of which nothing is left to `swept`, and returns those that become smaller, in row order.
+    /// Continues a pass: adds the rows of which nothing is left to `swept`, and returns those that
+    /// become smaller, in row order.
     pub(super) fn collect_purged(
         &mut self,
         pass: &Pass,
@@ -51,7 +54,8 @@ impl RowsWriter {
         Ok(smaller)
     }
 
-    /// Reads one chunk of due rows. Returns where the next one begins: its first entry, without the time.
+    /// Reads one chunk of due rows. Returns where the next one begins: its first entry, without the
+    /// time.
     fn examine(&self, pass: &Pass, found: &mut Findings) -> Result<Option<Vec<u8>>, StoreFailure> {
         let snapshot = self.reader().snapshot();
         let time = PURGE.0.to_be_bytes();

@@ -1,10 +1,11 @@
 //! The table `indexes`: the entries of all indexes, which change in the transaction of their rows.
 //!
-//! Shape: each section begins with a *header*, which has the definition and the progress of the build. Entries without a
-//! header are garbage, which sweeps remove. So removing a header drops a section, or has it built again.
+//! Shape: each section begins with a *header*, which has the definition and the progress of the
+//! build. Entries without a header are garbage, which sweeps remove. So removing a header drops a
+//! section, or has it built again.
 //! Source: docs/design/storage.md#indexes, docs/formats/rows.md#indexes.
-//! Invariants: every change of rows follows the headers in the file, whatever indexes the store knows. Each readable row
-//! that a build has passed has all its entries.
+//! Invariants: every change of rows follows the headers in the file, whatever indexes the store
+//! knows. Each readable row that a build has passed has all its entries.
 
 mod building;
 mod lookup;
@@ -76,7 +77,8 @@ impl KeptIndexes {
 }
 
 impl EntryChanges {
-    /// Compares the sorted entries of a row. Unless the row was readable, it may never have had those `before`.
+    /// Compares the sorted entries of a row. Unless the row was readable, it may never have had
+    /// those `before`.
     pub(super) fn between(before: &[Vec<u8>], mut added: Vec<Vec<u8>>, was_readable: bool) -> Self {
         let removed =
             before.iter().filter(|entry| added.binary_search(entry).is_err()).cloned().collect();
@@ -102,7 +104,8 @@ impl KeyValue for Vec<u8> {
 }
 
 impl RowTables<'_> {
-    /// Returns the indexes of sorted extents. One without rows first gets the `wanted` ones, which need no build there.
+    /// Returns the indexes of sorted extents. One without rows first gets the `wanted` ones, which
+    /// need no build there.
     pub(super) fn kept_indexes(
         &mut self,
         extents: impl Iterator<Item = Extent>,
@@ -194,8 +197,8 @@ impl RowTables<'_> {
         Ok(added.iter().map(|entry| stored_bytes(entry)).sum())
     }
 
-    /// Removes the header of the section of `key`, the strays beside `key`, and the headers of their sections. Returns
-    /// whether there was a stray.
+    /// Removes the header of the section of `key`, the strays beside `key`, and the headers of
+    /// their sections. Returns whether there was a stray.
     pub(super) fn discard_section(&mut self, key: &[u8]) -> Result<bool, StoreFailure> {
         let header_of =
             |key: &[u8]| Section::of(key).map(|section| (section.prefix().to_vec(), true));

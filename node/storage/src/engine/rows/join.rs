@@ -1,7 +1,8 @@
 //! Joining a new delta or object with the stored row.
 //!
-//! Invariants: an unreadable row is never treated as missing. A delta flushed over it stays marked as
-//! incomplete until a whole state repairs the row. In an `lww` keyspace only the winning value is written.
+//! Invariants: an unreadable row is never treated as missing. A delta flushed over it stays marked
+//! as incomplete until a whole state repairs the row. In an `lww` keyspace only the winning value
+//! is written.
 
 use std::borrow::Cow;
 
@@ -209,7 +210,8 @@ impl<'k, 'v> Beneath<'k, 'v> {
         })
     }
 
-    /// Merges `incoming` into the object. Returns the new canonical bytes; `None` if they are those of `incoming`.
+    /// Merges `incoming` into the object. Returns the new canonical bytes; `None` if they are those
+    /// of `incoming`.
     fn merge(&mut self, incoming: Cow<'_, Object>, rules: &RowRules<'_>) -> Option<Vec<u8>> {
         let is_lww = rules.lww.contains(self.key.keyspace());
         if self.value.is_none() {

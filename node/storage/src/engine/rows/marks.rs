@@ -1,10 +1,10 @@
-//! Marks: notes about changes that bypassed the WAL, while the WAL may still hold older records of the same
-//! rows.
+//! Marks: notes about changes that bypassed the WAL, while the WAL may still hold older records of
+//! the same rows.
 //!
 //! Shape: numbers in the table `state`, each with a name made of its kind and a key prefix in hex.
 //! `dropped/EXTENT` is the lsn up to which rows were dropped: a replay skips their records.
-//! `ingested/PARTITION` is the lsn of the last bulk load: a logged whole state that is older no longer
-//! repairs a damaged row, because the row had newer data that is not in the WAL.
+//! `ingested/PARTITION` is the lsn of the last bulk load: a logged whole state that is older no
+//! longer repairs a damaged row, because the row had newer data that is not in the WAL.
 //! Invariant: a mark stays until the WAL no longer reaches back that far.
 
 use std::collections::BTreeMap;

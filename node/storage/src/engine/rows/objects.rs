@@ -1,11 +1,11 @@
 //! The objects of rows: how canonical bytes are stored, and read again.
 //!
-//! Shape: an object is compressed (`codec`), with a dictionary of its keyspace if there is one (`dictionaries`,
-//! `training`). What then does not fit into a page goes into `pieces`. Code outside this module sees only the header
-//! of a row and canonical bytes.
+//! Shape: an object is compressed (`codec`), with a dictionary of its keyspace if there is one
+//! (`dictionaries`, `training`). What then does not fit into a page goes into `pieces`. Code
+//! outside this module sees only the header of a row and canonical bytes.
 //! Source: docs/design/storage.md#compression.
-//! Invariants: digests cover canonical bytes, so replicas need not agree on compression. A row whose piece or
-//! dictionary is damaged is unreadable, like one with a wrong checksum.
+//! Invariants: digests cover canonical bytes, so replicas need not agree on compression. A row
+//! whose piece or dictionary is damaged is unreadable, like one with a wrong checksum.
 
 mod codec;
 mod dictionaries;
@@ -73,7 +73,8 @@ impl<T: ReadPairs> Objects<T> {
         Ok(self.object(key, &row)?.map(|object| (row, object)))
     }
 
-    /// Returns the canonical bytes of a row's object; `None` if a piece or the dictionary is damaged.
+    /// Returns the canonical bytes of a row's object; `None` if a piece or the dictionary is
+    /// damaged.
     pub(super) fn object<'a>(
         &self,
         key: &RowKey,
@@ -97,7 +98,8 @@ impl<T: ReadPairs> Objects<T> {
         }
     }
 
-    /// Returns the digest of a row; `None` if its dictionary is damaged. The object of a long row is not read.
+    /// Returns the digest of a row; `None` if its dictionary is damaged. The object of a long row
+    /// is not read.
     pub(super) fn digest(
         &self,
         key: &RowKey,
@@ -157,7 +159,8 @@ impl<'txn> Objects<Bytes<'txn>> {
         })
     }
 
-    /// Stores the pieces of a row that replaces the value `old`. Returns the value for the table `rows`.
+    /// Stores the pieces of a row that replaces the value `old`. Returns the value for the table
+    /// `rows`.
     pub(super) fn put(
         &mut self,
         key: &RowKey,
@@ -196,7 +199,8 @@ impl<'txn> Objects<Bytes<'txn>> {
         if has_none { Ok(()) } else { pieces::remove(&mut self.pieces, key) }
     }
 
-    /// Copies the pieces and the dictionary of a value from another file. An unreadable row stays unreadable.
+    /// Copies the pieces and the dictionary of a value from another file. An unreadable row stays
+    /// unreadable.
     pub(super) fn copy(
         &mut self,
         from: &Objects<ReadBytes>,
@@ -237,7 +241,8 @@ impl Snapshot {
 }
 
 impl RowsWriter {
-    /// Stores the key of the digests before the first row. Short rows have no digest, so every reader needs the key.
+    /// Stores the key of the digests before the first row. Short rows have no digest, so every
+    /// reader needs the key.
     pub(super) fn keep_digest_key(&self, key: &DigestKey) -> Result<(), StoreFailure> {
         if self.reader().snapshot().objects.digest_key == *key {
             return Ok(());
@@ -246,7 +251,8 @@ impl RowsWriter {
     }
 }
 
-/// Returns a canonical object as a row without a dictionary stores it, so that it can be found in a file.
+/// Returns a canonical object as a row without a dictionary stores it, so that it can be found in a
+/// file.
 #[must_use]
 pub fn packed(object: &[u8]) -> Vec<u8> {
     codec::frame(object, None)

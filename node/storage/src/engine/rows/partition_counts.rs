@@ -1,8 +1,8 @@
-//! Counts of a partition: its rows and their bytes, and the bytes of its change feed with the floor above
-//! which the feed is complete.
+//! Counts of a partition: its rows and their bytes, and the bytes of its change feed with the floor
+//! above which the feed is complete.
 //!
-//! Shape: sealed; version (1), rows (8), bytes (8), feed bytes (8), floor (8), floors of keyspaces, big-endian. The key is the
-//! partition (5).
+//! Shape: sealed; version (1), rows (8), bytes (8), feed bytes (8), floor (8), floors of keyspaces,
+//! big-endian. The key is the partition (5).
 //! Invariant: a partition without counts is empty, or its counts were lost, which its tree shows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +63,8 @@ impl PartitionCounts {
     }
 }
 
-/// Returns the counts of a partition. If they are lost, its feed begins again, and sweeps count its rows.
+/// Returns the counts of a partition. If they are lost, its feed begins again, and sweeps count its
+/// rows.
 pub(super) fn load(
     tables: &mut RowTables<'_>,
     partition: Partition,

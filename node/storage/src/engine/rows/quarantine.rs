@@ -1,7 +1,7 @@
 //! The table `quarantine`: for each partition, the spans of keys in which rows may be missing.
 //!
-//! Shape: partition (5) -> sealed MessagePack: serial, whether rows are known to be lost, the spans. The table is almost
-//! always empty, so each snapshot holds all of it.
+//! Shape: partition (5) -> sealed MessagePack: serial, whether rows are known to be lost, the
+//! spans. The table is almost always empty, so each snapshot holds all of it.
 //! Source: docs/design/repair.md#damaged-ranges.
 //! Invariant: a span is quarantined in the transaction that replaces its wrong sum.
 
@@ -71,7 +71,8 @@ pub(super) fn add(
     put(table, partition, &quarantine)
 }
 
-/// Joins the two spans whose gap has bounds with the longest common prefix, and so probably the fewest rows.
+/// Joins the two spans whose gap has bounds with the longest common prefix, and so probably the
+/// fewest rows.
 fn join_nearest(spans: &mut Vec<KeySpan>) {
     let common_len = |at: &usize| {
         spans[at - 1].to.iter().flatten().zip(&spans[*at].from).take_while(|(a, b)| a == b).count()

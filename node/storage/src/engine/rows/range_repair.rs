@@ -1,7 +1,8 @@
 //! The writer's part in the repair of damage: checks suspect ranges, and ends quarantines.
 //!
-//! Shape: a check removes strays, sums its range and that one's ancestors again, and restores the entries of its rows in other
-//! tables. If the rows do not match the old sum, `ranges` puts them into quarantine.
+//! Shape: a check removes strays, sums its range and that one's ancestors again, and restores the
+//! entries of its rows in other tables. If the rows do not match the old sum, `ranges` puts them
+//! into quarantine.
 //! Source: docs/design/repair.md#damaged-ranges.
 
 use bytes::Bytes;
@@ -74,7 +75,8 @@ impl RowsWriter {
         Ok(repaired)
     }
 
-    /// Reports the quarantines that have begun or changed since the last call, or since the file was opened.
+    /// Reports the quarantines that have begun or changed since the last call, or since the file
+    /// was opened.
     pub(crate) fn new_quarantines(&mut self) -> Vec<StoreDone> {
         let current = self.reader().snapshot().quarantines.clone();
         let reported = std::mem::replace(&mut self.reported, current.clone());
@@ -88,7 +90,8 @@ impl RowsWriter {
     }
 }
 
-/// Makes counts, feed and expiries fit the rows of the ranges at `positions`. Returns the damaged rows among these.
+/// Makes counts, feed and expiries fit the rows of the ranges at `positions`. Returns the damaged
+/// rows among these.
 fn restore_entries(
     tables: &mut RowTables<'_>,
     snapshot: &Snapshot,

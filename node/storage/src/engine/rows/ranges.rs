@@ -1,12 +1,14 @@
 //! The table `ranges`: a Merkle tree over the keys of each partition.
 //!
-//! Shape: partition (5), level (1), first position -> sealed `Summary`. A row begins a range on each level up to its
-//! *rank*, which comes from a keyed hash. A range of level 1 has the sum of its rows' digests, and a higher one the
-//! `rs_merkle` root of its children. Levels are stored up to the first that has only one range.
-//! A range that would be too large gets *forced* bounds, which depend on its history. So its ancestors have their sum as
-//! their hash.
+//! Shape: partition (5), level (1), first position -> sealed `Summary`. A row begins a range on
+//! each level up to its *rank*, which comes from a keyed hash. A range of level 1 has the sum of
+//! its rows' digests, and a higher one the `rs_merkle` root of its children. Levels are stored up
+//! to the first that has only one range.
+//! A range that would be too large gets *forced* bounds, which depend on its history. So its
+//! ancestors have their sum as their hash.
 //! Source: docs/design/storage.md#merkle-tree. The bytes are described in docs/formats/rows.md.
-//! Invariants: without forced bounds, equal rows give equal tables. The work on one range is bounded.
+//! Invariants: without forced bounds, equal rows give equal tables. The work on one range is
+//! bounded.
 
 mod reading;
 mod summary;
@@ -68,7 +70,8 @@ pub(super) struct TreeWork {
     pub(super) written_bytes: u64,
 }
 
-/// Adds up what the splits of a chunk will read. A client that has learned the ranks of its keys could make that much.
+/// Adds up what the splits of a chunk will read. A client that has learned the ranks of its keys
+/// could make that much.
 #[derive(Debug, Default)]
 pub(super) struct SplitCost {
     /// The range of the last change, with its totals before and after the chunk.
@@ -217,7 +220,8 @@ impl<'a> RangeRow<'a> {
     }
 }
 
-/// Calls `each` with the stored rows of a span until it returns false. Returns a key beside the first stray.
+/// Calls `each` with the stored rows of a span until it returns false. Returns a key beside the
+/// first stray.
 pub(super) fn rows_within(
     rows: &impl ReadPairs,
     partition: Partition,

@@ -1,7 +1,7 @@
 //! Reads: rows by key, and pages of rows in order.
 //!
-//! Invariant: data with a wrong checksum is reported as damaged, never as content and never as missing. Nothing is read
-//! from a range in quarantine, and no key is absent beside a stray.
+//! Invariant: data with a wrong checksum is reported as damaged, never as content and never as
+//! missing. Nothing is read from a range in quarantine, and no key is absent beside a stray.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -21,8 +21,8 @@ use super::snapshot::Snapshot;
 use super::strays::{Search, out_of_order};
 
 impl Snapshot {
-    /// Reads rows, but leaves out large ones once it has read enough. Checking them takes time, for which other clients
-    /// wait.
+    /// Reads rows, but leaves out large ones once it has read enough. Checking them takes time, for
+    /// which other clients wait.
     pub(crate) fn load(&self, keys: Vec<RowKey>) -> Result<StoreDone, StoreFailure> {
         let mut rows = Vec::with_capacity(keys.len());
         let mut bytes = 0;
@@ -206,6 +206,7 @@ impl Snapshot {
     }
 }
 
-/// Plain bytes after which a load reads only small rows. Checking nested maps of this length takes 30 ms.
+/// Plain bytes after which a load reads only small rows. Checking nested maps of this length takes
+/// 30 ms.
 const LOADED_BYTES_MAX: usize = 128 << 10;
 const SMALL_ROW_BYTES: usize = 2 << 10;

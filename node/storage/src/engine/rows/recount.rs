@@ -1,8 +1,11 @@
-//! Counting the rows of a partition again, after damage: sweeps do it chunk by chunk, behind a stored cursor.
+//! Counting the rows of a partition again, after damage: sweeps do it chunk by chunk, behind a
+//! stored cursor.
 //!
-//! Shape: the table `row_counts` has the cursor under the partition alone, and the *interim* counts under the usual keys with a
-//! zero byte appended. After the last chunk these replace the row counts and the partition's totals.
-//! Invariant: the interim counts describe the rows before the cursor, because every change of these corrects them.
+//! Shape: the table `row_counts` has the cursor under the partition alone, and the *interim* counts
+//! under the usual keys with a zero byte appended. After the last chunk these replace the row
+//! counts and the partition's totals.
+//! Invariant: the interim counts describe the rows before the cursor, because every change of these
+//! corrects them.
 
 use std::ops::Bound::Unbounded;
 

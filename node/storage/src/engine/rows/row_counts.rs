@@ -1,9 +1,10 @@
 //! Row counts: the rows of each keyspace in each partition, counted by kind.
 //!
-//! Shape: partition (5), keyspace id (8) -> sealed: version (1), live, tombstones, expired, hints, stored bytes,
-//! plain bytes (8 each, big-endian). A hint counts for the keyspace of the object that it changes.
-//! Invariant: the row counts of a partition add up to its counts. If they do not, they were damaged,
-//! and sweeps count the partition again (`recount`). That is not a loss of data.
+//! Shape: partition (5), keyspace id (8) -> sealed: version (1), live, tombstones, expired, hints,
+//! stored bytes, plain bytes (8 each, big-endian). A hint counts for the keyspace of the object
+//! that it changes.
+//! Invariant: the row counts of a partition add up to its counts. If they do not, they were
+//! damaged, and sweeps count the partition again (`recount`). That is not a loss of data.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +89,8 @@ pub(super) struct FactsChange<'a> {
     pub(super) after: Option<RowFacts>,
 }
 
-/// Applies changes, all of one partition, to its row counts and to the expiries. Returns the number of bytes written.
+/// Applies changes, all of one partition, to its row counts and to the expiries. Returns the number
+/// of bytes written.
 pub(super) fn update<'a>(
     tables: &mut RowTables<'_>,
     partition: Partition,
@@ -125,7 +127,8 @@ pub(super) fn update<'a>(
     Ok(bytes)
 }
 
-/// Changes a row count, and returns the number of bytes written; `None` if it is damaged, or contradicts the change.
+/// Changes a row count, and returns the number of bytes written; `None` if it is damaged, or
+/// contradicts the change.
 pub(super) fn adjust(
     table: &mut Bytes<'_>,
     key: &[u8],

@@ -1,7 +1,8 @@
 //! One step of the scrub: verifies some adjacent ranges in one snapshot.
 //!
-//! Shape: each row is unpacked and decoded, and must have its entries in the feed, the expiries and the indexes. Each range is compared with
-//! its rows, and each higher range that begins in the step with its children. The last step compares the partition's counts.
+//! Shape: each row is unpacked and decoded, and must have its entries in the feed, the expiries and
+//! the indexes. Each range is compared with its rows, and each higher range that begins in the step
+//! with its children. The last step compares the partition's counts.
 //! Source: docs/design/repair.md#scrub.
 //! Invariant: a step changes nothing. It names suspects, which `repair_ranges` checks again.
 
@@ -68,7 +69,8 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Verifies whole ranges from a position on, until they weigh `bytes_max`. Returns the counts of their rows.
+    /// Verifies whole ranges from a position on, until they weigh `bytes_max`. Returns the counts
+    /// of their rows.
     pub(super) fn verify_step(
         &self,
         partition: Partition,

@@ -36,7 +36,8 @@ pub(crate) struct Snapshot {
     pub(crate) at: RowsAt,
     /// Lets other threads read ahead in this snapshot.
     pub(super) this: Weak<Self>,
-    /// Keeps the file open. It stands last, because the tables must be dropped before the file is closed.
+    /// Keeps the file open. It stands last, because the tables must be dropped before the file is
+    /// closed.
     _database: Arc<Database>,
 }
 

@@ -1,8 +1,8 @@
 //! Writing sorted pairs into a table that may already have some of the keys.
 //!
-//! Shape: an existing key is read and replaced. For a new key a cursor is opened, and all following pairs of
-//! the same gap are written through it. redb buffers them into full pages, which makes a load into an empty
-//! range fast.
+//! Shape: an existing key is read and replaced. For a new key a cursor is opened, and all following
+//! pairs of the same gap are written through it. redb buffers them into full pages, which makes a
+//! load into an empty range fast.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -25,8 +25,9 @@ pub(super) trait KeyValue {
     fn key(&self) -> &[u8];
 }
 
-/// Writes `pairs` with ascending keys until `is_full` says that the chunk must end, and returns how many were
-/// handled. `value` computes the new value from the stored one; with `None` the stored one stays.
+/// Writes `pairs` with ascending keys until `is_full` says that the chunk must end, and returns how
+/// many were handled. `value` computes the new value from the stored one; with `None` the stored
+/// one stays.
 pub(super) fn write_sorted<'p, T: KeyValue>(
     table: &mut Bytes<'_>,
     pairs: &'p [T],

@@ -1,8 +1,9 @@
 //! Searches that notice damaged keys.
 //!
-//! Shape: redb searches pages that it does not verify. A *stray* is an entry whose key is not the one that it was written
-//! under. It hides that key, and can misdirect the search for others. But each such search ends right beside the stray, and
-//! one that a damaged branch page misdirects ends between keys that do not enclose it.
+//! Shape: redb searches pages that it does not verify. A *stray* is an entry whose key is not the
+//! one that it was written under. It hides that key, and can misdirect the search for others. But
+//! each such search ends right beside the stray, and one that a damaged branch page misdirects ends
+//! between keys that do not enclose it.
 //! Source: docs/design/storage.md#checksums.
 //! Invariant: a key counts as absent only between two intact neighbors that enclose it.
 
@@ -40,8 +41,8 @@ impl<'a> Search<'a> {
         Self { kind, start: Included(from), reverse: false }
     }
 
-    /// Calls `each` with the intact entries until it returns false. If entries may be missing among them, returns a key
-    /// beside the first stray.
+    /// Calls `each` with the intact entries until it returns false. If entries may be missing among
+    /// them, returns a key beside the first stray.
     ///
     /// # Errors
     /// `Damaged` if intact keys are out of order.
@@ -68,7 +69,8 @@ impl<'a> Search<'a> {
         let prev = cursor.peek_prev().map_err(failed)?;
         let next = cursor.peek_next().map_err(failed)?;
         let (behind, ahead) = if self.reverse { (next, prev) } else { (prev, next) };
-        // A stray that has become equal to the start ends the search anywhere, so the order says nothing then.
+        // A stray that has become equal to the start ends the search anywhere, so the order says
+        // nothing then.
         let is_stray_ahead =
             ahead.is_some_and(|(key, value)| is_stray(self.kind, key.value(), value.value()));
         let mut suspect =
@@ -94,7 +96,8 @@ impl<'a> Search<'a> {
         Ok(suspect)
     }
 
-    /// Checks a neighbor of the start: the first entry of the pass if it `is_ahead`, else the one before.
+    /// Checks a neighbor of the start: the first entry of the pass if it `is_ahead`, else the one
+    /// before.
     pub(super) fn is_intact(
         self,
         entry: Option<&StoredEntry<'_>>,
@@ -123,7 +126,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns whether an entry is a stray. An unreadable range counts as one, because its key alone is of no use.
+/// Returns whether an entry is a stray. An unreadable range counts as one, because its key alone is
+/// of no use.
 pub(super) fn is_stray(kind: SealedKind, key: &[u8], value: &[u8]) -> bool {
     if kind == SealedKind::Row {
         !has_key(kind, key, value) && !StorageRule::KeysAreVerified.is_broken()

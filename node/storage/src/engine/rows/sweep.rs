@@ -1,6 +1,7 @@
-//! One sweep of the rows: counts a chunk of a partition whose counts are wrong, removes a chunk of the rows of dropped
-//! keyspaces, removes a chunk of the rows that have ended, collects those with expired values, purges ended actors
-//! in a chunk, builds or removes a chunk of the indexes, and lists a chunk of the `due_rows`.
+//! One sweep of the rows: counts a chunk of a partition whose counts are wrong, removes a chunk of
+//! the rows of dropped keyspaces, removes a chunk of the rows that have ended, collects those with
+//! expired values, purges ended actors in a chunk, builds or removes a chunk of the indexes, and
+//! lists a chunk of the `due_rows`.
 //!
 //! Source: docs/design/storage.md#sweeps.
 //! Invariant: a sweep that reports unfinished work has made progress.
@@ -49,7 +50,8 @@ struct DueRow {
 }
 
 impl DueRow {
-    /// Decodes the object of a row; `None` if its object is unreadable, or the row is not due at this time.
+    /// Decodes the object of a row; `None` if its object is unreadable, or the row is not due at
+    /// this time.
     fn of(key: &RowKey, row: &Row<'_>, object: &[u8], at: WallTime) -> Option<Self> {
         let object = Object::decode(object).ok()?;
         let ends_at = row.ends_at;
@@ -57,8 +59,9 @@ impl DueRow {
         (expiry == Some(at)).then_some(Self { object, ends_at })
     }
 
-    /// Returns the object without the values that have expired `by` this time; `None` if that is postponed. A row that is due again
-    /// gets a new entry in the expiries, which can take more space than the old one.
+    /// Returns the object without the values that have expired `by` this time; `None` if that is
+    /// postponed. A row that is due again gets a new entry in the expiries, which can take more
+    /// space than the old one.
     fn expired(mut self, key: &RowKey, work: &Sweep, by: WallTime) -> Option<Object> {
         let weight = self.object.weight();
         self.object.expire(
@@ -74,8 +77,9 @@ impl DueRow {
     }
 }
 
-/// A pass through the expiries that takes several sweeps. A writer chooses the times of its rows, so it could keep them
-/// first for ever. A lap therefore leaves out the rows that were written after it began.
+/// A pass through the expiries that takes several sweeps. A writer chooses the times of its rows,
+/// so it could keep them first for ever. A lap therefore leaves out the rows that were written
+/// after it began.
 #[derive(Debug)]
 pub(super) struct ExpiryLap {
     /// The entry at which the next sweep begins.
@@ -148,7 +152,8 @@ impl RowsWriter {
         })
     }
 
-    /// Returns a partition that is being counted again, or whose row counts do not add up to its counts.
+    /// Returns a partition that is being counted again, or whose row counts do not add up to its
+    /// counts.
     fn next_uncounted(&self, survey: &Survey) -> Result<Option<Partition>, StoreFailure> {
         let snapshot = self.reader().snapshot();
         for pair in snapshot.counts.iter().map_err(failed)? {
@@ -169,7 +174,8 @@ impl RowsWriter {
         Ok(None)
     }
 
-    /// Writes the rows that become `smaller`, and removes those that have ended. The store counts on a single commit.
+    /// Writes the rows that become `smaller`, and removes those that have ended. The store counts
+    /// on a single commit.
     fn shrink(
         &mut self,
         work: &Sweep,
@@ -208,7 +214,8 @@ impl RowsWriter {
         })
     }
 
-    /// Adds the rows that are due to `swept`: as ended, or without their expired values. Removes stale expiries.
+    /// Adds the rows that are due to `swept`: as ended, or without their expired values. Removes
+    /// stale expiries.
     fn collect_expired(
         &mut self,
         work: &Sweep,
@@ -383,5 +390,6 @@ fn prefixes_of(
     Ok(prefixes)
 }
 
-/// While space is scarce, a row that is due again must lose this many times the length of its key. Guess: values of 1 KB under usual keys do.
+/// While space is scarce, a row that is due again must lose this many times the length of its key.
+/// Guess: values of 1 KB under usual keys do.
 const FREED_KEYS_MIN: usize = 16;

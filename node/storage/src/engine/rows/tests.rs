@@ -1,8 +1,8 @@
 //! Compares the rows file with a simple model of it.
 //!
-//! After any sequence of flushes (also repeated and interrupted ones), loads, sweeps, repairs and damage, the
-//! ranges, counts, row counts, indexes and feed must describe exactly the content of the table `rows`. Damage is a flipped bit
-//! of a stored value.
+//! After any sequence of flushes (also repeated and interrupted ones), loads, sweeps, repairs and
+//! damage, the ranges, counts, row counts, indexes and feed must describe exactly the content of
+//! the table `rows`. Damage is a flipped bit of a stored value.
 
 mod bounded;
 mod cases;
@@ -62,8 +62,8 @@ enum Step {
     Ingest(Vec<(usize, u8)>),
     /// The whole state of each row, as joined from other replicas.
     Heal(BTreeSet<usize>),
-    /// Removes the rows of one keyspace of a partition, or all its rows, except those with the latest lsns. The
-    /// removal is interrupted first, and then repeated.
+    /// Removes the rows of one keyspace of a partition, or all its rows, except those with the
+    /// latest lsns. The removal is interrupted first, and then repeated.
     Drop(u16, Option<bool>, u64, usize),
     /// Lets values expire by a time, and removes one keyspace or none.
     Sweep(u8, Option<bool>),

@@ -1,7 +1,7 @@
 //! A write transaction of a rows file. All tables are written through it.
 //!
-//! Shape: it counts the bytes by which the tables grow (`Usage`). While the file is copied, it also lists the keys
-//! that change. So a copy needs no knowledge of what a flush or a sweep does.
+//! Shape: it counts the bytes by which the tables grow (`Usage`). While the file is copied, it also
+//! lists the keys that change. So a copy needs no knowledge of what a flush or a sweep does.
 //! Units: bytes of keys and values, and `ENTRY_BYTES` for each entry.
 
 use std::borrow::Borrow;
@@ -50,7 +50,8 @@ pub(super) struct Usage {
 }
 
 impl Transaction {
-    /// Begins a transaction that lets the file be opened without a long repair after a crash (docs/decisions/0011).
+    /// Begins a transaction that lets the file be opened without a long repair after a crash
+    /// (docs/decisions/0011).
     pub(super) fn begin(database: &Database) -> Result<Self, StoreFailure> {
         let mut raw = database.begin_write().map_err(failed)?;
         raw.set_quick_repair(true);

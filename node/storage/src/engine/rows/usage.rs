@@ -1,7 +1,9 @@
-//! Finds the bytes of any span of keys from the totals in the Merkle tree, so that collections need no counts of their own.
+//! Finds the bytes of any span of keys from the totals in the Merkle tree, so that collections need
+//! no counts of their own.
 //!
-//! Shape: the bytes before a position are those of the earlier siblings on its path from the root, and those of the earlier
-//! rows in its range. Damage can make a result wrong until the scrub has found it.
+//! Shape: the bytes before a position are those of the earlier siblings on its path from the root,
+//! and those of the earlier rows in its range. Damage can make a result wrong until the scrub has
+//! found it.
 //! Units: uncompressed bytes of keys and objects. `work` counts the entries that were read.
 
 use bytes::Bytes;

@@ -1,8 +1,8 @@
 //! Blocks: the unit of reads and writes of the write-ahead log.
 //!
-//! Shape: a buffer of whole blocks with its start aligned to a block, as O_DIRECT requires: a larger vector,
-//! used from its first aligned byte. Units: a block has 4,096 bytes, the largest unit that today's disks
-//! require.
+//! Shape: a buffer of whole blocks with its start aligned to a block, as O_DIRECT requires: a
+//! larger vector, used from its first aligned byte. Units: a block has 4,096 bytes, the largest
+//! unit that today's disks require.
 
 use std::ops::{Deref, DerefMut};
 

@@ -1,13 +1,14 @@
 //! Groups: the write-ahead log records of one sync (group commit).
 //!
-//! Shape: whole blocks. Checksum (16), magic (4), length of the whole group (4), epoch of the segment (8),
-//! record count (4), bytes of records (4), lsn of the first record (8), of the last one (8), of the last one
-//! before the group (8); then the records, and zeros up to the end of the block. Record = lsn (8), flags (1;
-//! bit 0: heals), row key length (4), delta length (4), row key, delta. Integers are big-endian. A closing
-//! group has no records, and its three lsns are equal.
-//! Invariants: the checksum (first 16 bytes of blake3) covers the store's id, the group's offset in its file,
-//! and every byte after the checksum, including padding. So a group is valid only where it was written, and
-//! every flipped bit is detected. A length or count is used only after checking that it fits the data.
+//! Shape: whole blocks. Checksum (16), magic (4), length of the whole group (4), epoch of the
+//! segment (8), record count (4), bytes of records (4), lsn of the first record (8), of the last
+//! one (8), of the last one before the group (8); then the records, and zeros up to the end of the
+//! block. Record = lsn (8), flags (1; bit 0: heals), row key length (4), delta length (4), row key,
+//! delta. Integers are big-endian. A closing group has no records, and its three lsns are equal.
+//! Invariants: the checksum (first 16 bytes of blake3) covers the store's id, the group's offset in
+//! its file, and every byte after the checksum, including padding. So a group is valid only where
+//! it was written, and every flipped bit is detected. A length or count is used only after checking
+//! that it fits the data.
 
 use bytes::Bytes;
 use shoal_protocol::id::Lsn;
@@ -100,8 +101,8 @@ pub(super) fn fitting(records: &[WalRecord], capacity: u64) -> usize {
     count
 }
 
-/// Writes the group of `records` into `out`, and fills the rest with zeros. `previous` is the last record
-/// before the group.
+/// Writes the group of `records` into `out`, and fills the rest with zeros. `previous` is the last
+/// record before the group.
 pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[WalRecord]) {
     let body_bytes: usize = records.iter().map(record_bytes).sum();
     let first = records.first().map_or(previous, |record| record.lsn);
@@ -203,7 +204,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Largest group with more than one record. It bounds the buffer that is kept, and the time of a sync.
+/// Largest group with more than one record. It bounds the buffer that is kept, and the time of a
+/// sync.
 pub(super) const GROUP_BYTES_MAX: usize = 4 << 20;
 const MAGIC: [u8; 4] = *b"SGR1";
 const CHECKSUM_BYTES: usize = 16;

@@ -1,15 +1,15 @@
 //! Replay: reading the segments of the write-ahead log without changing them.
 //!
-//! Shape: segments are read in the order of their epochs, block by block. A block without a valid group of
-//! the segment's epoch is a gap: never written, left from an earlier use of the file, a torn write, or
-//! damage. Every group and every header names the last lsn before it. So the next group after a gap shows
-//! whether records are missing, and only then the gap is damage. After a torn write there is no group, or a
-//! header that continues from the last good group.
+//! Shape: segments are read in the order of their epochs, block by block. A block without a valid
+//! group of the segment's epoch is a gap: never written, left from an earlier use of the file, a
+//! torn write, or damage. Every group and every header names the last lsn before it. So the next
+//! group after a gap shows whether records are missing, and only then the gap is damage. After a
+//! torn write there is no group, or a header that continues from the last good group.
 //! Units: lsns; a loss is a range of them. Source: docs/design/storage.md#write-ahead-log.
-//! Invariants: only groups with a correct checksum are visited, in the order in which they were written.
-//! Records at or below `replay_from` are in the rows; they are neither visited nor reported as missing. Damage in
-//! the very last group cannot be detected while nothing follows it (see `Wal::seal`). That the newest segment was
-//! deleted shows only in the meta file.
+//! Invariants: only groups with a correct checksum are visited, in the order in which they were
+//! written. Records at or below `replay_from` are in the rows; they are neither visited nor
+//! reported as missing. Damage in the very last group cannot be detected while nothing follows it
+//! (see `Wal::seal`). That the newest segment was deleted shows only in the meta file.
 
 use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
@@ -44,8 +44,8 @@ pub struct Damage {
 pub enum Damaged {
     /// A segment's header. Its groups were read without it.
     Header,
-    /// The end of the file. It is unknown whether it contained records: a file has its full length before it
-    /// gets its name.
+    /// The end of the file. It is unknown whether it contained records: a file has its full length
+    /// before it gets its name.
     Length,
     /// A group without records.
     Closing,
@@ -124,8 +124,8 @@ struct Candidate {
     header: Option<SegmentHeader>,
 }
 
-/// Reads a segment's header. Without a readable header, the epoch is that of the segment's newest group,
-/// because the segment may still be in use.
+/// Reads a segment's header. Without a readable header, the epoch is that of the segment's newest
+/// group, because the segment may still be in use.
 fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate, StoreFailure> {
     let file = disk.open_wal(&name)?;
     let bytes = file.len()?;
@@ -144,7 +144,8 @@ fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate
             let mut epochs =
                 groups(&content, store_id).map(|(offset, group)| (offset, group.epoch));
             match epochs.next() {
-                // Each use overwrites the first group, and no value of a client can be in its place.
+                // Each use overwrites the first group, and no value of a client can be in its
+                // place.
                 Some((BLOCK_BYTES, epoch)) => epoch,
                 first => first.into_iter().chain(epochs).map(|(_, epoch)| epoch).max().unwrap_or(0),
             }
@@ -189,8 +190,8 @@ struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Visits the records of a segment, and notes their range. Returns the last group if its records may be
-    /// needed.
+    /// Visits the records of a segment, and notes their range. Returns the last group if its
+    /// records may be needed.
     fn segment<D: Disk>(
         &mut self,
         disk: &D,
@@ -262,8 +263,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Returns whether the data that follows the record `previous` continues directly from what was read, or
-    /// from the rows. If not, the records between are lost, and are reported.
+    /// Returns whether the data that follows the record `previous` continues directly from what was
+    /// read, or from the rows. If not, the records between are lost, and are reported.
     fn follow(&mut self, previous: Lsn, segment: &str) -> bool {
         let after = self.replayed.last.max(self.replay_from);
         if previous > after {
@@ -272,8 +273,8 @@ impl Replay<'_> {
         previous <= after
     }
 
-    /// Reports damage at the end of the last good group or header, or at the start of `segment` if there is
-    /// none.
+    /// Reports damage at the end of the last good group or header, or at the start of `segment` if
+    /// there is none.
     fn report_end(&mut self, segment: &str, what: Damaged) {
         let (segment, offset) = self.end.clone().unwrap_or((segment.into(), 0));
         self.replayed.damage.push(Damage { segment, offset, what });

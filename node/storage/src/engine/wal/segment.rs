@@ -1,13 +1,13 @@
 //! Segments: the files of the write-ahead log, with their names and headers.
 //!
-//! Shape: files `wal-000001` and so on, of equal length, filled with zeros when created. The first block is
-//! the header: checksum (16: blake3 over the rest of the block), magic (8), version (4), store id (8), epoch
-//! (8), length of the file (8), lowest lsn that the segment may contain (8), last lsn before it (8), zeros.
-//! Integers are big-endian. Groups follow.
-//! Invariants: the non-zero part of a header is in the first 512 bytes, which disks write atomically, so a
-//! crash leaves either the old header or the new one. A file gets its name only after it was filled with
-//! zeros and synced. A header is synced before the first group of its epoch is written. Each use of a file
-//! gets a higher epoch than all uses before, in any file.
+//! Shape: files `wal-000001` and so on, of equal length, filled with zeros when created. The first
+//! block is the header: checksum (16: blake3 over the rest of the block), magic (8), version (4),
+//! store id (8), epoch (8), length of the file (8), lowest lsn that the segment may contain (8),
+//! last lsn before it (8), zeros. Integers are big-endian. Groups follow.
+//! Invariants: the non-zero part of a header is in the first 512 bytes, which disks write
+//! atomically, so a crash leaves either the old header or the new one. A file gets its name only
+//! after it was filled with zeros and synced. A header is synced before the first group of its
+//! epoch is written. Each use of a file gets a higher epoch than all uses before, in any file.
 
 use std::io;
 

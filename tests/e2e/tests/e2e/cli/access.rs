@@ -1,5 +1,5 @@
-//! Access control from outside: requests without a token are refused, and a token allows exactly its grants,
-//! over every protocol.
+//! Access control from outside: requests without a token are refused, and a token allows exactly
+//! its grants, over every protocol.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -102,7 +102,8 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
         .to_owned();
     assert!(!all.contains(&ada), "a token must be printed only once");
     let outsider = create("outsider", "read:other");
-    // The node has the tokens and the keyspace in its cache the second time. A 400 would tell the layout of the keyspace.
+    // The node has the tokens and the keyspace in its cache the second time. A 400 would tell the
+    // layout of the keyspace.
     for _ in 0..2 {
         assert_eq!(http(&servers, "GET /v1/data/app/user:ada/name", Some(&ada), "").0, 200);
         assert_eq!(http(&servers, "GET /v1/data/app/name", Some(&outsider), "").0, 403);

@@ -1,4 +1,5 @@
-//! Attacks on a real server: each is refused with a clear error, and other clients are not affected.
+//! Attacks on a real server: each is refused with a clear error, and other clients are not
+//! affected.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -30,7 +31,8 @@ impl Response {
     }
 }
 
-/// Sends these bytes and returns the response; `None` if the server closes the connection without one.
+/// Sends these bytes and returns the response; `None` if the server closes the connection without
+/// one.
 pub(super) fn say(servers: &Servers, bytes: &[u8]) -> Option<Response> {
     let mut stream = TcpStream::connect(servers.address(0)).unwrap();
     // The server may respond and close the connection before it has read everything.
@@ -85,7 +87,8 @@ pub(super) fn send_request(
     say(servers, format!("{head}Content-Length: {length}\r\n\r\n{body}").as_bytes()).unwrap()
 }
 
-/// Lists all methods and paths in the server's own description, so that the test covers every endpoint.
+/// Lists all methods and paths in the server's own description, so that the test covers every
+/// endpoint.
 fn endpoints(servers: &Servers) -> Vec<(String, String)> {
     let description = send_request(servers, "GET", "/v1/openapi.json", None);
     let description: Value = serde_json::from_str(&description.body).unwrap();
@@ -362,8 +365,8 @@ async fn quic_crowd(servers: &Servers) -> (Endpoint, Vec<(Connection, Option<Sen
     (endpoint, crowd)
 }
 
-/// Connections over TCP. Every other one sends a few bytes at a time and reconnects when the server closes
-/// it.
+/// Connections over TCP. Every other one sends a few bytes at a time and reconnects when the server
+/// closes it.
 struct TcpCrowd(Vec<TcpStream>);
 
 impl TcpCrowd {

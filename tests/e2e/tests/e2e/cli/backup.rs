@@ -166,7 +166,8 @@ fn an_export_of_a_large_partition_does_not_follow_keys_that_are_added_ahead_of_i
 
     let mut export = dev.place.command(&["export", "app"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(export.stdout.take().unwrap()).lines().map(Result::unwrap);
-    // The export has listed the partition by now, and the full pipe stops it long before the last key.
+    // The export has listed the partition by now, and the full pipe stops it long before the last
+    // key.
     let mut during: Vec<String> = lines.by_ref().take(18_000).collect();
     dev.run(&["put", "app/long/new", "1"]).ok();
     during.extend(lines);

@@ -1,5 +1,5 @@
-//! Certificates from an operator's own authority: nodes and clients trust them, and they can be replaced
-//! while the cluster runs.
+//! Certificates from an operator's own authority: nodes and clients trust them, and they can be
+//! replaced while the cluster runs.
 
 use std::time::Duration;
 
@@ -82,8 +82,10 @@ async fn sighup_replaces_certificates_without_closing_connections() {
             Err(error) => assert!(matches!(error, Error::Untrusted { .. }), "{error}"),
         }
     };
-    // New connections that pin the old authority fail, so this request still uses the old connection.
-    // A client tries until its deadline, and on a busy machine a short one can pass before the handshake.
+    // New connections that pin the old authority fail, so this request still uses the old
+    // connection.
+    // A client tries until its deadline, and on a busy machine a short one can pass before the
+    // handshake.
     loop {
         let refusal = client(Duration::from_secs(1))
             .connect(&url(&old))
@@ -95,7 +97,8 @@ async fn sighup_replaces_certificates_without_closing_connections() {
     }
     count.add(1).await.unwrap();
 
-    // The nodes must accept each other's new certificates: the restarted node is needed for a majority.
+    // The nodes must accept each other's new certificates: the restarted node is needed for a
+    // majority.
     servers.kill(1);
     servers.start_again(1);
     servers.kill(2);

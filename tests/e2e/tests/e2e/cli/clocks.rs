@@ -15,7 +15,8 @@ fn wrong_clock(offset: &str) -> [(&'static str, String); 3] {
     ]
 }
 
-/// Sends a request to the first server until the outcome is known. A server that has just started may reach no quorum yet.
+/// Sends a request to the first server until the outcome is known. A server that has just started
+/// may reach no quorum yet.
 fn http_until_decided(servers: &Servers, request: &str, body: &str) -> (u16, String) {
     repeat_with(|| http(servers, request, None, body))
         .find(|(status, _)| ![503, 504].contains(status))

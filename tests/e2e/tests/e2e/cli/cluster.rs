@@ -1,5 +1,5 @@
-//! Real processes that join, leave, die and lose their data while a client works: no request fails, no data
-//! is lost, and all replicas are equal again without a command.
+//! Real processes that join, leave, die and lose their data while a client works: no request fails,
+//! no data is lost, and all replicas are equal again without a command.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::servers::Servers;
 
-/// A client that adds to counters and sets in several partitions, and checks after each addition that nothing
-/// is missing. It connects through the first node. None of its operations may fail.
+/// A client that adds to counters and sets in several partitions, and checks after each addition
+/// that nothing is missing. It connects through the first node. None of its operations may fail.
 struct Load {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<u64>,
@@ -40,7 +40,8 @@ impl Load {
         Self { stop, thread }
     }
 
-    /// Stops the client and checks that each of `holders` has all additions and that the replicas are equal.
+    /// Stops the client and checks that each of `holders` has all additions and that the replicas
+    /// are equal.
     fn end(self, servers: &Servers, holders: &[usize]) {
         self.stop.store(true, Ordering::Relaxed);
         let count = self.thread.join().unwrap();
@@ -71,7 +72,8 @@ const SPREAD: u64 = 8;
 
 /// Creates the keyspace with rows in many of its partitions.
 fn fill(servers: &Servers, rows: usize, bytes: usize) {
-    // A node that has just started refuses this for a moment, and may have created the keyspace all the same.
+    // A node that has just started refuses this for a moment, and may have created the keyspace all
+    // the same.
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings"]).code != Some(0)
         && servers.run(0, &["keyspace", "show", "app"]).code != Some(0)
     {}

@@ -333,7 +333,8 @@ fn http_has_the_usual_conditional_requests() {
     assert_eq!(ada("PUT", "If-Match: nonsense", "4").0, 400);
     assert_eq!(send_request(&dev, "PUT", "data/app/names/ada", "If-None-Match: *", "1").0, 501);
 
-    // An idempotency key with an old stamp is replaced once. Then all repetitions get the first response.
+    // An idempotency key with an old stamp is replaced once. Then all repetitions get the first
+    // response.
     for idempotency_key in ["a:1", "b:2", "c:3", "d:4"] {
         ada("POST", &format!("Shoal-Idempotency-Key: {idempotency_key}"), r#"{"add":0}"#);
     }

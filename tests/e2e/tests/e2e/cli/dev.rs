@@ -1,4 +1,5 @@
-//! `shoal dev` as a playground: its pages, orders to stop, start, add and remove nodes, and nodes added by hand.
+//! `shoal dev` as a playground: its pages, orders to stop, start, add and remove nodes, and nodes
+//! added by hand.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -194,7 +195,8 @@ fn a_refused_start_leaves_no_directory() {
     assert!(!place.path("shoal-dev").exists());
 }
 
-/// Starts a node by hand beside `dev`, and returns the status of its response to a request without a token.
+/// Starts a node by hand beside `dev`, and returns the status of its response to a request without
+/// a token.
 fn status_without_token(dev: &Dev, name: &str, more: &[&str]) -> u16 {
     let ports = Ports::reserve();
     let listen = format!("127.0.0.1:{}", ports.base);

@@ -1,8 +1,8 @@
 //! Tests of a disk that fills up, and of the commands that inspect a stopped node's files.
 //!
-//! The disk is a file system of its own: a tmpfs in a mount namespace. This needs util-linux, and a kernel that
-//! lets users create namespaces, as those of the last ten years do. A tmpfs does not support O_DIRECT, so the
-//! node uses ordinary writes and syncs for its write-ahead log.
+//! The disk is a file system of its own: a tmpfs in a mount namespace. This needs util-linux, and a
+//! kernel that lets users create namespaces, as those of the last ten years do. A tmpfs does not
+//! support O_DIRECT, so the node uses ordinary writes and syncs for its write-ahead log.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -128,7 +128,8 @@ fn a_full_disk_refuses_writes_but_serves_reads_and_deletes_until_there_is_space_
 fn a_node_that_is_never_idle_notices_when_another_program_fills_and_frees_its_disk() {
     let small = Small::start();
     let is_low = || small.run(&["--json", "status"]).ok().contains("\"disk_low\":1");
-    // A test must end even if the node notices nothing, and these writes are far too few to cause a check.
+    // A test must end even if the node notices nothing, and these writes are far too few to cause a
+    // check.
     let notices = |is_wanted: bool| {
         (0..2_000).any(|n| {
             small.run(&["put", &format!("app/files/{n}"), "1"]);
@@ -174,7 +175,8 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     );
     place.run(&["store", "verify", "nowhere"]).fails("io", 1);
 
-    // `verify` skips the part of the WAL that is no longer needed. So the test damages the first record after it.
+    // `verify` skips the part of the WAL that is no longer needed. So the test damages the first
+    // record after it.
     let (file, said) = if records > 0 {
         ("wal-000001", "wal-000001 is damaged")
     } else {

@@ -1,4 +1,5 @@
-//! Runs the examples of the native client, as described in their first lines, with a development cluster.
+//! Runs the examples of the native client, as described in their first lines, with a development
+//! cluster.
 
 use super::program::{Dev, Done, beside};
 

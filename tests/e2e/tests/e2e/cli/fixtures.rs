@@ -1,6 +1,7 @@
 //! Files that earlier programs wrote (tests/fixtures): backups, exports and data directories.
 //!
-//! Invariant: no test writes an expiring value into an old data directory, whose trusted time is far from today.
+//! Invariant: no test writes an expiring value into an old data directory, whose trusted time is
+//! far from today.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -163,7 +164,8 @@ fn a_data_directory_of_an_earlier_format_is_refused_untouched() {
     }
 }
 
-/// Checks that the cluster has exactly the records that the earlier program exported, and that they can be used.
+/// Checks that the cluster has exactly the records that the earlier program exported, and that they
+/// can be used.
 fn check_content(dev: &Dev, version: &str) {
     for (keyspace, path) in exports(version) {
         let expected = fs::read_to_string(path).unwrap();

@@ -71,7 +71,8 @@ fn merged_records(has_siblings: bool) -> Vec<Value> {
     let types = [set, counter.clone(), text.clone(), map(json!({ "in": [counter, text] }))];
 
     let mut documents: Vec<Value> = vec![(0..300).map(|n| (n.to_string(), text.clone())).collect()];
-    // A set comes before a counter, and both before all values. Only values have the order of their dates.
+    // A set comes before a counter, and both before all values. Only values have the order of their
+    // dates.
     for (first, last) in [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3), (3, 2)] {
         documents.push(json!({ "f": [types[first], types[last]] }));
     }
@@ -81,7 +82,8 @@ fn merged_records(has_siblings: bool) -> Vec<Value> {
         let key = key.to_string();
         records.push(json!({ "collection": "c", "key": key, "type": "map", "value": fields, "document": lifetime }));
     }
-    // The first key shows its document, and the last one a value that was written after its document.
+    // The first key shows its document, and the last one a value that was written after its
+    // document.
     let last = (documents.len() - 1).to_string();
     records.push(
         json!({ "collection": "c", "key": last, "type": "register", "values": [{ "json": 1 }] }),

@@ -1,4 +1,5 @@
-//! A development cluster starts, serves, stops, dies and starts again, and leaves no processes behind.
+//! A development cluster starts, serves, stops, dies and starts again, and leaves no processes
+//! behind.
 
 use super::program::{Dev, runs, signal};
 

@@ -1,4 +1,5 @@
-//! Five real processes that find each other, lose contact and recover, as shown by `shoal members --all`.
+//! Five real processes that find each other, lose contact and recover, as shown by
+//! `shoal members --all`.
 
 use super::servers::{COUNT, Servers};
 

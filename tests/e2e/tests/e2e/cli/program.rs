@@ -25,13 +25,14 @@ impl Done {
         self.out
     }
 
-    /// Returns whether the command has changed nothing, because the cluster was unavailable or too slow.
+    /// Returns whether the command has changed nothing, because the cluster was unavailable or too
+    /// slow.
     pub(super) fn has_given_up(&self) -> bool {
         self.code == Some(4) || self.err.contains("error[timeout]")
     }
 
-    /// Checks that the command failed with this error code and exit code, and printed nothing on standard
-    /// output.
+    /// Checks that the command failed with this error code and exit code, and printed nothing on
+    /// standard output.
     #[track_caller]
     pub(super) fn fails(&self, code: &str, exit: i32) {
         assert_eq!(self.code, Some(exit), "{self:?}");
@@ -211,8 +212,8 @@ impl Dev {
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        // The nodes end by themselves when their parent has ended. A failed test may have left some suspended,
-        // so they are continued first.
+        // The nodes end by themselves when their parent has ended. A failed test may have left some
+        // suspended, so they are continued first.
         let _ = self.process.kill();
         let _ = self.process.wait();
         let pids = self.pids().into_iter().map(|pid| pid.to_string());
@@ -224,8 +225,8 @@ pub(super) fn signal(signal: &str, pid: u32) {
     assert!(Command::new("kill").args([signal, &pid.to_string()]).status().unwrap().success());
 }
 
-/// Returns whether a process runs. A process that has ended does not, even if its parent has not waited for it
-/// yet.
+/// Returns whether a process runs. A process that has ended does not, even if its parent has not
+/// waited for it yet.
 pub(super) fn runs(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(')').and_then(|(_, rest)| rest.trim_start().chars().next());

@@ -1,5 +1,5 @@
-//! Requests and settings that are refused: there is one clear error with its code and exit code, and nothing
-//! changes.
+//! Requests and settings that are refused: there is one clear error with its code and exit code,
+//! and nothing changes.
 
 use std::net::UdpSocket;
 

@@ -1,4 +1,5 @@
-//! Regions, with one node in each: levels in a split, residency, and changes of a keyspace's regions.
+//! Regions, with one node in each: levels in a split, residency, and changes of a keyspace's
+//! regions.
 
 use serde_json::{Value, json};
 

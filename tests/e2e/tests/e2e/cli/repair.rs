@@ -1,5 +1,5 @@
-//! The output about repair and transfers: a node misses writes while it is down and receives them later, then
-//! a node leaves.
+//! The output about repair and transfers: a node misses writes while it is down and receives them
+//! later, then a node leaves.
 
 use serde_json::{Value, json};
 
@@ -101,7 +101,8 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
         (&hint["live"][0]["content"], &explained["pending_handoffs"][0]["to"]),
         (&json!("3"), &json!(name(away)))
     );
-    // The first value is gone. Each sibling may have observed it, but neither has observed the other.
+    // The first value is gone. Each sibling may have observed it, but neither has observed the
+    // other.
     let live = explained["live"].as_array().unwrap();
     let [first, second] = &live[..] else { panic!("{explained}") };
     assert_eq!([&first["content"], &second["content"]], ["2", "3"]);

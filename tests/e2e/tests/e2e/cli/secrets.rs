@@ -1,4 +1,5 @@
-//! Replaces the cluster secret without an interruption, as described in docs/runbooks/rotating-the-secret.md.
+//! Replaces the cluster secret without an interruption, as described in
+//! docs/runbooks/rotating-the-secret.md.
 
 use super::program::Place;
 use super::servers::Servers;

@@ -1,4 +1,5 @@
-//! A cluster of up to five servers, started as an operator starts them: each is a process of its own.
+//! A cluster of up to five servers, started as an operator starts them: each is a process of its
+//! own.
 
 use std::fs::File;
 use std::io::Write;
@@ -14,7 +15,8 @@ use super::program::{Done, Place, Ports, signal};
 /// Number of servers.
 pub(super) const COUNT: usize = 5;
 
-/// Processes of `shoal server`. Their only seed is the first one. They end when this value is dropped.
+/// Processes of `shoal server`. Their only seed is the first one. They end when this value is
+/// dropped.
 pub(super) struct Servers {
     place: Place,
     secret: NamedTempFile,
@@ -35,8 +37,8 @@ impl Servers {
         Self::start_first(COUNT)
     }
 
-    /// Starts the first `expect` servers at the same time, which form the cluster. The others can be started
-    /// later.
+    /// Starts the first `expect` servers at the same time, which form the cluster. The others can
+    /// be started later.
     pub(super) fn start_first(expect: usize) -> Self {
         Self::start_with(expect, &[])
     }
@@ -120,8 +122,8 @@ impl Servers {
         self.processes[index].as_ref().unwrap().id()
     }
 
-    /// Waits until every running node reports that exactly these nodes hold data, and that all of them are
-    /// complete under one layout.
+    /// Waits until every running node reports that exactly these nodes hold data, and that all of
+    /// them are complete under one layout.
     pub(super) fn until_held_by(&self, holders: &[usize]) {
         let mut wanted: Vec<String> = holders.iter().copied().map(name).collect();
         wanted.sort();
@@ -176,8 +178,8 @@ impl Servers {
         }
     }
 
-    /// Waits until every running node has compared each of its partitions with all other holders since this
-    /// call, and found no difference.
+    /// Waits until every running node has compared each of its partitions with all other holders
+    /// since this call, and found no difference.
     pub(super) fn until_equal(&self) {
         let begin = Instant::now();
         let mut last = String::new();
@@ -274,8 +276,8 @@ impl Servers {
         });
     }
 
-    /// Waits until `is_so` holds for each member in the report of each running node. If that never happens, the
-    /// test runner ends the test, and prints the last report.
+    /// Waits until `is_so` holds for each member in the report of each running node. If that never
+    /// happens, the test runner ends the test, and prints the last report.
     fn until(&self, what: &str, is_so: impl Fn(&str, &Value) -> bool) {
         let mut last = String::new();
         loop {
@@ -293,7 +295,8 @@ impl Servers {
             let viewer = name(index);
             let done = self.run(index, &["--json", "--timeout", "2", "members"]);
             if done.code != Some(0) {
-                // A suspended node does not respond. That is accepted if the caller does not need its report.
+                // A suspended node does not respond. That is accepted if the caller does not need
+                // its report.
                 if is_so(
                     &viewer,
                     &serde_json::json!({ "name": viewer, "state": "-", "linked": false }),

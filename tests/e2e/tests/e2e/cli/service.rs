@@ -108,7 +108,8 @@ fn a_node_serves_although_its_log_cannot_be_written() {
     drop(service.node.stderr.take());
     service.create_keyspace();
     signal("-TERM", service.node.id());
-    // `wait` closes the node's input. If that came first, the signal would count as a second order to stop.
+    // `wait` closes the node's input. If that came first, the signal would count as a second order
+    // to stop.
     assert_eq!(service.hears(), "STOPPING=1");
     assert!(service.node.wait().unwrap().success());
 }

@@ -1,4 +1,5 @@
-//! An operator limits a credential while it is in use, and sees what it uses and where it is refused.
+//! An operator limits a credential while it is in use, and sees what it uses and where it is
+//! refused.
 
 use serde_json::{Value, json};
 use shoal_client::Client;

@@ -158,7 +158,8 @@ impl Caller {
         })
     }
 
-    /// Returns the connection with both directions of its stream, for a caller that only passes bytes on.
+    /// Returns the connection with both directions of its stream, for a caller that only passes
+    /// bytes on.
     pub(super) fn into_parts(self) -> (Endpoint, Connection, SendStream, RecvStream) {
         (self._endpoint, self.connection, self.send, self.receive)
     }
@@ -220,8 +221,8 @@ impl Caller {
         self.say_bytes(&out).await;
     }
 
-    /// Sends a request. If the node has closed the connection, the error is its reason, or `None` if the
-    /// reason was lost behind unread data.
+    /// Sends a request. If the node has closed the connection, the error is its reason, or `None`
+    /// if the reason was lost behind unread data.
     pub(super) async fn try_send(
         &mut self,
         request: ClientRequest,
@@ -247,7 +248,8 @@ impl Caller {
             .await;
     }
 
-    /// Sends several requests for the status in one write, so that the node reads all of them at once.
+    /// Sends several requests for the status in one write, so that the node reads all of them at
+    /// once.
     pub(super) async fn send_at_once(&mut self, requests: &[u64]) {
         let mut out = BytesMut::new();
         let call = ClientCall {

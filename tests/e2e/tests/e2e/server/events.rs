@@ -117,7 +117,8 @@ async fn a_new_stream_beyond_the_limit_is_refused_and_an_accepted_one_continues_
     for index in 0..7 {
         let mut events = EventLines::open(address, "app/").await;
         let position = events.after("id: ").await;
-        // The memory suffices for two listings at a time. The last stream must count while it still lists.
+        // The memory suffices for two listings at a time. The last stream must count while it still
+        // lists.
         if index < 6 {
             events.after("event: caught_up").await;
         }

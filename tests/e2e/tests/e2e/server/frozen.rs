@@ -1,10 +1,11 @@
-//! Clients and nodes of earlier versions: this version understands what they send, and they understand its responses
-//! (docs/formats/evolution.md).
+//! Clients and nodes of earlier versions: this version understands what they send, and they
+//! understand its responses (docs/formats/evolution.md).
 //!
-//! Shape: each file in `tests/wire` has frames from real connections to a node of one version: all frames of a
-//! client's session, and samples of those between two nodes. A line is `client` or `node`, the kind of the frame, its
-//! request id, and its body in hex. A test sends the requests to a node of this version. Like a real client, it takes
-//! ids and contexts from the responses that it gets.
+//! Shape: each file in `tests/wire` has frames from real connections to a node of one version: all
+//! frames of a client's session, and samples of those between two nodes. A line is `client` or
+//! `node`, the kind of the frame, its request id, and its body in hex. A test sends the requests to
+//! a node of this version. Like a real client, it takes ids and contexts from the responses that it
+//! gets.
 //!
 //! To record this version, for example before a release:
 //! `ACCEPT_WIRE=1 cargo test --workspace --test e2e the_session_of_this_version_is_recorded`
@@ -99,7 +100,8 @@ impl Line {
     }
 }
 
-/// If this version writes the same message with the same fields at the same places, the earlier version can read it.
+/// If this version writes the same message with the same fields at the same places, the earlier
+/// version can read it.
 #[test]
 fn messages_of_earlier_versions_are_read_and_have_only_grown() {
     for (file, lines) in recordings() {
@@ -129,7 +131,8 @@ fn gossip_of_earlier_versions_is_read() {
     }
 }
 
-/// Plays a client's session, and expects the same kind of response to each request as in the recording.
+/// Plays a client's session, and expects the same kind of response to each request as in the
+/// recording.
 #[tokio::test]
 async fn a_client_of_an_earlier_version_gets_the_responses_that_it_knows() {
     for (file, lines) in recordings() {
@@ -174,7 +177,8 @@ fn allow_new_stamp(body: Vec<u8>) -> Vec<u8> {
     codec::encode(&call).to_vec()
 }
 
-/// Sends each sample of a request, and expects responses that are not the refusal of an unknown request.
+/// Sends each sample of a request, and expects responses that are not the refusal of an unknown
+/// request.
 #[tokio::test]
 async fn a_node_of_an_earlier_version_gets_responses_that_it_knows() {
     for (file, lines) in recordings() {

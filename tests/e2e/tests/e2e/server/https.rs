@@ -37,7 +37,8 @@ async fn dial(
         TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let stream = TcpStream::connect(address).await?;
-    // Some tests connect thousands of times; without this, every port would stay in use for a minute.
+    // Some tests connect thousands of times; without this, every port would stay in use for a
+    // minute.
     stream.set_zero_linger()?;
     connector.connect(name, stream).await
 }
@@ -106,7 +107,8 @@ async fn stalled_handshakes_do_not_delay_other_clients_and_time_out() {
     }
 }
 
-/// Writes a certificate for `db.example` and its key into a new directory, and returns the certificate.
+/// Writes a certificate for `db.example` and its key into a new directory, and returns the
+/// certificate.
 fn issue(directory: &Path) -> String {
     let key = KeyPair::generate().unwrap();
     let certificate =
@@ -125,7 +127,8 @@ fn with_files(data: &Path, files: &Path) -> ServerConfig {
     }
 }
 
-/// Replaces the files like a secret mounted by Kubernetes: a link is exchanged for one to another directory.
+/// Replaces the files like a secret mounted by Kubernetes: a link is exchanged for one to another
+/// directory.
 #[cfg(unix)]
 #[tokio::test]
 async fn a_certificate_from_files_is_replaced_while_the_node_runs() {

@@ -64,8 +64,8 @@ async fn a_client_that_stops_reading_loses_its_connection_and_does_not_delay_oth
     let mut bystander = Caller::client(node.address()).await;
     let mut caller = Caller::client(node.address()).await;
 
-    // The client sends requests and reads nothing, until the responses exceed the buffers of the transport and
-    // the node.
+    // The client sends requests and reads nothing, until the responses exceed the buffers of the
+    // transport and the node.
     let close = loop {
         match caller.try_send(ClientRequest::Cluster(ClusterRequest::Status)).await {
             Ok(()) => assert_eq!(bystander.status().await.node, node.server.facts().node),
@@ -122,8 +122,8 @@ async fn a_client_that_loses_its_place_to_another_one_frees_its_memory() {
     }
 }
 
-/// Starts a node on which every change of a keyspace stays unfinished, because the other two members are
-/// dead.
+/// Starts a node on which every change of a keyspace stays unfinished, because the other two
+/// members are dead.
 async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempDir) {
     let data = tempfile::tempdir().unwrap();
     let of = |name: &str, seeds: Vec<String>| ServerConfig {

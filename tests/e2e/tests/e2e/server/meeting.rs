@@ -1,5 +1,5 @@
-//! Nodes that look for each other: with different secrets, with a seed that starts later or is replaced, and
-//! without the seed.
+//! Nodes that look for each other: with different secrets, with a seed that starts later or is
+//! replaced, and without the seed.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -180,7 +180,8 @@ async fn weights_reach_the_first_layout() {
     assert_eq!(status.members[0].endpoint.weight, 70);
 }
 
-/// The name `localhost` acts as a stale record: it does not resolve to the address on which the node listens.
+/// The name `localhost` acts as a stale record: it does not resolve to the address on which the
+/// node listens.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_node_is_reached_although_its_name_resolves_to_another_address() {

@@ -91,8 +91,8 @@ impl Two {
         Self { a, b: Some(b), config_of_a, config_of_b, _data: data }
     }
 
-    /// Adds to a counter without a session, so that a node must mint the dot. Both nodes acknowledge the
-    /// write.
+    /// Adds to a counter without a session, so that a node must mint the dot. Both nodes
+    /// acknowledge the write.
     async fn mint(&self, by: &RunningServer) {
         let Facts { local_address, ca_pin, .. } = by.facts();
         let builder = Client::builder().sessionless();
@@ -164,8 +164,8 @@ async fn a_restored_data_directory_is_detected_and_gets_a_new_incarnation() {
     status_when(&two.a, knows).await;
 }
 
-/// A copy made while the node runs, like the snapshot of a virtual machine. It has the same list of processes
-/// as the original, so only the later acknowledged writes reveal it.
+/// A copy made while the node runs, like the snapshot of a virtual machine. It has the same list of
+/// processes as the original, so only the later acknowledged writes reveal it.
 #[tokio::test]
 async fn a_copy_without_the_latest_acknowledged_writes_is_detected() {
     let mut two = Two::start().await;

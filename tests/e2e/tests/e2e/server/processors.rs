@@ -13,7 +13,8 @@ use super::caller::{Caller, config, serving};
 use super::cluster::SIBLINGS;
 use super::web::page::fetch;
 
-/// Lets each client add 1 to the counter of each collection, all at the same time. Returns the counters.
+/// Lets each client add 1 to the counter of each collection, all at the same time. Returns the
+/// counters.
 async fn add_everywhere(clients: &[Client]) -> Vec<i64> {
     let counters = async |client: &Client| {
         let app = retried(|| client.keyspace("app")).await.unwrap();
@@ -48,7 +49,8 @@ async fn add_once(client: &Client, counter: &Counter) {
     timeout(RETRIED_FOR, repeats).await.unwrap();
 }
 
-/// Makes a request again while it fails without an effect. On a busy machine, links time out, and clients use up their retries.
+/// Makes a request again while it fails without an effect. On a busy machine, links time out, and
+/// clients use up their retries.
 async fn retried<T, F: Future<Output = Result<T, Error>>>(
     request: impl Fn() -> F,
 ) -> Result<T, Error> {

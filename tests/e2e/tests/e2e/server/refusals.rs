@@ -1,4 +1,5 @@
-//! Connections and requests that a node refuses, with their errors; the node continues to serve others.
+//! Connections and requests that a node refuses, with their errors; the node continues to serve
+//! others.
 
 use bytes::Bytes;
 use quinn::ConnectionError;
@@ -23,8 +24,8 @@ async fn a_certificate_of_another_secret_is_refused_by_every_protocol() {
     let node = Lone::start().await;
     for alpn in [ALPN_PEER, ALPN_GOSSIP, ALPN_CLIENT] {
         let foreign = Some((secret(2), Role::Node(UNKNOWN_NODE)));
-        // With TLS 1.3 the client finishes the handshake first, so the refusal may come during the handshake
-        // or just after it.
+        // With TLS 1.3 the client finishes the handshake first, so the refusal may come during the
+        // handshake or just after it.
         if let Ok(mut caller) = Caller::dial(node.address(), alpn, &secret(1), foreign).await {
             assert!(caller.is_cut_off().await);
         }
@@ -291,6 +292,6 @@ async fn a_one_way_stream_ends_the_connection_of_a_native_client() {
     node.goes_on().await;
 }
 
-/// On a busy machine a client's quantum can end between two requests of one write. The first one is then served before
-/// the second.
+/// On a busy machine a client's quantum can end between two requests of one write. The first one is
+/// then served before the second.
 const AT_ONCE_ATTEMPTS: usize = 100;

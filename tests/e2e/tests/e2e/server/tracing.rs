@@ -72,8 +72,8 @@ fn attribute(of: &Json, key: &str) -> String {
     found.unwrap()["value"]["stringValue"].as_str().unwrap().to_owned()
 }
 
-/// Whether `trace` contains a request with this name and the responses of at least `replicas_count` nodes. The
-/// coordinator may have asked an additional replica because one was slow.
+/// Whether `trace` contains a request with this name and the responses of at least `replicas_count`
+/// nodes. The coordinator may have asked an additional replica because one was slow.
 fn is_whole(trace: &[&Json], name: &str, replicas_count: usize) -> bool {
     let Some(request) = trace.iter().find(|span| span["name"] == name) else { return false };
     let requests: Vec<_> =

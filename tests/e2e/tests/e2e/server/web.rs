@@ -249,7 +249,8 @@ async fn a_page_finds_the_nodes_and_the_clients_files() {
     let server = serving(ServerConfig { web, ..config(data.path(), "a") }).await;
     let address = server.facts().local_address;
 
-    // The request used another name than the node's own, so the page can reach the node by that name.
+    // The request used another name than the node's own, so the page can reach the node by that
+    // name.
     let found = fetch(address, "/shoal.json", &[("host", "tunnel.example:1")]).await;
     assert_eq!(found.header("content-type"), Some("application/json"));
     let found: serde_json::Value = serde_json::from_slice(&found.body).unwrap();

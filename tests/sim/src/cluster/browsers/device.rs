@@ -1,7 +1,9 @@
-//! A device: the host of a `Tab`. It has a database, a place for the witness and a connection, and performs the tab's actions.
+//! A device: the host of a `Tab`. It has a database, a place for the witness and a connection, and
+//! performs the tab's actions.
 //!
-//! Faults: a commit fails, or is cut short by a reload; the database is rolled back; the witness is lost; a write is refused.
-//! Rule, on a quiet cluster: neither a commit nor the acknowledgement of a bound write changes what the page shows.
+//! Faults: a commit fails, or is cut short by a reload; the database is rolled back; the witness is
+//! lost; a write is refused. Rule, on a quiet cluster: neither a commit nor the acknowledgement of
+//! a bound write changes what the page shows.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -141,8 +143,9 @@ impl BrowserDevice {
         mut outcome: Outcome,
     ) {
         let Some(link) = self.link.as_mut().filter(|link| link.awaits(attempt)) else { return };
-        // Under the low limits of some histories, three writes that were given up fill a key with gaps that never close.
-        // A tab repeats a write to it until its session ends, which is days after the history. So make that refusal final.
+        // Under the low limits of some histories, three writes that were given up fill a key with
+        // gaps that never close. A tab repeats a write to it until its session ends, which is days
+        // after the history. So make that refusal final.
         if !self.has_faults
             && cx.world.has_low_gap_limits()
             && let Outcome::Response(Err(RequestError::Limit { limit, .. })) = &mut outcome
@@ -150,7 +153,8 @@ impl BrowserDevice {
         {
             *limit = "object".into();
         }
-        // The same holds for the reset of an unacknowledged addition that was lost with a disk: no replica validates it.
+        // The same holds for the reset of an unacknowledged addition that was lost with a disk: no
+        // replica validates it.
         if !self.has_faults
             && cx.world.is_risky()
             && link.is_write(attempt)
@@ -159,7 +163,8 @@ impl BrowserDevice {
         {
             *error = RequestError::CounterChanged;
         }
-        // Only the response to a write without a session has a delta. It lets the changes of others show again.
+        // Only the response to a write without a session has a delta. It lets the changes of others
+        // show again.
         let is_exact_ack = matches!(&outcome, Outcome::Response(Ok(ClientResponse::Written(written))) if written.delta.is_empty());
         let Some(frame) = link.receive(cx.world, attempt, outcome) else {
             return self.disconnect(cx);
@@ -228,7 +233,8 @@ impl BrowserDevice {
         self.hold(cx);
     }
 
-    /// Reloads from an earlier state of the database. Without a witness, no replica could notice that.
+    /// Reloads from an earlier state of the database. Without a witness, no replica could notice
+    /// that.
     pub(super) fn roll_back(&mut self, cx: &mut BrowserContext<'_>) {
         if self.store.witness.is_some() {
             cx.world.count("browser stores rolled back");
@@ -249,7 +255,8 @@ impl BrowserDevice {
         }
     }
 
-    /// Widens, narrows or moves the range. Keys are the names of their types, from `Counter` to `Set`.
+    /// Widens, narrows or moves the range. Keys are the names of their types, from `Counter` to
+    /// `Set`.
     pub(super) fn change_range(&mut self, cx: &mut BrowserContext<'_>) {
         cx.world.count("browser ranges changed");
         let (from, to) =

@@ -1,10 +1,13 @@
-//! The ledger of the browsers: what each page showed when it wrote, and which outcome it was told. It knows no dots.
+//! The ledger of the browsers: what each page showed when it wrote, and which outcome it was told.
+//! It knows no dots.
 //!
-//! Shape: a write adds at most one *item* of its own, and removes items that its page showed. An item is a power of four, as
-//! an element, a value or an amount. So an addition that counts twice shows a bit that is no item. A patch adds its item to the
-//! counter `c` and to the set `s` of a document.
-//! Rules: an acknowledged write has happened once. So has a durable one that was not given up, unless its store was rolled
-//! back. A refused write has not happened, and any other at most once. A patch shows whole or not at all.
+//! Shape: a write adds at most one *item* of its own, and removes items that its page showed. An
+//! item is a power of four, as an element, a value or an amount. So an addition that counts twice
+//! shows a bit that is no item. A patch adds its item to the counter `c` and to the set `s` of a
+//! document.
+//! Rules: an acknowledged write has happened once. So has a durable one that was not given up,
+//! unless its store was rolled back. A refused write has not happened, and any other at most once.
+//! A patch shows whole or not at all.
 
 use shoal_client::nested::wrap;
 use shoal_client_wasm::replica::{
@@ -37,11 +40,14 @@ struct BrowserKey {
     kind: DataType,
     /// The items that each browser has written.
     written: [Items; 2],
-    /// The items of writes that a browser has listed as uncertain. Such a write leaves the outbox, so a removal behind it misses it.
+    /// The items of writes that a browser has listed as uncertain. Such a write leaves the outbox,
+    /// so a removal behind it misses it.
     uncertain: Items,
-    /// The items of which a removal saw only one field. A replica can have a patch before the one that its session sent earlier.
+    /// The items of which a removal saw only one field. A replica can have a patch before the one
+    /// that its session sent earlier.
     halved: Items,
-    /// Whether a removal may have gone by dates. It takes an older element, but cannot split the total of a session.
+    /// Whether a removal may have gone by dates. It takes an older element, but cannot split the
+    /// total of a session.
     is_dated: bool,
 }
 
@@ -118,7 +124,8 @@ impl BrowserLedger {
         &self.keys[key].place
     }
 
-    /// Draws and records a write of a page that shows `shown`; `None` if the key has used all its items.
+    /// Draws and records a write of a page that shows `shown`; `None` if the key has used all its
+    /// items.
     pub(super) fn draw_write(
         &mut self,
         dice: &mut Dice,
@@ -139,7 +146,8 @@ impl BrowserLedger {
                 & if shown.is_some() { record.uncertain } else { Items::MAX };
             if is_document {
                 record.halved |= shown.map_or(0, |shown| field(shown, "c") ^ field(shown, "s"));
-                // The write of a document reads first if its key is not held, or if its counter was summed meanwhile.
+                // The write of a document reads first if its key is not held, or if its counter was
+                // summed meanwhile.
                 if shown.is_none() || self.backdrop == Backdrop::Days {
                     may_remove = Items::MAX;
                     record.is_dated = true;
@@ -272,7 +280,8 @@ impl BrowserKey {
 }
 
 impl DataType {
-    /// Draws an operation, which may add `item`. If it is one that removes, also returns those items of `shown`.
+    /// Draws an operation, which may add `item`. If it is one that removes, also returns those
+    /// items of `shown`.
     fn draw(self, dice: &mut Dice, item: i64, shown: &View) -> (Operation, Option<Items>) {
         let all = items(shown);
         let first = all & all.wrapping_neg();

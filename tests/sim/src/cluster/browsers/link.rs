@@ -1,7 +1,8 @@
-//! The connection of a browser: turns the frames of its tab into messages of the simulated network, and back.
+//! The connection of a browser: turns the frames of its tab into messages of the simulated network,
+//! and back.
 //!
-//! Shape: that network loses single messages, which a real connection does not. So a link counts as broken when a response is
-//! overdue. Requests of a closed link can still arrive.
+//! Shape: that network loses single messages, which a real connection does not. So a link counts as
+//! broken when a response is overdue. Requests of a closed link can still arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,7 +37,8 @@ pub(super) struct BrowserLink {
 
 impl BrowserLink {
     pub(super) const fn new(now: Instant, client: usize, node: usize) -> Self {
-        // Links begin milliseconds apart, so a late response to an earlier link names no attempt of this one.
+        // Links begin milliseconds apart, so a late response to an earlier link names no attempt of
+        // this one.
         Self {
             client,
             node,
@@ -60,7 +62,8 @@ impl BrowserLink {
         self.in_flight.values().map(|(_, due)| *due).min()
     }
 
-    /// Sends one frame. With `refuses`, a write is not sent, and the frame of a final refusal is returned.
+    /// Sends one frame. With `refuses`, a write is not sent, and the frame of a final refusal is
+    /// returned.
     pub(super) fn send(&mut self, world: &mut World, bytes: &[u8], refuses: bool) -> Option<Bytes> {
         let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
         frames.buffer().extend_from_slice(bytes);

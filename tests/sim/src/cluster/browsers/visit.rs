@@ -45,7 +45,8 @@ impl Visit {
         self.drive(cx, None);
     }
 
-    /// Handles the end of an attempt, if there is one. Then does all that is due, and plans the next wake.
+    /// Handles the end of an attempt, if there is one. Then does all that is due, and plans the
+    /// next wake.
     pub(super) fn drive(&mut self, cx: &mut BrowserContext<'_>, ended: Option<(u64, Outcome)>) {
         let now = cx.world.now;
         if let Some((attempt, outcome)) = ended {

@@ -1,5 +1,5 @@
-//! The random choice of a client's next operation: a write, a read, a scan, a batch, a repetition, or a restart of
-//! the client.
+//! The random choice of a client's next operation: a write, a read, a scan, a batch, a repetition,
+//! or a restart of the client.
 
 use shoal_client::session::{Observed, StoredSession};
 use shoal_protocol::client::{Get, Operate};

@@ -1,8 +1,8 @@
 //! Random scans, and the checks of their pages.
 //!
-//! Rules: a page has its keys in order, each once, and not more than the limit. Every row covers the writes
-//! that were acknowledged before the scan began. A key must be there if content was added to it and no client
-//! ever tried to remove any.
+//! Rules: a page has its keys in order, each once, and not more than the limit. Every row covers
+//! the writes that were acknowledged before the scan began. A key must be there if content was
+//! added to it and no client ever tried to remove any.
 
 use std::collections::BTreeMap;
 
@@ -129,8 +129,8 @@ impl Floors {
     }
 }
 
-/// Returns whether every quorum of `r` replicas has acknowledged content of the key, and no client ever tried
-/// to remove any.
+/// Returns whether every quorum of `r` replicas has acknowledged content of the key, and no client
+/// ever tried to remove any.
 fn is_live(history: &History, key: usize, r: Option<u8>) -> bool {
     let writes = &history.keys[key].writes;
     let adds = |operation: &Operation| {

@@ -1,5 +1,5 @@
-//! The end of a client's operations: records the response in the history, and tells the session the verdict on bound
-//! operations.
+//! The end of a client's operations: records the response in the history, and tells the session the
+//! verdict on bound operations.
 
 use shoal_client::retry::GiveUp;
 use shoal_client::session::{self, Observed, Verdict};
@@ -121,8 +121,9 @@ impl Client {
         }
     }
 
-    /// Sends an operation again without the session, if the native client would. The history has it as a second
-    /// write. So the oracle lets it count twice only if the outcome of the first one is unknown.
+    /// Sends an operation again without the session, if the native client would. The history has it
+    /// as a second write. So the oracle lets it count twice only if the outcome of the first one is
+    /// unknown.
     fn fall_back(
         &mut self,
         world: &mut World,
@@ -171,7 +172,8 @@ impl Client {
     }
 }
 
-/// Returns whether `found` lacks something that the reader has seen, but no acknowledged write that it must show.
+/// Returns whether `found` lacks something that the reader has seen, but no acknowledged write that
+/// it must show.
 fn lacks_only_unacknowledged(task: &Task, found: &[u8]) -> bool {
     let Task::Read { get, floor, .. } = task else { return false };
     let found = Object::decode(found).expect("nodes send canonical objects");
@@ -179,9 +181,11 @@ fn lacks_only_unacknowledged(task: &Task, found: &[u8]) -> bool {
         && get.min_ctx.as_ref().is_some_and(|seen| !found.context().covers_all(&opened(seen)))
 }
 
-/// Reports errors that a correct client must never get. `task` is `None` if the operation has already ended.
+/// Reports errors that a correct client must never get. `task` is `None` if the operation has
+/// already ended.
 pub(super) fn judge(world: &mut World, error: &RequestError, task: Option<&Task>) {
-    // A read can show an unacknowledged write whose only copy is then lost (docs/reference/guarantees.md).
+    // A read can show an unacknowledged write whose only copy is then lost
+    // (docs/reference/guarantees.md).
     if let RequestError::ContextLost { object } = error
         && world.loses_a_disk()
         && task.is_none_or(|task| lacks_only_unacknowledged(task, object))

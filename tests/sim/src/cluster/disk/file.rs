@@ -1,4 +1,5 @@
-//! An open file of the simulated disk. It keeps its content when it is renamed or replaced, as on Linux.
+//! An open file of the simulated disk. It keeps its content when it is renamed or replaced, as on
+//! Linux.
 
 use std::io;
 use std::ops::Bound;

@@ -1,4 +1,5 @@
-//! Write-ahead log files on a simulated disk. Like files opened with O_DIRECT, they accept only whole, aligned blocks.
+//! Write-ahead log files on a simulated disk. Like files opened with O_DIRECT, they accept only
+//! whole, aligned blocks.
 
 use std::io;
 

@@ -1,6 +1,8 @@
-//! The writes of documents in consistent keyspaces. Half of them are transactions, so that queries meet intents.
+//! The writes of documents in consistent keyspaces. Half of them are transactions, so that queries
+//! meet intents.
 //!
-//! Shape: each write has its number as its fencing token. So it cannot follow a later one, and replaces all earlier ones.
+//! Shape: each write has its number as its fencing token. So it cannot follow a later one, and
+//! replaces all earlier ones.
 
 use shoal_protocol::causality::Context;
 use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};

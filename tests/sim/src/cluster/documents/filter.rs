@@ -93,7 +93,8 @@ impl Filter {
         QueryForm::parse(&form.to_string()).expect("drawn queries are valid").query
     }
 
-    /// Returns the term by which a document is sorted, which is `Null` in key order; `None` if it does not match.
+    /// Returns the term by which a document is sorted, which is `Null` in key order; `None` if it
+    /// does not match.
     pub(super) fn term(&self, reading: &Reading) -> Option<Scalar> {
         let holds = |path: &str, operator: &str, operand: &Value| match operator {
             "exists" => *operand == values(reading, path).next().is_some(),
@@ -112,7 +113,8 @@ impl Filter {
         self.order_path().map_or(Some(Scalar::Null), |path| Some(self.first(reading, path)?.0))
     }
 
-    /// Returns whether all `readings` owe their term to the same write, in each field whose index can serve the query.
+    /// Returns whether all `readings` owe their term to the same write, in each field whose index
+    /// can serve the query.
     pub(super) fn has_same_write(&self, readings: &[&Reading]) -> bool {
         let equalities = self
             .conditions
@@ -147,7 +149,8 @@ impl Filter {
         self.order.or(ranged.next().filter(|_| ranged.next().is_none()))
     }
 
-    /// Returns the first term that meets all comparisons on `path`, and the writes that have brought it.
+    /// Returns the first term that meets all comparisons on `path`, and the writes that have
+    /// brought it.
     fn first(&self, reading: &Reading, path: &str) -> Option<(Scalar, Edits)> {
         let mut matching: BTreeMap<Scalar, Edits> = BTreeMap::new();
         for (mut term, writes) in terms(reading, path) {
@@ -190,7 +193,8 @@ fn terms(reading: &Reading, path: &str) -> impl Iterator<Item = (Scalar, Edits)>
         .flat_map(|(value, writes)| scalars(&value).into_iter().map(move |term| (term, writes)))
 }
 
-/// Returns each list of terms that a document may show at `path`: those of one sibling, or of all elements of a set.
+/// Returns each list of terms that a document may show at `path`: those of one sibling, or of all
+/// elements of a set.
 pub(super) fn shown_terms(reading: &Reading, path: &str) -> Vec<Vec<Scalar>> {
     let pointer = format!("/{}", path.replace('.', "/"));
     let all = |reading: &Reading| terms(reading, path).map(|(term, _)| term).collect::<Vec<_>>();

@@ -1,9 +1,11 @@
-//! Hot documents: sessions write and edit their numbers and arrays, online and offline, and quorum reads must equal the model.
+//! Hot documents: sessions write and edit their numbers and arrays, online and offline, and quorum
+//! reads must equal the model.
 //!
-//! Shape: a *round* is one quorum read, and then some concurrent writes. Each is based on that read, an earlier one, or none.
-//! The next round begins when a strict quorum has acknowledged them all, so the model knows exactly what each read has.
-//! Two results depend on the timing at replicas, and are not compared: a value that may be pruned, after its winner was
-//! removed; and a write that is concurrent with a session that tombstone GC may have purged.
+//! Shape: a *round* is one quorum read, and then some concurrent writes. Each is based on that
+//! read, an earlier one, or none. The next round begins when a strict quorum has acknowledged them
+//! all, so the model knows exactly what each read has. Two results depend on the timing at
+//! replicas, and are not compared: a value that may be pruned, after its winner was removed; and a
+//! write that is concurrent with a session that tombstone GC may have purged.
 //! Source: docs/design/fields.md.
 
 mod request;
@@ -86,7 +88,8 @@ impl HotDocument {
         }
     }
 
-    /// Returns whether the fields are the same, whichever losing values the replicas have pruned (decision 1).
+    /// Returns whether the fields are the same, whichever losing values the replicas have pruned
+    /// (decision 1).
     fn is_determined(&self) -> bool {
         let mut pruned = self.model.clone();
         pruned.merge(&self.pruned);
@@ -214,7 +217,8 @@ impl Application<'_> {
         });
         hot.first_concurrent = hot.log.len();
 
-        // A put replaces the values that may be pruned, and the hidden fields that may be purged. No device keeps such a read.
+        // A put replaces the values that may be pruned, and the hidden fields that may be purged.
+        // No device keeps such a read.
         if !is_determined
             || hot.spec.conflict() == Conflict::DeleteWins && hot.model.read(0).is_none()
         {
@@ -347,7 +351,8 @@ impl Application<'_> {
         }
     }
 
-    /// Returns a day that no round of tombstone GC has passed, by the latest session and the latest horizon.
+    /// Returns a day that no round of tombstone GC has passed, by the latest session and the latest
+    /// horizon.
     fn purgeable_day(&self, index: usize) -> Day {
         let last_day = self
             .sessions

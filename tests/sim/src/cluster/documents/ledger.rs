@@ -1,8 +1,9 @@
 //! The ledger of one document: its writes, and all that a quorum read can show of them.
 //!
-//! Shape: a write is *settled* when a strict quorum has acknowledged it. A read includes the writes that were settled
-//! before it began, and any subset of the others, each one whole. `readings` computes the content for each such subset,
-//! without the merge of `protocol`. So half a patch, a stale field and a deleted document are all missing from its result.
+//! Shape: a write is *settled* when a strict quorum has acknowledged it. A read includes the writes
+//! that were settled before it began, and any subset of the others, each one whole. `readings`
+//! computes the content for each such subset, without the merge of `protocol`. So half a patch, a
+//! stale field and a deleted document are all missing from its result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -47,7 +48,8 @@ pub(super) struct Edit {
     pub(super) parts: Vec<(&'static str, FieldEdit)>,
     pub(super) expires_at: Option<WallTime>,
     pub(super) seen: Edits,
-    /// The insertions that its own one replaces: those of the same element that it was shown, except the first.
+    /// The insertions that its own one replaces: those of the same element that it was shown,
+    /// except the first.
     pub(super) reinserts: Edits,
     /// `None` for a write without a session, until its ack arrives.
     pub(super) binding: Option<Binding>,
@@ -113,8 +115,8 @@ impl Document {
         self.select(|write| write.settled_at.is_some_and(|at| at <= time))
     }
 
-    /// Returns all that a quorum read can show in `window`, with `None` for an absent document. Returns nothing if the
-    /// clients know too little.
+    /// Returns all that a quorum read can show in `window`, with `None` for an absent document.
+    /// Returns nothing if the clients know too little.
     pub(super) fn readings(&self, window: &Window) -> BTreeSet<Option<Reading>> {
         let settled = self.settled_by(*window.time.start());
         let open = self.select(|write| write.begun_at <= *window.time.end()) & !settled;
@@ -133,7 +135,8 @@ impl Document {
         readings
     }
 
-    /// Returns the earliest time that a clock can show in `window`, and the later ones at which a value expires.
+    /// Returns the earliest time that a clock can show in `window`, and the later ones at which a
+    /// value expires.
     pub(super) fn walls(&self, window: &Window) -> impl Iterator<Item = WallTime> {
         let earliest = client_clock(*window.time.start(), -SKEW_MS_MAX).wall;
         let latest = client_clock(*window.time.end(), SKEW_MS_MAX).wall;
@@ -199,7 +202,8 @@ impl Document {
         }
         live.extend((additions != 0).then(|| ((field.into(), sum.to_string()), additions)));
 
-        // If the winner was removed, replicas may or may not have dropped each loser before (decision 1).
+        // If the winner was removed, replicas may or may not have dropped each loser before
+        // (decision 1).
         candidates.sort_by_key(|(rank, _)| *rank);
         match candidates.pop() {
             Some((_, Some(winner))) => vec![winner],
@@ -207,8 +211,9 @@ impl Document {
         }
     }
 
-    /// Returns the settled additions to `field` that `writes` bring along, in the running totals of their sessions. A read that
-    /// spans both patches can lack the other parts of the earlier one (docs/reference/guarantees.md).
+    /// Returns the settled additions to `field` that `writes` bring along, in the running totals of
+    /// their sessions. A read that spans both patches can lack the other parts of the earlier one
+    /// (docs/reference/guarantees.md).
     fn carried(&self, writes: Edits, field: &str) -> Edits {
         let adder = |write: &Edit| {
             write

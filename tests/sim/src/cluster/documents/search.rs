@@ -1,7 +1,9 @@
-//! A search: one query, count or scan with the pages that it got, and their check against the ledgers.
+//! A search: one query, count or scan with the pages that it got, and their check against the
+//! ledgers.
 //!
-//! Rules: each row is a reading of its document, and matches. Positions ascend. A document that matches in all readings,
-//! by the same write, comes exactly once. The check ignores indexes, because they must not change the rows.
+//! Rules: each row is a reading of its document, and matches. Positions ascend. A document that
+//! matches in all readings, by the same write, comes exactly once. The check ignores indexes,
+//! because they must not change the rows.
 //! Source: docs/design/queries.md.
 
 use std::collections::BTreeSet;
@@ -232,7 +234,8 @@ impl Search {
     }
 }
 
-/// Returns the readings that explain the `object` of a response; none if the clients know too little.
+/// Returns the readings that explain the `object` of a response; none if the clients know too
+/// little.
 pub(super) fn explain(
     document: &Document,
     window: &Window,

@@ -1,6 +1,8 @@
-//! The random writes of documents: patches, whole writes, plain values and deletes, with and without a session.
+//! The random writes of documents: patches, whole writes, plain values and deletes, with and
+//! without a session.
 //!
-//! Shape: some bound writes are held back, so that they are concurrent with later ones. Each is repeated until it is settled.
+//! Shape: some bound writes are held back, so that they are concurrent with later ones. Each is
+//! repeated until it is settled.
 
 use std::time::Duration;
 
@@ -39,7 +41,8 @@ impl Application<'_> {
         let now = client_clock(world.now, 0);
         let is_absent = !is_blind && observed.object.is_absent(document.spec.conflict(), now.wall);
         let Some(mut edit) = document.draw(&mut world.dice, world.now, is_absent) else { return };
-        // A whole write that has read nothing could show hidden fields, unless tombstone GC has purged them.
+        // A whole write that has read nothing could show hidden fields, unless tombstone GC has
+        // purged them.
         if is_blind && edit.clears {
             return;
         }
@@ -81,7 +84,8 @@ impl Application<'_> {
         }
     }
 
-    /// Lets a node bind a patch or a whole write. The ledger knows what that has seen only if all other writes are settled.
+    /// Lets a node bind a patch or a whole write. The ledger knows what that has seen only if all
+    /// other writes are settled.
     pub(super) fn write_without_session(&mut self, index: usize) {
         let world = &mut self.sim.world;
         let document = &mut self.documents[index];

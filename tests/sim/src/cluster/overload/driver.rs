@@ -1,6 +1,7 @@
 //! Runs the tasks of a hostile and an honest load against a cluster, and counts what they get.
 //!
-//! Shape: a task has one open request. After a failure it pauses for a fixed time, whatever the node has asked for.
+//! Shape: a task has one open request. After a failure it pauses for a fixed time, whatever the
+//! node has asked for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,7 +64,8 @@ impl Driver {
         )
     }
 
-    /// Starts a cluster with the data for these kinds of requests. Client 0 is a user of the hostile credential.
+    /// Starts a cluster with the data for these kinds of requests. Client 0 is a user of the
+    /// hostile credential.
     pub(super) fn prepared_for(kinds: BTreeSet<RequestKind>) -> Self {
         let mut sim = quiet_with(NODES_COUNT, 0, |scenario| {
             scenario.is_loaded = true;

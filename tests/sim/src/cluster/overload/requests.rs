@@ -47,7 +47,8 @@ pub(super) enum RequestKind {
     LargeWrite,
     /// Changes and deletes a map of 512 counters. The delta of a delete names each of them.
     CountersDelete,
-    /// Changes a small field of a large document. These documents together are twice as large as a node's memory.
+    /// Changes a small field of a large document. These documents together are twice as large as a
+    /// node's memory.
     ColdPatch,
     /// Reads 256 KiB that have one replica, mostly on another node.
     RemoteRead,
@@ -122,7 +123,8 @@ impl Dataset {
                 operate(self.key("set", 0), patch(n, |element| ("set".into(), set_add(element))))
             }),
             RequestKind::Scan => each(ROWS_COUNT, &|n| operate(self.row(n), put(SMALL_BYTES))),
-            // The last request makes all nodes flush. Filtering the rows of a memtable leaves no effect, so it would be free.
+            // The last request makes all nodes flush. Filtering the rows of a memtable leaves no
+            // effect, so it would be free.
             RequestKind::Query | RequestKind::KeyspaceQuery => [
                 self.preparations(RequestKind::Scan),
                 vec![ClientRequest::Cluster(ClusterRequest::WeighLayouts)],
@@ -220,7 +222,8 @@ impl Dataset {
         }
     }
 
-    /// Returns a put in the task's session. It covers the earlier dots of the session, so a refusal leaves no gap.
+    /// Returns a put in the task's session. It covers the earlier dots of the session, so a refusal
+    /// leaves no gap.
     fn put(&self, place: Place, bytes: usize, occasion: &Occasion) -> ClientRequest {
         let mint = Mint {
             dot: occasion.dot,

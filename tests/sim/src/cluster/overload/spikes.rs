@@ -1,8 +1,9 @@
 //! Spikes: whether an overload ends when its cause does.
 //!
-//! Shape: requests arrive at three times the capacity of the cluster, and then at half of it. The clients behave like plain HTTP
-//! libraries: they close their connection long before the deadline, and try again at once, also after `overloaded`. So they
-//! send twice the capacity for as long as their attempts fail.
+//! Shape: requests arrive at three times the capacity of the cluster, and then at half of it. The
+//! clients behave like plain HTTP libraries: they close their connection long before the deadline,
+//! and try again at once, also after `overloaded`. So they send twice the capacity for as long as
+//! their attempts fail.
 //! Source: docs/decisions/0114.
 
 use std::collections::BTreeMap;
@@ -21,7 +22,8 @@ use crate::cluster::world::{ClientMessage, Outcome, Outside, client_clock};
 pub struct Spike {
     pub name: &'static str,
     kind: RequestKind,
-    /// So many open requests keep the cluster busy, and none times out. A multiple of the number of nodes.
+    /// So many open requests keep the cluster busy, and none times out. A multiple of the number of
+    /// nodes.
     tasks_count: usize,
 }
 
@@ -32,7 +34,8 @@ pub struct SpikeFigures {
     pub capacity_per_s: usize,
     pub timeouts_count: usize,
     pub errors_count: usize,
-    /// The seconds after the spike until the last one in which more than a tenth of the attempts failed.
+    /// The seconds after the spike until the last one in which more than a tenth of the attempts
+    /// failed.
     pub recovery_s: usize,
     /// Broken rules, such as an overload that does not end.
     pub findings: Vec<String>,
@@ -130,7 +133,8 @@ impl RetryingClients {
         self.served_count
     }
 
-    /// Begins `count` requests within a second. Returns whether nine of ten attempts that ended meanwhile were served.
+    /// Begins `count` requests within a second. Returns whether nine of ten attempts that ended
+    /// meanwhile were served.
     fn offer(&mut self, count: usize) -> bool {
         self.driver.sim.world.prolong();
         let failed_count = self.timeouts_count + self.errors_count;
@@ -141,7 +145,8 @@ impl RetryingClients {
         self.served_count > 9 * (self.timeouts_count + self.errors_count - failed_count)
     }
 
-    /// Sends the retries and `new_count` further requests, and runs the cluster until the next tick.
+    /// Sends the retries and `new_count` further requests, and runs the cluster until the next
+    /// tick.
     fn tick(&mut self, new_count: usize) {
         self.clients.rotate_left(1);
         let world = &mut self.driver.sim.world;

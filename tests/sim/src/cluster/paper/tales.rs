@@ -136,7 +136,8 @@ pub fn join_with_transfer() -> String {
     story.text
 }
 
-/// Returns the primaries of a partition in a cluster of the first `members` machines, in the order of the machines.
+/// Returns the primaries of a partition in a cluster of the first `members` machines, in the order
+/// of the machines.
 fn primaries(world: &World, members: usize, partition: Partition) -> Vec<usize> {
     let nodes = (0..members).map(|node| (world.id(node), NodeRole::active(""))).collect();
     let ring = Ring::new(Layout::new(Intent::of(nodes), Default::default()));

@@ -1,7 +1,7 @@
 //! The text of a tale: how it writes objects, requests and responses.
 //!
-//! `D3 (Sy·1) [Sx,2] [Sy,1]` is the version D3, its dot, and the object's context. The Dynamo paper writes
-//! vector clocks in the same way.
+//! `D3 (Sy·1) [Sx,2] [Sy,1]` is the version D3, its dot, and the object's context. The Dynamo paper
+//! writes vector clocks in the same way.
 
 use std::ops::Range;
 
@@ -44,9 +44,9 @@ impl Tale {
         });
     }
 
-    /// Adds the first anti-entropy exchange since `begin` that found a difference, up to its last request about the
-    /// difference. With `with`, only an exchange of this node counts. Later exchanges with other nodes
-    /// would show the same, or find nothing any more.
+    /// Adds the first anti-entropy exchange since `begin` that found a difference, up to its last
+    /// request about the difference. With `with`, only an exchange of this node counts. Later
+    /// exchanges with other nodes would show the same, or find nothing any more.
     pub(super) fn tell_exchange(&mut self, begin: usize, with: Option<&str>) {
         let here = self.key.partition(CLASS);
         let differs = |overheard: &OverheardRequest| match &overheard.request {

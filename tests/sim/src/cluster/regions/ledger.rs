@@ -1,8 +1,10 @@
 //! The promises of the levels, for one key to which each write adds an item of its own.
 //!
-//! Shape: item `i` is the element `i` of a set, or adds 4^i to a counter. So a read shows how often each write has counted.
-//! Rules: a read shows each earlier write whose regions must overlap with its own. No write counts twice. In the end,
-//! every acknowledged write is there, and no refused one. A region that is wiped or lost takes only its own `local` writes.
+//! Shape: item `i` is the element `i` of a set, or adds 4^i to a counter. So a read shows how often
+//! each write has counted.
+//! Rules: a read shows each earlier write whose regions must overlap with its own. No write counts
+//! twice. In the end, every acknowledged write is there, and no refused one. A region that is wiped
+//! or lost takes only its own `local` writes.
 
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::object::{Element, Operation, View};
@@ -77,7 +79,8 @@ impl<'a> Past<'a> {
         self.victim.is_none() || ack.lost_with != self.victim
     }
 
-    /// Returns whether two quorums overlap in any layout that they share. If they share none, the data was pulled in between.
+    /// Returns whether two quorums overlap in any layout that they share. If they share none, the
+    /// data was pulled in between.
     fn overlap(&self, one: Quorum, other: Quorum) -> bool {
         self.areas.iter().all(|area| {
             one.own_region(area) == other.own_region(area)

@@ -1,8 +1,10 @@
 //! The scenario of a history with regions.
 //!
-//! Shape: the last region may be removed, wiped or lost. Around that time the area changes and a node joins. In the first
-//! region, a node leaves and a disk is lost. Any region may be cut off or lose power.
-//! Rule: the faults stay within the promises. A majority keeps its disks during a wipe, and no keyspace loses its only region.
+//! Shape: the last region may be removed, wiped or lost. Around that time the area changes and a
+//! node joins. In the first region, a node leaves and a disk is lost. Any region may be cut off or
+//! lose power.
+//! Rule: the faults stay within the promises. A majority keeps its disks during a wipe, and no
+//! keyspace loses its only region.
 
 use std::time::Duration;
 
@@ -133,7 +135,8 @@ impl Scenario {
         ends.then_some(self.regions[self.nodes - 1])
     }
 
-    /// Lets nodes join, leave and lose their disks. A region that loses one disk always has three members.
+    /// Lets nodes join, leave and lose their disks. A region that loses one disk always has three
+    /// members.
     fn change_nodes(&mut self, dice: &mut Dice, at: Duration, may_lose: bool) {
         let count_in =
             |region: Option<&str>| region.map_or(0, |region| self.nodes_in(region).len());

@@ -1,7 +1,9 @@
-//! Users who read and write at every level through every node, and repeat their writes in other regions.
+//! Users who read and write at every level through every node, and repeat their writes in other
+//! regions.
 //!
-//! Shape: requests overlap. They go on after the faults, while the last layouts retire. Then all owners must become
-//! equal without reads. Some histories also have watchers, browsers, clocks that are wrong by years, or flipped bits.
+//! Shape: requests overlap. They go on after the faults, while the last layouts retire. Then all
+//! owners must become equal without reads. Some histories also have watchers, browsers, clocks that
+//! are wrong by years, or flipped bits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Requests after which no extra time passes, so that a script can act in the middle of a transaction.
+//! Requests after which no extra time passes, so that a script can act in the middle of a
+//! transaction.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A stage with regions. The script's client is near to every node, so `now` measures what a local client sees.
+//! A stage with regions. The script's client is near to every node, so `now` measures what a local
+//! client sees.
 
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
@@ -19,13 +20,15 @@ use crate::cluster::sweeps::{VALUE, place};
 use crate::cluster::world::{Overheard, OverheardRequest};
 
 impl Stage {
-    /// Starts a cluster, and waits until it is at rest. With `[("eu", 3), ("us", 2)]`, nodes 3 and 4 are in us.
+    /// Starts a cluster, and waits until it is at rest. With `[("eu", 3), ("us", 2)]`, nodes 3 and
+    /// 4 are in us.
     #[must_use]
     pub fn in_regions(regions: &[(&'static str, usize)]) -> Self {
         Self::in_regions_with(regions, |_| ())
     }
 
-    /// Does the same as `in_regions`, with other settings. The last `newcomers` nodes wait for an `Act::Boot`.
+    /// Does the same as `in_regions`, with other settings. The last `newcomers` nodes wait for an
+    /// `Act::Boot`.
     #[must_use]
     pub fn in_regions_with(
         regions: &[(&'static str, usize)],
@@ -155,7 +158,8 @@ impl Stage {
         self.0.world.overheard.take().unwrap_or_default().requests
     }
 
-    /// Checks from now on that a keyspace stays in an area. The script must write to no other keyspace.
+    /// Checks from now on that a keyspace stays in an area. The script must write to no other
+    /// keyspace.
     pub fn follow_residency(&mut self, keyspace: KeyspaceId, area: Area) {
         self.0.world.follow_residency(keyspace, area, VALUE);
     }

@@ -9,7 +9,8 @@ use shoal_protocol::object::Versioned;
 use super::Stage;
 
 impl Stage {
-    /// Holds back the matching proposals that a node sends to others. Releases those that were held before.
+    /// Holds back the matching proposals that a node sends to others. Releases those that were held
+    /// before.
     pub fn hold_proposals(&mut self, from: usize, is_held: fn(&Proposal) -> bool) {
         self.0.world.hold_proposals(from, is_held);
     }

@@ -1,9 +1,11 @@
-//! Random histories in which users join and leave groups, during partitions, crashes, pauses and jumps of clocks.
+//! Random histories in which users join and leave groups, during partitions, crashes, pauses and
+//! jumps of clocks.
 //!
-//! Shape: each *guest* is invited, accepts, and is removed, again and again. Each change is repeated until it is acknowledged.
-//! All the time the guest reads, writes, watches and lists its groups, and the admin writes keys that name their time.
-//! Rules, by what clients saw: a member is never refused, and `mine` has its group. `REVOKE_WITHIN` after a removal, no new
-//! request succeeds, and no new key is shown. Once the faults have ended, every change gets through.
+//! Shape: each *guest* is invited, accepts, and is removed, again and again. Each change is
+//! repeated until it is acknowledged. All the time the guest reads, writes, watches and lists its
+//! groups, and the admin writes keys that name their time. Rules, by what clients saw: a member is
+//! never refused, and `mine` has its group. `REVOKE_WITHIN` after a removal, no new request
+//! succeeds, and no new key is shown. Once the faults have ended, every change gets through.
 
 use std::time::Duration;
 

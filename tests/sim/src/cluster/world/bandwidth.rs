@@ -1,8 +1,9 @@
 //! Devices that are busy for a time, and links of finite bandwidth; see `World::is_timed`.
 //!
-//! Shape: the streams from one node to another share a link round robin, a few packets at a time. A message waits for
-//! the earlier ones in the window of its stream, and before that in a `LinkQueue`, which has no limit here.
-//! When its last byte has left, the network delays or loses it as usual.
+//! Shape: the streams from one node to another share a link round robin, a few packets at a time. A
+//! message waits for the earlier ones in the window of its stream, and before that in a
+//! `LinkQueue`, which has no limit here. When its last byte has left, the network delays or loses
+//! it as usual.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -26,8 +26,8 @@ struct ClientLink {
 }
 
 impl World {
-    /// Sends a client's message to a node. `next` returns the response, if one arrives. Returns whether the message
-    /// was sent.
+    /// Sends a client's message to a node. `next` returns the response, if one arrives. Returns
+    /// whether the message was sent.
     pub fn send_request(
         &mut self,
         client: usize,
@@ -193,7 +193,8 @@ impl World {
     ) {
         let bytes = codec::encode(&result);
         self.trace_event(node, "response", &bytes, || format!("{}: {result:?}", request.0));
-        // Only HTTP, which has its own encoding, tells a client that its write was made without its session.
+        // Only HTTP, which has its own encoding, tells a client that its write was made without its
+        // session.
         let is_for_http =
             matches!(&result, Ok(ClientResponse::Written(written)) if written.at_least_once);
         let result = if is_for_http {
@@ -228,5 +229,6 @@ impl World {
 
 /// Longest delay of a response after its deadline, because ticks can be late.
 const RESPONSE_SLACK: Duration = Duration::from_millis(5);
-/// The same if work takes time: the request and its response each wait for an iteration of the event loop.
+/// The same if work takes time: the request and its response each wait for an iteration of the
+/// event loop.
 const TIMED_RESPONSE_SLACK: Duration = Duration::from_secs(1);

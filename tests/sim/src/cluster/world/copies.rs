@@ -3,12 +3,14 @@
 //! Shape: the world notes which keys each node writes to its stores. Three rules follow:
 //!
 //! - A past owner deletes a key only when N other nodes have stored it.
-//! - Once all replicas have a key, some active layout always has only holders that have stored it. So even a read with
-//!   r = 1 finds the key.
-//! - A holder that began with an empty disk reports under-replicated partitions until it has stored such a key.
+//! - Once all replicas have a key, some active layout always has only holders that have stored it.
+//!   So even a read with r = 1 finds the key.
+//! - A holder that began with an empty disk reports under-replicated partitions until it has stored
+//!   such a key.
 //!
-//! In the first two, a node counts if it has ever stored the key, because lost disks are no part of a plan. The first keys of
-//! every keyspace are followed, until it is dropped or their rows may end. A check sends no message and draws no random number.
+//! In the first two, a node counts if it has ever stored the key, because lost disks are no part of
+//! a plan. The first keys of every keyspace are followed, until it is dropped or their rows may
+//! end. A check sends no message and draws no random number.
 //! Source: docs/design/layouts.md#rebalancing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -202,7 +204,8 @@ impl World {
         }
     }
 
-    /// Returns a key that a holder lacks and another one has, although the first reports that all replicas are complete.
+    /// Returns a key that a holder lacks and another one has, although the first reports that all
+    /// replicas are complete.
     fn unreported_key(&self, node: usize) -> Option<&RowKey> {
         let own = self
             .copies
@@ -258,7 +261,8 @@ impl World {
             .then_some(ring.layout())
     }
 
-    /// Returns false once nodes may remove a key, because its row has ended or its keyspace was dropped.
+    /// Returns false once nodes may remove a key, because its row has ended or its keyspace was
+    /// dropped.
     fn must_stay(&self, key: &RowKey) -> bool {
         let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         self.copies.ends.get(key).is_none_or(|end| self.copies.swept_by < Some(*end))
@@ -270,7 +274,8 @@ impl World {
         self.copies.stored[key].intersection(&self.copies.lost).count() < sources_count(ring, key)
     }
 
-    /// Returns the owners of a key, in the newest layout of the first running node that knows its keyspace.
+    /// Returns the owners of a key, in the newest layout of the first running node that knows its
+    /// keyspace.
     pub(in crate::cluster) fn owners(&self, place: &Place) -> Vec<usize> {
         let known_to = |node: usize| {
             let node = &self.hosts[node].process.as_ref()?.node;

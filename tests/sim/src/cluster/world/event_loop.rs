@@ -1,7 +1,8 @@
 //! The event loop of a node whose work takes time; see `World::is_timed`.
 //!
-//! Shape: as in the server, an iteration passes a batch of inputs with one reading of the clock, and reports the time of
-//! each to the node. The effects leave when the time of the whole iteration has passed. Inputs wait meanwhile.
+//! Shape: as in the server, an iteration passes a batch of inputs with one reading of the clock,
+//! and reports the time of each to the node. The effects leave when the time of the whole iteration
+//! has passed. Inputs wait meanwhile.
 //! Invariant: inputs and effects keep their order, and are lost only with the process.
 
 use std::collections::VecDeque;
@@ -85,7 +86,8 @@ impl World {
 }
 
 impl Process {
-    /// Passes an input to a node whose work takes no time, and runs the queued work of this iteration.
+    /// Passes an input to a node whose work takes no time, and runs the queued work of this
+    /// iteration.
     pub(super) fn handle_at_once(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.node.handle(now, input, effects);
         while let Some(resume) = self.next_resume(now) {

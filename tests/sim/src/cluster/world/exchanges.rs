@@ -47,8 +47,8 @@ impl MutantExchanges {
         }
     }
 
-    /// Returns the response that the caller gets. With `TruncatedRanges`, the second half of the partitions has the
-    /// caller's own roots, so that no difference is found there.
+    /// Returns the response that the caller gets. With `TruncatedRanges`, the second half of the
+    /// partitions has the caller's own roots, so that no difference is found there.
     pub(super) fn on_response(
         &mut self,
         id: ReceivedRequest,

@@ -1,9 +1,11 @@
-//! The speed of simulated machines: the processor time of a step, and the bandwidth of disks and links.
+//! The speed of simulated machines: the processor time of a step, and the bandwidth of disks and
+//! links.
 //!
-//! Shape: an input costs little. Most time follows from the effects of a step, and from the weight of the objects in
-//! them. So work costs the same whether it runs at once or after a wait in a queue. Work that leaves no effect is free.
-//! Units: the times are guesses for a machine that is about six times slower than a real one, so that a few thousand
-//! requests a second saturate it. Source: docs/decisions/0083.
+//! Shape: an input costs little. Most time follows from the effects of a step, and from the weight
+//! of the objects in them. So work costs the same whether it runs at once or after a wait in a
+//! queue. Work that leaves no effect is free.
+//! Units: the times are guesses for a machine that is about six times slower than a real one, so
+//! that a few thousand requests a second saturate it. Source: docs/decisions/0083.
 
 use std::time::Duration;
 
@@ -54,7 +56,8 @@ pub(super) fn effect_time(effect: &Effect) -> Duration {
     }
 }
 
-/// Returns the time that the host needs to perform an effect. As in a real server, the node is not told of it.
+/// Returns the time that the host needs to perform an effect. As in a real server, the node is not
+/// told of it.
 pub(super) fn host_time(effect: &Effect) -> Duration {
     match effect {
         Effect::Call { .. } | Effect::RespondToClient { .. } | Effect::RespondToPeer { .. } => {
@@ -80,7 +83,8 @@ fn response_time(response: &ClientResponse) -> Duration {
     }
 }
 
-/// Returns the time to decode, merge and encode an object. Its entries cost more than its opaque bytes.
+/// Returns the time to decode, merge and encode an object. Its entries cost more than its opaque
+/// bytes.
 fn object_time(encoded: &Bytes) -> Duration {
     let object =
         (encoded.len() >= WEIGHED_BYTES_MIN).then(|| Object::decode_shared(encoded).ok()).flatten();

@@ -1,7 +1,7 @@
 //! A simulated machine: a disk, and a process that runs the real node and the real storage engine.
 //!
-//! Units: the monotonic clock of each process starts at a number of its own. The machine's wall clock is wrong
-//! by `skew_ms`.
+//! Units: the monotonic clock of each process starts at a number of its own. The machine's wall
+//! clock is wrong by `skew_ms`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,9 +33,9 @@ pub(super) struct Host {
     /// Number of the current process, counted from 1.
     pub(super) boot: u32,
     pub(super) skew_ms: i64,
-    /// How far the files of each cell can be trusted after a disk failure. Here the machine remembers this
-    /// until it loses power. A real process that is killed before it reopened its store would not know it;
-    /// docs/decisions/0009 describes this gap.
+    /// How far the files of each cell can be trusted after a disk failure. Here the machine
+    /// remembers this until it loses power. A real process that is killed before it reopened its
+    /// store would not know it; docs/decisions/0009 describes this gap.
     pub(super) doubt: Vec<Doubt>,
     /// Factor by which the disk is slower than usual.
     pub(super) slow_disk: u32,
@@ -180,8 +180,8 @@ impl ClientConnections {
         requested
     }
 
-    /// Takes a response from the node. Returns the client that gets it; `Ok(None)` if the client's connection
-    /// has ended.
+    /// Takes a response from the node. Returns the client that gets it; `Ok(None)` if the client's
+    /// connection has ended.
     ///
     /// The request does not exist, or already got its response.
     pub(super) fn note_response(

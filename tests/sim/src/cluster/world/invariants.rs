@@ -1,21 +1,23 @@
 //! Lets the nodes check their own invariants.
 //!
-//! Shape: a wrong sum or index stays wrong for a while, so a check after every few events finds it. `World::inspect` adds
-//! one after each fault and at the end of a history. A check draws no random number, and leaves nothing in the trace.
+//! Shape: a wrong sum or index stays wrong for a while, so a check after every few events finds it.
+//! `World::inspect` adds one after each fault and at the end of a history. A check draws no random
+//! number, and leaves nothing in the trace.
 //! Source: docs/decisions/0055.
 
 use super::World;
 
 impl World {
-    /// Checks all nodes: none may have an overdue response, and all originals must name the same first layout.
+    /// Checks all nodes: none may have an overdue response, and all originals must name the same
+    /// first layout.
     pub fn inspect(&mut self) {
         self.check_invariants();
         for node in 0..self.hosts.len() {
             let Some(process) = &self.hosts[node].process else { continue };
             let is_still = self.hosts[node].still_until >= self.now;
             let overdue = if is_still { 0 } else { process.clients.overdue(self.now) };
-            // Second processes with empty disks that meet each other before any original form a cluster of their own.
-            // No original may ever belong to it (decision 40).
+            // Second processes with empty disks that meet each other before any original form a
+            // cluster of their own. No original may ever belong to it (decision 40).
             let formed = process.node.founding().filter(|_| node < self.profile.machines());
             if overdue > 0 {
                 self.find(
@@ -80,7 +82,8 @@ impl World {
     }
 }
 
-/// Events of the trace between two checks. Set it to 1 to find the event that breaks an invariant: the history stays the same.
+/// Events of the trace between two checks. Set it to 1 to find the event that breaks an invariant:
+/// the history stays the same.
 const EVENTS_PER_CHECK: u64 = 256;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Proposals that arrive late: some steps of transactions during faults, and those that a script holds back.
+//! Proposals that arrive late: some steps of transactions during faults, and those that a script
+//! holds back.
 //!
 //! Shape: the sender soon asks another proposer, so a late step is often a repeated one, too.
 
@@ -16,7 +17,8 @@ pub(super) struct HeldProposals {
 }
 
 impl World {
-    /// Sends the proposals that were held so far, and holds back those of a node that match from now on.
+    /// Sends the proposals that were held so far, and holds back those of a node that match from
+    /// now on.
     pub(in crate::cluster) fn hold_proposals(
         &mut self,
         from: usize,
@@ -52,5 +54,6 @@ impl World {
 }
 
 const LATE_PERCENT: u32 = 6;
-/// Behind a few other steps, just behind the repetition at the next proposer, or behind the whole transaction.
+/// Behind a few other steps, just behind the repetition at the next proposer, or behind the whole
+/// transaction.
 const DELAYS_MS: [(u64, u64); 3] = [(1, 50), (200, 250), (250, 2_000)];

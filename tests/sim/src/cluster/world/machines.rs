@@ -75,8 +75,8 @@ impl World {
         for duplicate in self.nodes()..self.hosts.len() {
             self.crash(duplicate);
             self.hosts[duplicate].is_lost = true;
-            // The original process may have given way to the other one. Then an operator has to start it again,
-            // which happens here.
+            // The original process may have given way to the other one. Then an operator has to
+            // start it again, which happens here.
             if let Some(original) = self.profile.loser {
                 self.halt(original);
             }
@@ -296,8 +296,8 @@ impl World {
     /// Stops a process in good order: it closes its files. Open requests get no response.
     pub(super) fn halt(&mut self, node: usize) {
         self.count("halts");
-        // An error while the last process closes its files would stay unnoticed; docs/decisions/0009 describes
-        // this gap.
+        // An error while the last process closes its files would stay unnoticed;
+        // docs/decisions/0009 describes this gap.
         self.hosts[node].disk.calm();
         self.end(node);
     }
@@ -419,7 +419,8 @@ impl World {
         let again = !queue.effects.is_empty();
         queue.is_working = again;
 
-        // The WAL counts by its records: a node that has run for a while recycles segments, and fills none with zeros.
+        // The WAL counts by its records: a node that has run for a while recycles segments, and
+        // fills none with zeros.
         let moved_bytes =
             || if io_thread == IoThread::Reads { disk.read_bytes() } else { disk.usage().bytes };
         let before = moved_bytes();
@@ -437,7 +438,8 @@ impl World {
         self.done(node, cell, done, end);
     }
 
-    /// Plans when the node hears of work that lasts until `end`. If the disk lost power meanwhile, the machine ends.
+    /// Plans when the node hears of work that lasts until `end`. If the disk lost power meanwhile,
+    /// the machine ends.
     fn done(&mut self, node: usize, cell: CellId, done: Vec<StoreDone>, end: Instant) {
         if self.hosts[node].disk.is_dead() {
             return self.lose_power(node);

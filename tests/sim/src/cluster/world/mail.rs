@@ -1,13 +1,14 @@
-//! The requests and responses between the workers of one node. They take time, keep their order, and are lost only
-//! with the process.
+//! The requests and responses between the workers of one node. They take time, keep their order,
+//! and are lost only with the process.
 
 use shoal_core::node::{Addressed, Effect, Input, WorkerId};
 
 use super::{Event, World};
 
 impl World {
-    /// Feeds a request to a node. If it is a tenant's, and arrives at another event loop than that of its worker, counts the
-    /// way there and back. A link joins the loops with the same index. The network's delays stand for the time of both ways.
+    /// Feeds a request to a node. If it is a tenant's, and arrives at another event loop than that
+    /// of its worker, counts the way there and back. A link joins the loops with the same index.
+    /// The network's delays stand for the time of both ways.
     pub(super) fn receive(&mut self, node: usize, input: Input) {
         if let Some(process) = &self.hosts[node].process
             && let Some(worker) = process.node.worker_for(&input)

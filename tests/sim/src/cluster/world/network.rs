@@ -1,9 +1,10 @@
 //! The network: which messages arrive, how long they take, and the connections between nodes.
 //!
-//! Shape: endpoints are numbered, machines first, then clients. A cut blocks directed pairs of endpoints. Cuts
-//! can overlap, so they are counted for each pair. A node has its own connection to every other node for its
-//! requests. At each pulse a host dials nodes that it has no connection to. It notices soon that a process has
-//! ended, later that a link is silent, and it does not notice a short cut at all.
+//! Shape: endpoints are numbered, machines first, then clients. A cut blocks directed pairs of
+//! endpoints. Cuts can overlap, so they are counted for each pair. A node has its own connection to
+//! every other node for its requests. At each pulse a host dials nodes that it has no connection
+//! to. It notices soon that a process has ended, later that a link is silent, and it does not
+//! notice a short cut at all.
 //! Invariant: a response arrives only on the connection of its request.
 
 use std::collections::BTreeMap;
@@ -137,8 +138,8 @@ impl Network {
         self.epochs
     }
 
-    /// Returns whether the caller has noticed by now that its connection is broken. `callee_boot` is the
-    /// callee's running process, and `is_still` tells whether that is suspended.
+    /// Returns whether the caller has noticed by now that its connection is broken. `callee_boot`
+    /// is the callee's running process, and `is_still` tells whether that is suspended.
     pub(super) fn is_broken(
         &mut self,
         now: Instant,
@@ -157,7 +158,8 @@ impl Network {
         connection.silent_since.is_some_and(|since| now.since(since) >= notice)
     }
 
-    /// Closes a connection at the callee. Its calls are lost from now on, and the caller notices that later.
+    /// Closes a connection at the callee. Its calls are lost from now on, and the caller notices
+    /// that later.
     pub(super) fn close_by_callee(&mut self, pair: Pair) {
         if let Some(connection) = self.connections.get_mut(&pair) {
             // No process has this number.

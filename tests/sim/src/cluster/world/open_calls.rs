@@ -1,7 +1,7 @@
 //! The requests of other nodes that a process has neither served nor dropped.
 //!
-//! Rule: once the faults are over, no request stays open long after its deadline. On a real link it would keep its
-//! place for ever, and the link would fill up.
+//! Rule: once the faults are over, no request stays open long after its deadline. On a real link it
+//! would keep its place for ever, and the link would fill up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Checks that the data of a keyspace stays in its regions.
 //!
-//! Rules: no node outside stores a row or a hint of it, or has its marker in any file. If the area is confined, no
-//! message to or from such a node has the marker. A region counts as inside once an operator has asked for it.
+//! Rules: no node outside stores a row or a hint of it, or has its marker in any file. If the area
+//! is confined, no message to or from such a node has the marker. A region counts as inside once an
+//! operator has asked for it.
 
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::region::Area;

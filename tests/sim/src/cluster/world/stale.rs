@@ -1,10 +1,11 @@
-//! Disks that are wiped, restored to an older state, or copied for a second process of the same node.
+//! Disks that are wiped, restored to an older state, or copied for a second process of the same
+//! node.
 //!
-//! docs/decisions/0016 lists the cases that nodes cannot detect: a copy, while no node can ask the original
-//! process; and an older disk, while all nodes that know its later state are away. When a history reaches such
-//! a case, the world ends the stale process and counts the case. Otherwise such histories would only show known
-//! losses. If a node could have detected the stale disk and did not, the history continues, and the checkers
-//! find what clients miss.
+//! docs/decisions/0016 lists the cases that nodes cannot detect: a copy, while no node can ask the
+//! original process; and an older disk, while all nodes that know its later state are away. When a
+//! history reaches such a case, the world ends the stale process and counts the case. Otherwise
+//! such histories would only show known losses. If a node could have detected the stale disk and
+//! did not, the history continues, and the checkers find what clients miss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,14 +22,16 @@ use super::storage::StorageStep;
 use super::{Event, World};
 use crate::cluster::disk::SimDisk;
 
-/// What the world knows about the machine that loses its disk, and about the process that runs on a copy of it.
+/// What the world knows about the machine that loses its disk, and about the process that runs on a
+/// copy of it.
 #[derive(Debug, Default)]
 pub(super) struct Stale {
     /// The machine's disk as it was before its last start.
     older: Option<SimDisk>,
     /// The nodes that confirmed its process.
     witnesses: BTreeSet<usize>,
-    /// Set from the moment when an older disk was restored, until the machine continues as a new incarnation.
+    /// Set from the moment when an older disk was restored, until the machine continues as a new
+    /// incarnation.
     restored: Option<Restored>,
     /// The incarnation under which the process on the copied disk started.
     copied: Option<Actor>,
@@ -63,7 +66,8 @@ impl World {
         self.profile.loser.is_some()
     }
 
-    /// Returns a copy of the machine's disk before a start, if this machine is going to lose its disk.
+    /// Returns a copy of the machine's disk before a start, if this machine is going to lose its
+    /// disk.
     pub(super) fn keep_disk(&self, node: usize) -> Option<SimDisk> {
         (self.profile.loser == Some(node)).then(|| self.hosts[node].disk.copy())
     }
@@ -130,8 +134,8 @@ impl World {
         self.agenda.plan(self.now, Event::Storage { node, boot, cell: CellId::HOME, step });
     }
 
-    /// Restarts a node without its files. If its disk has no room, a supervisor starts it again as it is.
-    /// A node with the only copy stays down.
+    /// Restarts a node without its files. If its disk has no room, a supervisor starts it again as
+    /// it is. A node with the only copy stays down.
     pub(super) fn perform_ending(&mut self, node: usize, ending: Ending) {
         self.halt(node);
         if !matches!(ending, Ending::SetAside { damaged: None, .. })
@@ -156,8 +160,8 @@ impl World {
         self.agenda.plan(later, Event::Boot { node });
     }
 
-    /// Flips a bit in each stored copy of an object, on a machine that is off. Returns whether there was a
-    /// copy.
+    /// Flips a bit in each stored copy of an object, on a machine that is off. Returns whether
+    /// there was a copy.
     pub fn rot(&mut self, node: usize, object: &Object) -> bool {
         let bytes = shoal_storage::engine::inspect::packed(&object.encode());
         let disk = self.hosts[node].disk.clone();
@@ -242,12 +246,14 @@ impl World {
         self.boot(duplicate);
     }
 
-    /// Returns whether a second process has started before the first one served. Then either may stay (docs/decisions/0040).
+    /// Returns whether a second process has started before the first one served. Then either may
+    /// stay (docs/decisions/0040).
     pub const fn has_early_duplicate(&self) -> bool {
         self.stale.has_early_duplicate
     }
 
-    /// Returns whether a weak read that ends now may have been served from an older disk. A minute is longer than any read.
+    /// Returns whether a weak read that ends now may have been served from an older disk. A minute
+    /// is longer than any read.
     pub fn has_unchecked_disk(&self) -> bool {
         self.stale.unchecked_at.is_some_and(|at| self.now.since(at) < Duration::from_secs(60))
     }
@@ -257,7 +263,8 @@ impl World {
         process_actor(self.hosts[node].config.boot_nonce)
     }
 
-    /// Checks the nodes with a second process: the first process must still serve, as the same incarnation.
+    /// Checks the nodes with a second process: the first process must still serve, as the same
+    /// incarnation.
     pub(super) fn check_originals(&mut self) {
         for (node, incarnation) in std::mem::take(&mut self.stale.originals) {
             let Some(process) = &self.hosts[node].process else { continue };
@@ -274,8 +281,9 @@ impl World {
         }
     }
 
-    /// Ends a process that serves from a stale disk if no reachable node could have told it so. Without random
-    /// faults this cannot happen to a copy: scripts let nodes stay away only if there is no second process.
+    /// Ends a process that serves from a stale disk if no reachable node could have told it so.
+    /// Without random faults this cannot happen to a copy: scripts let nodes stay away only if
+    /// there is no second process.
     pub(super) fn end_unrecognized(&mut self, node: usize) {
         let is_copy = self.is_copy(node) && !self.profile.faults.kinds.is_empty();
         let is_restored = self.profile.loser == Some(node) && self.stale.restored.is_some();

@@ -1,8 +1,9 @@
 //! The storage threads of one cell, in virtual time.
 //!
-//! Shape: each I/O thread of the real engine has its own queue, and performs all or some of its effects at once (group
-//! commit). Completions of one kind arrive in order. Reads, and completions of different kinds, can overtake each other, as the
-//! contract of `StoreEffect` allows. `Failed` is the last completion of its engine.
+//! Shape: each I/O thread of the real engine has its own queue, and performs all or some of its
+//! effects at once (group commit). Completions of one kind arrive in order. Reads, and completions
+//! of different kinds, can overtake each other, as the contract of `StoreEffect` allows. `Failed`
+//! is the last completion of its engine.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! Tenants in random histories, so that faults meet requests that wait in queues.
 //!
-//! Shape: each request counts for a random tenant. Before some of them, a *noisy neighbour* sends the same node a batch
-//! of reads that keeps it busy for milliseconds. It reads keys that no other client uses, so it repairs nothing.
+//! Shape: each request counts for a random tenant. Before some of them, a *noisy neighbour* sends
+//! the same node a batch of reads that keeps it busy for milliseconds. It reads keys that no other
+//! client uses, so it repairs nothing.
 
 use std::sync::Arc;
 

@@ -144,7 +144,8 @@ impl World {
         verdict
     }
 
-    /// Closes a node's connections with the other process of a node that it has accepted, as a real host does.
+    /// Closes a node's connections with the other process of a node that it has accepted, as a real
+    /// host does.
     fn supersede(&mut self, node: usize, accepted: usize) {
         let is_other = |other: &usize| *other != accepted && self.id(*other) == self.id(accepted);
         if let Some(other) = (0..self.hosts.len()).find(is_other) {
@@ -211,8 +212,9 @@ impl World {
             self.agenda.plan(self.now, Event::Peer(Box::new(forged)));
             return;
         }
-        // Real streams deliver a call at most once, and these calls rely on that. A repeated mint would count
-        // twice. The refusal of a write or of a hint is final only if no copy of it can be accepted later.
+        // Real streams deliver a call at most once, and these calls rely on that. A repeated mint
+        // would count twice. The refusal of a write or of a hint is final only if no copy of it can
+        // be accepted later.
         let once = matches!(
             call.request,
             PeerRequest::Replica(
@@ -388,7 +390,8 @@ impl World {
             }
             request => {
                 let refused = PeerResponse::Refused(Refusal::NotSynced);
-                // The node itself merges the objects that anti-entropy finds. So these mutants refuse its requests.
+                // The node itself merges the objects that anti-entropy finds. So these mutants
+                // refuse its requests.
                 let is_deaf = matches!(self.mutant, Some(Mutant::NoRepair | Mutant::LimitInMerge));
                 return (is_deaf && is_repair(request)).then_some(refused);
             }

@@ -14,7 +14,8 @@ pub struct Work {
     pub mail: u64,
     /// Number of allocations while nodes handled inputs.
     pub allocations: u64,
-    /// Returns the number of allocations of this process so far; always 0 if the caller does not count them.
+    /// Returns the number of allocations of this process so far; always 0 if the caller does not
+    /// count them.
     pub allocations_count: fn() -> u64,
 }
 

@@ -1,7 +1,8 @@
-//! Decides whether transactions are strictly serializable: whether they are linearizable as operations on the map of all keys.
+//! Decides whether transactions are strictly serializable: whether they are linearizable as
+//! operations on the map of all keys.
 //!
-//! Shape: the search and the specification of one key, with a state for each key. A value with an expiry may vanish at any
-//! moment, but only once. Units: µs of one clock.
+//! Shape: the search and the specification of one key, with a state for each key. A value with an
+//! expiry may vanish at any moment, but only once. Units: µs of one clock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -38,7 +39,8 @@ struct ExpiringState {
     expires: bool,
 }
 
-/// Returns the time of the first response that no order explains; `None` if the operations are strictly serializable.
+/// Returns the time of the first response that no order explains; `None` if the operations are
+/// strictly serializable.
 pub(crate) fn first_anomaly(mut operations: Vec<AtomicOperation>) -> Option<u64> {
     // The search takes its last step first, and the order of the responses is mostly right.
     operations.sort_by_key(|operation| Reverse(operation.ended.unwrap_or(u64::MAX)));
@@ -66,7 +68,8 @@ pub(crate) fn first_anomaly(mut operations: Vec<AtomicOperation>) -> Option<u64>
             let Some(next) = operation.applied_to(keys) else { continue };
             let mut done = done.clone();
             done[at] = true;
-            // Every write changes a version. So this is a read that fits now, and no other order is better.
+            // Every write changes a version. So this is a read that fits now, and no other order is
+            // better.
             if next == keys {
                 steps = vec![(done, next)];
                 break;

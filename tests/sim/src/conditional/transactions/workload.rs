@@ -1,7 +1,7 @@
 //! Draws transactions, snapshots and plain requests for a few keys.
 //!
-//! Shape: keys 0 and 1 are documents, of which the first is also used as a lock, and the second written with fencing
-//! tokens. The others are numbers. Any value may expire.
+//! Shape: keys 0 and 1 are documents, of which the first is also used as a lock, and the second
+//! written with fencing tokens. The others are numbers. Any value may expire.
 
 use shoal_protocol::conditional::{Change, Condition, Version};
 use shoal_protocol::object::Value;

@@ -1,4 +1,5 @@
-//! The end of a history: faults stop, all replicas exchange their states, and the promises are checked.
+//! The end of a history: faults stop, all replicas exchange their states, and the promises are
+//! checked.
 
 use shoal_protocol::object::Object;
 
@@ -39,8 +40,8 @@ impl World {
         }
     }
 
-    /// Checks that merging the deltas in another order and grouping gives the same bytes. Skips histories with
-    /// pruned values, because no delta contains the pruning.
+    /// Checks that merging the deltas in another order and grouping gives the same bytes. Skips
+    /// histories with pruned values, because no delta contains the pruning.
     fn check_canonical(&mut self, last: &State) {
         let bytes = last.object.encode();
         if Object::decode(&bytes).as_ref() != Ok(&last.object) {

@@ -20,7 +20,8 @@ struct Means {
 }
 
 impl World {
-    /// Lets a session bind an operation to what it sees. In most cases the session sends it at once.
+    /// Lets a session bind an operation to what it sees. In most cases the session sends it at
+    /// once.
     pub(super) fn issue(&mut self, session: usize) {
         let operation = self.profile.draw(&mut self.dice, self.ledger.facts.len(), false);
         let waits = self.sessions[session]
@@ -63,8 +64,8 @@ impl World {
         }
     }
 
-    /// Lets a replica bind an operation for a client without a session. A replica that is catching up takes
-    /// only operations that remove nothing.
+    /// Lets a replica bind an operation for a client without a session. A replica that is catching
+    /// up takes only operations that remove nothing.
     pub(super) fn mint(&mut self, at: usize) {
         let blind = self.replicas[at].catching_up;
         let operation = self.profile.draw(&mut self.dice, self.ledger.facts.len(), blind);

@@ -216,7 +216,8 @@ fn a_backup_waits_for_the_outcome_of_an_intent_before_its_position() {
                 PreparedKey { place: bank.accounts[account].place.clone(), intent, result }
             });
 
-            // The first read can store the intent again. The second position follows all its copies.
+            // The first read can store the intent again. The second position follows all its
+            // copies.
             bank.save(1);
             bank.save(1);
             bank.step(0, key, TransactionStep::Commit { attempt, keys: keys.to_vec() });

@@ -6,7 +6,8 @@ scripts! {
     a_copy_from_before_the_horizon_is_set_aside: an_old_copy_brings_nothing_back needs OutdatedIsSetAside;
 }
 
-/// Returns three nodes that have purged all keys but one. The `copied` ones are stopped, and have their disks from before.
+/// Returns three nodes that have purged all keys but one. The `copied` ones are stopped, and have
+/// their disks from before.
 fn restored(copied: &[usize]) -> (Stage, KeyspaceId) {
     let (mut stage, keyspace) = cluster(3, USUAL);
     stage.write(keyspace, KEYS, None);

@@ -12,7 +12,8 @@ scripts! {
     a_day_stays_open_until_a_past_owner_has_handed_its_rows_over: rows_of_a_leaver_stay needs LeftoversFirst;
 }
 
-/// Cuts `side` off from the other nodes, and waits until all have noticed. Returns the act that ends the split.
+/// Cuts `side` off from the other nodes, and waits until all have noticed. Returns the act that
+/// ends the split.
 fn split(stage: &mut Stage, nodes_count: usize, side: &[usize]) -> Act {
     let pairs = (0..nodes_count).flat_map(|one| (0..nodes_count).map(move |other| (one, other)));
     let links: Vec<_> =
@@ -40,7 +41,8 @@ fn write_weakly(stage: &mut Stage, node: usize, keyspace: KeyspaceId, keys: Rang
     }
 }
 
-/// Two nodes of one zone hold no partition together. Their clients ask for sloppy quorums in a strict keyspace.
+/// Two nodes of one zone hold no partition together. Their clients ask for sloppy quorums in a
+/// strict keyspace.
 #[test]
 fn the_horizon_waits_for_fallbacks_on_the_far_side_of_a_split() {
     let mut stage = Stage::with_days(5, DAYS);
@@ -96,7 +98,8 @@ fn a_later_floor_is_refused() -> bool {
     stage.send(2, DataRequest::Operate(delete)).is_err()
 }
 
-/// Cuts the last of four nodes off, and lets it take writes alone. Returns their number, and the end of the split.
+/// Cuts the last of four nodes off, and lets it take writes alone. Returns their number, and the
+/// end of the split.
 fn write_alone(stage: &mut Stage, keyspace: KeyspaceId) -> (usize, Act) {
     let heal = split(stage, 4, &[3]);
     (

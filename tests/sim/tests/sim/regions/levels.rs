@@ -1,4 +1,5 @@
-//! Sessions, contexts, expiry, quotas and watches in a split. Nodes 0 and 1 are in eu, and node 2 is in us.
+//! Sessions, contexts, expiry, quotas and watches in a split. Nodes 0 and 1 are in eu, and node 2
+//! is in us.
 
 use std::time::Duration;
 

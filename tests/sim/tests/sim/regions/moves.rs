@@ -12,7 +12,8 @@ use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
 
 use super::needs;
 
-/// Moves a keyspace from eu and us to one region. Returns whether us finds its own write meanwhile and afterwards.
+/// Moves a keyspace from eu and us to one region. Returns whether us finds its own write meanwhile
+/// and afterwards.
 fn a_write_survives_a_move_to(region: &str) -> bool {
     let mut stage = Stage::in_regions(&[("eu", 1), ("us", 1), ("ap", 1)]);
     let shop = stage.create_in("shop", USUAL, Area::new("shop", ["eu", "us"]));
@@ -43,7 +44,8 @@ fn a_region_leaves_only_when_the_others_have_pulled_from_it() {
     needs(Rule::AllRegionsSync, || a_write_survives_a_move_to("eu"));
 }
 
-/// Nodes 0 and 1 store a write during the `fault` of node 2. Node 0 then loses its disk while node 1 is down.
+/// Nodes 0 and 1 store a write during the `fault` of node 2. Node 0 then loses its disk while node
+/// 1 is down.
 fn reads_wait_for_the_last_copy(fault: fn(usize) -> Act) -> bool {
     // The nodes in ap let the new stores rejoin.
     let mut stage = Stage::in_regions(&[("eu", 3), ("us", 1), ("ap", 2)]);

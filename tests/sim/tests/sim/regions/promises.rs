@@ -33,7 +33,8 @@ fn shop_in(sizes: &[usize], regions: &[&str], spec: KeyspaceSpec) -> (Stage, Key
     (stage, shop)
 }
 
-/// Starts so many nodes in eu and one in us, and creates a keyspace in eu, which the checkers must find confined.
+/// Starts so many nodes in eu and one in us, and creates a keyspace in eu, which the checkers must
+/// find confined.
 fn confined_shop(size: usize, spec: KeyspaceSpec) -> (Stage, KeyspaceId) {
     let mut stage = Stage::in_regions(&[("eu", size), ("us", 1)]);
     let area = Area { is_confined: true, ..Area::new("shop", ["eu"]) };
@@ -342,7 +343,8 @@ fn a_wiped_region_calls_no_write_absent_that_any_other_region_has() {
                 stage.act(act);
             }
             stage.reconnect("eu");
-            // `Hush` loses requests without ending the connection, so each one waits out its timeout: 15, 60, then 240 s.
+            // `Hush` loses requests without ending the connection, so each one waits out its
+            // timeout: 15, 60, then 240 s.
             stage.pause(60);
             let meanwhile = stage.finds(2, shop, 0, Local);
 

@@ -143,7 +143,8 @@ impl Files {
         self.rig.store.row_stats().compaction
     }
 
-    /// Sweeps until nothing is left to do or the store fails, and flushes writes to `partitions` between the chunks.
+    /// Sweeps until nothing is left to do or the store fails, and flushes writes to `partitions`
+    /// between the chunks.
     fn compact(&mut self, partitions: &[u16]) {
         for _ in 0..100 {
             if self.sweep() == Compaction::Running {
@@ -157,7 +158,8 @@ impl Files {
         panic!("sweeps do not end: {:?}", self.rig.store.row_stats());
     }
 
-    /// Splits the file, empties one half while the WAL has records of it, and shrinks the other one.
+    /// Splits the file, empties one half while the WAL has records of it, and shrinks the other
+    /// one.
     fn live(&mut self) {
         self.compact(&[0, 3]);
         self.write(&[0, 3]);
@@ -241,7 +243,8 @@ fn needs(rule: Rule, test: impl Fn()) {
 #[test]
 fn a_split_a_removal_and_a_compaction_lose_nothing_at_any_crash_or_disk_error() {
     let filled = Files::filled(&splitting());
-    // A fault in one of the writes before a sync leaves no other state than one in the last of them.
+    // A fault in one of the writes before a sync leaves no other state than one in the last of
+    // them.
     let points: BTreeSet<u64> =
         barriers(&filled, Files::live).into_iter().flat_map(|at| [at - 1, at]).collect();
     let step = points.len() / tier::count("fault points", [8, 40, points.len()]);

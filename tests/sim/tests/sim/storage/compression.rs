@@ -10,7 +10,8 @@ use shoal_storage::engine::OpenOptions;
 use shoal_storage::engine::inspect::StoppedStore;
 use shoal_testkit::tier;
 
-/// Loads four batches of rows, of which the first and the third cause a dictionary. Returns the durable rows.
+/// Loads four batches of rows, of which the first and the third cause a dictionary. Returns the
+/// durable rows.
 fn load(disk: &SimDisk) -> Vec<(RowKey, Bytes)> {
     let mut durable = Vec::new();
     let Ok(mut rig) = Rig::open_with(disk, &OpenOptions { cache_bytes: 32 << 10, ..options() })

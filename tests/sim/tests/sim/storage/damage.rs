@@ -25,8 +25,8 @@ enum Outcome {
     Named,
     /// It returned everything, because the bit was unused.
     Harmless,
-    /// A key was missing or had an older state: the bit was in the tree itself, which the checksums of rows
-    /// do not cover.
+    /// A key was missing or had an older state: the bit was in the tree itself, which the checksums
+    /// of rows do not cover.
     Missing,
 }
 
@@ -36,8 +36,8 @@ fn data_with_a_flipped_bit_is_never_returned() {
     tier::coverage(|| {
         assert!(outcomes.get(&Outcome::Named).is_some_and(|count| *count > 20), "{outcomes:?}")
     });
-    // redb looks up keys in pages that it does not verify. The test limits the share of such misses, so that
-    // it notices a change in redb.
+    // redb looks up keys in pages that it does not verify. The test limits the share of such
+    // misses, so that it notices a change in redb.
     let missing = outcomes.get(&Outcome::Missing).copied().unwrap_or(0);
     let all: usize = outcomes.values().sum();
 
@@ -74,7 +74,8 @@ fn flip_bits(doubt: Doubt) -> BTreeMap<Outcome, usize> {
     outcomes
 }
 
-/// Returns the offsets of all bytes in blocks that are not empty. They are small, because padding fills most of a page.
+/// Returns the offsets of all bytes in blocks that are not empty. They are small, because padding
+/// fills most of a page.
 fn used_bytes(bytes: &[u8]) -> Vec<usize> {
     let block_bytes = 256;
     let blocks = bytes
@@ -106,8 +107,8 @@ fn look(disk: &SimDisk, objects: &BTreeMap<RowKey, Object>, doubt: Doubt) -> Out
                 if Some(&object) == objects.get(&key)
                     || (object == Object::default() && !objects.contains_key(&key)) => {}
             Some(object) => {
-                // This is only a part of the object: the delta in the memtables, without the row, which was
-                // not found.
+                // This is only a part of the object: the delta in the memtables, without the row,
+                // which was not found.
                 let whole =
                     objects.get(&key).expect("the store returned a key that was never written");
                 let mut joined = whole.clone();
@@ -132,7 +133,8 @@ fn look(disk: &SimDisk, objects: &BTreeMap<RowKey, Object>, doubt: Doubt) -> Out
     outcome
 }
 
-/// Returns a settled store with a flipped bit in the row of `key(0)`, and the object that the row contained.
+/// Returns a settled store with a flipped bit in the row of `key(0)`, and the object that the row
+/// contained.
 fn store_with_a_damaged_row() -> (SimDisk, History, Object) {
     let disk = SimDisk::default();
     let mut rig = Rig::open(&disk).unwrap();
@@ -169,7 +171,8 @@ fn a_damaged_row_is_neither_returned_nor_absent_until_it_is_repaired() {
     let page = rig.scan_all(SIBLINGS);
     assert_eq!((page.rows.len(), page.damaged), (0, vec![key(0)]));
 
-    // A write to the damaged row is stored, but the row stays damaged, even after a flush and a restart.
+    // A write to the damaged row is stored, but the row stays damaged, even after a flush and a
+    // restart.
     rig.store.apply(&key(0), &write, write.encode(), &mut rig.out);
     rig.settle();
     assert_eq!(rig.read(&key(0)), None);
@@ -267,8 +270,8 @@ fn store_with_three_records() -> (SimDisk, [&'static str; 3]) {
         history.apply(&mut rig, key(0), delta);
         rig.settle();
     }
-    // A sealed WAL, as after a clean stop, makes damage in the last record distinguishable from an incomplete
-    // write.
+    // A sealed WAL, as after a clean stop, makes damage in the last record distinguishable from an
+    // incomplete write.
     rig.engine.wal.idle();
     drop(rig);
     (disk, texts)

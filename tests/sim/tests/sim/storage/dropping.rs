@@ -16,7 +16,8 @@ use shoal_testkit::tier;
 const EXTENT: Extent = Extent { partition: partition(), keyspace: Some(SIBLINGS) };
 /// This key is written again after the drop.
 const KEPT: u64 = 0;
-/// With this budget, a small delta for each key fits into one piece of a memtable, and a large one is flushed at once.
+/// With this budget, a small delta for each key fits into one piece of a memtable, and a large one
+/// is flushed at once.
 const ONE_PIECE: StoreBudget = StoreBudget { bytes: 128 << 10, ..BUDGET };
 
 /// The state at the moment when the disk stopped.
@@ -166,7 +167,8 @@ fn a_drop_includes_memtables_and_raises_the_floor_of_the_feed() {
     assert_eq!(floor, Some(through));
 }
 
-/// Returns a store with a large set under each key, and a small delta for each that is synced and not flushed.
+/// Returns a store with a large set under each key, and a small delta for each that is synced and
+/// not flushed.
 fn with_small_deltas_for_large_rows(disk: &SimDisk) -> (Rig, History) {
     let mut rig = Rig::open_within(disk, &options(), ONE_PIECE).unwrap();
     let mut history = History::default();

@@ -1,4 +1,5 @@
-//! I/O errors and full disks: the store stops, reports the error, and after reopening has all synced data.
+//! I/O errors and full disks: the store stops, reports the error, and after reopening has all
+//! synced data.
 
 use shoal_sim::cluster::disk::{SimDisk, Space, Survival};
 use shoal_sim::storage::{History, KEYS_COUNT, Rig, check, key, options, random, workload};

@@ -1,4 +1,5 @@
-//! Completions that arrive late and in any order, scans during flushes, and engines that fail in between.
+//! Completions that arrive late and in any order, scans during flushes, and engines that fail in
+//! between.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,8 +25,8 @@ struct Walk {
     expected: BTreeSet<RowKey>,
 }
 
-/// A store with an engine that performs effects at random times, and with responses that arrive at random
-/// times.
+/// A store with an engine that performs effects at random times, and with responses that arrive at
+/// random times.
 struct World {
     disk: SimDisk,
     rig: Rig,
@@ -301,8 +302,8 @@ impl World {
         }
     }
 
-    /// The power fails between two calls of the engine. Completed but unreported work is lost, and responses to
-    /// running reads arrive late.
+    /// The power fails between two calls of the engine. Completed but unreported work is lost, and
+    /// responses to running reads arrive late.
     fn fail_and_reopen(&mut self) {
         self.failures += 1;
         self.rig.take_in(StoreDone::Failed(StoreFailure::Io { reason: "power".into() }));

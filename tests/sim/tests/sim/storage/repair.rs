@@ -1,4 +1,5 @@
-//! The data that repair relies on: a complete change feed, digests that match the rows, and bulk loads.
+//! The data that repair relies on: a complete change feed, digests that match the rows, and bulk
+//! loads.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Watches of a store: a watcher that asks again after each response receives the last state of every key, and
-//! is not woken by other changes.
+//! Watches of a store: a watcher that asks again after each response receives the last state of
+//! every key, and is not woken by other changes.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +97,8 @@ fn a_watcher_receives_the_last_state_of_every_key() {
                     told += watcher.go_on(&mut rig);
                 }
                 5 => {
-                    // The watch times out; the next one continues after the part of the feed without changes.
+                    // The watch times out; the next one continues after the part of the feed
+                    // without changes.
                     let watcher = &mut watchers[usize::try_from(below(&mut random, 2)).unwrap()];
                     told += watcher.go_on(&mut rig);
                     if let Some(through) =

@@ -1,4 +1,5 @@
-//! Two accounts on three of four nodes, with a client, and a coordinator whose steps the script sends itself.
+//! Two accounts on three of four nodes, with a client, and a coordinator whose steps the script
+//! sends itself.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
@@ -104,7 +105,8 @@ impl Accounts {
         self.stage.finish(attempt)
     }
 
-    /// Lets the outsider work on a request up to the matching proposals. Returns the attempt; `None` if it has ended without them.
+    /// Lets the outsider work on a request up to the matching proposals. Returns the attempt;
+    /// `None` if it has ended without them.
     pub(super) fn stall(
         &mut self,
         request: ClientRequest,

@@ -1,4 +1,5 @@
-//! Histories of forming a cluster: there is exactly one first layout, under any losses, cuts and crashes.
+//! Histories of forming a cluster: there is exactly one first layout, under any losses, cuts and
+//! crashes.
 
 use shoal_testkit::tier;
 

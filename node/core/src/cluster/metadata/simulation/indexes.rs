@@ -14,7 +14,8 @@ impl World {
         world
     }
 
-    /// Gives a name and a path to each of the first nodes at once; an empty path drops. Returns the verdicts.
+    /// Gives a name and a path to each of the first nodes at once; an empty path drops. Returns the
+    /// verdicts.
     fn define(&mut self, commands: &[(&str, &str)]) -> Vec<Result<(), &'static str>> {
         let keyspace = *self.metadata(0).keyspaces().keys().next().unwrap();
         for (node, (name, path)) in commands.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Histories of operators' commands: the last command about a node wins, and all reachable nodes know a new
-//! credential.
+//! Histories of operators' commands: the last command about a node wins, and all reachable nodes
+//! know a new credential.
 
 use shoal_protocol::access::{Credential, Proof};
 use shoal_protocol::cluster::RoleChange;

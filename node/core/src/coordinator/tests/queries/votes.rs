@@ -17,7 +17,8 @@ fn row_with(change: impl FnOnce(&mut Versioned)) -> Object {
     state.object()
 }
 
-/// Returns the objects in the page if two replicas show these copies; `None` if the page waits for a read.
+/// Returns the objects in the page if two replicas show these copies; `None` if the page waits for
+/// a read.
 fn unread(copies: [&Object; 2]) -> Option<Vec<Bytes>> {
     let mut scene = Scene::new();
     for info in scene.keyspaces.values_mut() {

@@ -21,8 +21,8 @@ use crate::quorum::{CONFIRMED_ROWS_MAX, OpContext, Step};
 
 #[derive(Debug, Default)]
 pub(super) struct ChangeReading {
-    /// The changed keys by their position in the reports. The oldest changes are read first, so that the marks advance
-    /// even if the response has no capacity for all keys.
+    /// The changed keys by their position in the reports. The oldest changes are read first, so
+    /// that the marks advance even if the response has no capacity for all keys.
     oldest_first: BTreeSet<(usize, Place)>,
     /// Approximate memory of all reports.
     reported_bytes: usize,
@@ -102,8 +102,8 @@ impl ChangePoll {
         {
             let Some((_, place)) = oldest_first.pop_first() else { break };
             let Some(mut reporters) = self.changed.remove(&place) else { continue };
-            // If a replica cannot be reached any more, its mark must stay before the changes that it
-            // reported.
+            // If a replica cannot be reached any more, its mark must stay before the changes that
+            // it reported.
             for (node, lsn) in reporters.extract_if(.., |node, _| !owners.contains(node)) {
                 if let Some(seen) = self.told.get_mut(&node) {
                     seen.stop_before(lsn);
@@ -121,7 +121,8 @@ impl ChangePoll {
         Step::Pending
     }
 
-    /// Fetches objects from further replicas, because no read has ended lately. The deadline of a round is too far to wait for.
+    /// Fetches objects from further replicas, because no read has ended lately. The deadline of a
+    /// round is too far to wait for.
     pub(super) fn hedge(&mut self, cx: &mut OpContext<'_>) -> Step {
         let now = cx.cluster.now.instant;
         if self.kind == PollKind::Round
@@ -135,7 +136,8 @@ impl ChangePoll {
         self.read(cx)
     }
 
-    /// Takes what a replica shows for a key. When enough replicas have shown theirs, the key's row is complete.
+    /// Takes what a replica shows for a key. When enough replicas have shown theirs, the key's row
+    /// is complete.
     pub(super) fn shown(&mut self, cx: &mut OpContext<'_>, from: NodeId, row: ShownRow) -> Step {
         let place = self.watched.place_of(&row.collection, &row.key);
         let reading = &mut self.reading;
@@ -170,7 +172,8 @@ impl ChangePoll {
         self.read(cx)
     }
 
-    /// Responds with the rows read so far. The new marks stay before all changes that were not read.
+    /// Responds with the rows read so far. The new marks stay before all changes that were not
+    /// read.
     pub(super) fn finish(&mut self, cx: &OpContext<'_>) -> Step {
         let ChangeReading { open, mut rows, began, .. } = std::mem::take(&mut self.reading);
         for (node, lsn) in

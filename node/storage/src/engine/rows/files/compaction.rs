@@ -1,10 +1,13 @@
-//! Compaction: gives free space back to the filesystem and splits large files, by copying a file into one or two.
+//! Compaction: gives free space back to the filesystem and splits large files, by copying a file
+//! into one or two.
 //!
-//! Shape: redb uses free pages again, but can only give back the end of its file. Sweeps copy one file at a time, chunk
-//! by chunk (`rows::copy`), while flushes go on in between. Readers finish with their snapshots of the old file.
+//! Shape: redb uses free pages again, but can only give back the end of its file. Sweeps copy one
+//! file at a time, chunk by chunk (`rows::copy`), while flushes go on in between. Readers finish
+//! with their snapshots of the old file.
 //! Source: docs/design/storage.md#compaction.
-//! Invariant: the old file has everything until one step replaces it. That is the rename of a single copy, the commit
-//! of the meta file for a split, and the commit of the neighbour for an empty file.
+//! Invariant: the old file has everything until one step replaces it. That is the rename of a
+//! single copy, the commit of the meta file for a split, and the commit of the neighbour for an
+//! empty file.
 
 use crate::effect::{DiskSpace, StoreFailure};
 use crate::engine::free_space::RowsSpace;
@@ -24,7 +27,8 @@ use super::{RowsFile, RowsFiles, Run, ordinal};
 
 #[derive(Debug, Default)]
 pub(super) struct Compactor {
-    /// How many copies in a row have run out of free space. Each doubles the space that the next one needs.
+    /// How many copies in a row have run out of free space. Each doubles the space that the next
+    /// one needs.
     cramped_count: u32,
     /// How many copies in a row were given up, for any reason.
     given_up_count: u32,
@@ -41,7 +45,8 @@ struct CopyPlan {
 }
 
 impl RowsFiles {
-    /// Takes a step of a compaction if one is due and allowed, and reports the state of the files in `swept`.
+    /// Takes a step of a compaction if one is due and allowed, and reports the state of the files
+    /// in `swept`.
     pub(super) fn compact(
         &mut self,
         work: &Sweep,
@@ -107,8 +112,8 @@ impl RowsFiles {
         self.files.iter().position(|file| file.writer.is_copied())
     }
 
-    /// Returns the next copy, unless one is in progress. A store that `is_shrinking` copies only to split a file,
-    /// because a copy would take rows along that are about to go.
+    /// Returns the next copy, unless one is in progress. A store that `is_shrinking` copies only to
+    /// split a file, because a copy would take rows along that are about to go.
     fn due_copy(&self, is_shrinking: bool) -> Result<Option<CopyPlan>, StoreFailure> {
         if self.copied().is_some() || self.compactor.backoff_count > 0 {
             return Ok(None);
@@ -162,7 +167,8 @@ impl RowsFiles {
         begun.map_or_else(|| self.remove_copies(), Ok)
     }
 
-    /// Copies a chunk, or several if the file has grown: writers could otherwise stay ahead of the cursor.
+    /// Copies a chunk, or several if the file has grown: writers could otherwise stay ahead of the
+    /// cursor.
     fn continue_copy(
         &mut self,
         index: usize,
@@ -214,7 +220,8 @@ impl RowsFiles {
             );
         }
 
-        // This thread closes the old file unless a reader still uses it, because freeing its blocks takes time.
+        // This thread closes the old file unless a reader still uses it, because freeing its blocks
+        // takes time.
         let old = self.files.remove(index);
         self.files.splice(index..index, new);
         if is_split {
@@ -232,7 +239,8 @@ impl RowsFiles {
         self.show()
     }
 
-    /// Gives up a copy before its next chunk takes the reserve, because that would stop all writers. Returns whether it did.
+    /// Gives up a copy before its next chunk takes the reserve, because that would stop all
+    /// writers. Returns whether it did.
     fn end_cramped_copy(&mut self) -> Result<bool, StoreFailure> {
         let Some(index) = self.copied().filter(|index| self.is_cramped(*index)) else {
             return Ok(false);
@@ -246,7 +254,8 @@ impl RowsFiles {
         self.remove_copies().map(|()| true)
     }
 
-    /// Removes the files of a copy that was given up. The next one begins at once, and further ones ever later.
+    /// Removes the files of a copy that was given up. The next one begins at once, and further ones
+    /// ever later.
     pub(super) fn remove_copies(&mut self) -> Result<(), StoreFailure> {
         self.compactor.backoff_count =
             (16u32.saturating_pow(self.compactor.given_up_count) - 1).min(BACKOFF_COUNT_MAX);
@@ -259,7 +268,8 @@ impl RowsFiles {
         !self.directory.has_free_space(2 * writer.usage().bytes.min(writer.bounds.bytes_max as u64))
     }
 
-    /// Removes one file without rows, and gives its partitions to a neighbour. Returns whether there was one.
+    /// Removes one file without rows, and gives its partitions to a neighbour. Returns whether
+    /// there was one.
     fn remove_empty(&mut self) -> Result<bool, StoreFailure> {
         for (heir, empty) in
             (1..self.files.len()).flat_map(|index| [(index - 1, index), (index, index - 1)])
@@ -285,8 +295,9 @@ impl RowsFiles {
 }
 
 impl RowsFile {
-    /// Estimates the free pages of a file that takes `file_bytes`, because redb counts them only by reading all pages.
-    /// Space that writes would soon take again is left out: the gaps in pages, and the pages of the last chunks.
+    /// Estimates the free pages of a file that takes `file_bytes`, because redb counts them only by
+    /// reading all pages. Space that writes would soon take again is left out: the gaps in pages,
+    /// and the pages of the last chunks.
     fn bloat_bytes(&self, file_bytes: u64) -> u64 {
         let Usage { bytes, overhead_bytes, .. } = self.writer.usage();
         file_bytes.saturating_sub(
@@ -294,7 +305,8 @@ impl RowsFile {
         )
     }
 
-    /// Returns the partition before which the rows divide most evenly, if each part then has `bytes_min`.
+    /// Returns the partition before which the rows divide most evenly, if each part then has
+    /// `bytes_min`.
     fn middle(&self, bytes_min: u64) -> Result<Option<u64>, StoreFailure> {
         let mut bounds = Vec::new();
         let mut sum = 0;
@@ -321,9 +333,11 @@ const fn gone_bytes(usage: Usage) -> u64 {
     usage.peak_bytes - usage.bytes
 }
 
-/// Each part of a split has at least this fraction of the limit, so a huge partition is not copied to shed a few hints.
+/// Each part of a split has at least this fraction of the limit, so a huge partition is not copied
+/// to shed a few hints.
 const PART_DIVISOR: u64 = 16;
-/// Space that a file needs for each row of a chunk: a page, in each of the three commits before redb uses it again.
+/// Space that a file needs for each row of a chunk: a page, in each of the three commits before
+/// redb uses it again.
 const CHURN_BYTES: u64 = 3 * 4096;
 /// Most chunks that one sweep copies.
 const STEP_CHUNKS_MAX: u64 = 16;

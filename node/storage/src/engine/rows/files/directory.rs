@@ -1,4 +1,5 @@
-//! The directory of a store, as its rows files use it. The trait keeps the type of the disk out of the I/O threads.
+//! The directory of a store, as its rows files use it. The trait keeps the type of the disk out of
+//! the I/O threads.
 
 use std::fmt::Debug;
 
@@ -100,7 +101,8 @@ impl<D: Disk> RowsDirectory for DiskDirectory<D> {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), StoreFailure> {
-        // After any error the rename may be visible and not durable. Only `Io` makes the next opening sync the directory.
+        // After any error the rename may be visible and not durable. Only `Io` makes the next
+        // opening sync the directory.
         self.disk.rename(from, to).map_err(|error| StoreFailure::Io { reason: error.to_string() })
     }
 
@@ -120,5 +122,6 @@ pub(super) fn as_failure(error: OpenError) -> StoreFailure {
 
 /// A copy gets this part of the store's page cache. It writes in key order, and serves no reads.
 const COPY_CACHE_DIVISOR: usize = 32;
-/// Chunks shrink with a file's share of the cache only down to this, because each commit of a large file costs megabytes.
+/// Chunks shrink with a file's share of the cache only down to this, because each commit of a large
+/// file costs megabytes.
 const CHUNK_PAGES_MIN: usize = 8_000;

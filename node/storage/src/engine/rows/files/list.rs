@@ -1,7 +1,7 @@
 //! The list of a store's rows files, as the meta file has it, and their names.
 //!
-//! Shape: the next number (8), then for each file its number, the start and end of its run, and its commits (8 each).
-//! Big-endian. A store that was never split has no list.
+//! Shape: the next number (8), then for each file its number, the start and end of its run, and its
+//! commits (8 each). Big-endian. A store that was never split has no list.
 
 use crate::engine::open::ROWS_FILE;
 use crate::engine::rows::transaction::split_numbers;

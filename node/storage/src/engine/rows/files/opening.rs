@@ -1,7 +1,8 @@
 //! Opening the rows files of a store, and dividing the page cache among them.
 //!
-//! Invariants: no rows file is removed before all listed ones were found sound, because the meta file may be the wrong
-//! one. The caches of all files and copies together are at most `OpenOptions::cache_bytes`.
+//! Invariants: no rows file is removed before all listed ones were found sound, because the meta
+//! file may be the wrong one. The caches of all files and copies together are at most
+//! `OpenOptions::cache_bytes`.
 
 use std::sync::Arc;
 
@@ -80,7 +81,8 @@ impl RowsFiles {
         Ok(rows)
     }
 
-    /// Removes the files that an interrupted split or removal has left, and continues an interrupted copy.
+    /// Removes the files that an interrupted split or removal has left, and continues an
+    /// interrupted copy.
     pub(in crate::engine) fn resume(&mut self, disk: &impl Disk) -> Result<(), OpenError> {
         let names = disk.list().map_err(|error| OpenError::Disk(error.into()))?;
         for name in &names {
@@ -126,7 +128,8 @@ impl RowsFiles {
         self.files.iter().try_fold(Marks::default(), add)
     }
 
-    /// Takes out the file that a neighbour has absorbed, if any, and gives its run to that neighbour.
+    /// Takes out the file that a neighbour has absorbed, if any, and gives its run to that
+    /// neighbour.
     pub(super) fn take_absorbed(&mut self) -> Option<RowsFile> {
         let (heir, empty) = (1..self.files.len())
             .flat_map(|index| [(index - 1, index), (index, index - 1)])
@@ -148,7 +151,8 @@ impl RowsFiles {
 
     /// Returns the page cache for each of `count` files that replace the file at `index`.
     pub(super) fn cache_share(&self, index: usize, count: usize) -> usize {
-        // The other files make room while a split is in progress. Shares change only when the number of files doubles.
+        // The other files make room while a split is in progress. Shares change only when the
+        // number of files doubles.
         let splits_count =
             self.files.iter().filter(|file| file.writer.copies.borrow().len() > 1).count();
         let others = self.files.iter().map(|file| file.cache_bytes).sum::<usize>()
@@ -158,8 +162,8 @@ impl RowsFiles {
             .min((whole - others) / count)
     }
 
-    /// Opens one file again whose cache is far from its share, because redb cannot resize a cache. A file that is being
-    /// read waits for a later call.
+    /// Opens one file again whose cache is far from its share, because redb cannot resize a cache.
+    /// A file that is being read waits for a later call.
     pub(super) fn balance_caches(&mut self) -> Result<(), StoreFailure> {
         for index in 0..self.files.len() {
             let file = &self.files[index];

@@ -19,7 +19,8 @@ use crate::rowset::ScannedRows;
 use super::list::file_name;
 use super::{RowsFile, ordinal};
 
-/// Reads the rows files as of their last commits. It keeps them open: drop it before opening them again.
+/// Reads the rows files as of their last commits. It keeps them open: drop it before opening them
+/// again.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct FilesReader {
     shown: Arc<RwLock<ShownFiles>>,
@@ -31,7 +32,8 @@ pub(in crate::engine) struct FilesReader {
 #[derive(Debug, Default)]
 pub(super) struct ShownFiles(Vec<ShownFile<RowsReader>>);
 
-/// A snapshot of each file. It stays readable when files are replaced, and keeps their space until it is dropped.
+/// A snapshot of each file. It stays readable when files are replaced, and keeps their space until
+/// it is dropped.
 #[derive(Clone, Debug)]
 pub(in crate::engine) struct Snapshots(Arc<[ShownFile<Arc<Snapshot>>]>);
 
@@ -67,7 +69,8 @@ impl FilesReader {
         let mut is_fetched = false;
         while let Some(least) = keys.iter().map(|key| ordinal(key.as_bytes())).min() {
             let file = self.file(least)?;
-            // With many files, each has too few of the keys to read ahead by itself. Its first key tells whether they are cold.
+            // With many files, each has too few of the keys to read ahead by itself. Its first key
+            // tells whether they are cold.
             if !is_fetched && keys.iter().any(|key| ordinal(key.as_bytes()) >= file.end) {
                 let first = keys.iter().find(|key| ordinal(key.as_bytes()) < file.end);
                 self.blaming(file.number, || {
@@ -140,7 +143,8 @@ impl FilesReader {
         if shown.0.is_empty() { Err(closed()) } else { Ok(Snapshots(files.collect())) }
     }
 
-    /// Runs `work` on a file. If it meets damage, the pages of that file are checked at the next opening.
+    /// Runs `work` on a file. If it meets damage, the pages of that file are checked at the next
+    /// opening.
     pub(super) fn blaming<T>(
         &self,
         number: u64,

@@ -1,7 +1,9 @@
-//! Building and dropping indexes: each sweep compares the sections with the wanted indexes, and does one chunk of work.
+//! Building and dropping indexes: each sweep compares the sections with the wanted indexes, and
+//! does one chunk of work.
 //!
 //! Source: docs/design/storage.md#indexes.
-//! Invariant: the cursor of a build is committed with its entries, so the build goes on after a restart.
+//! Invariant: the cursor of a build is committed with its entries, so the build goes on after a
+//! restart.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
@@ -37,7 +39,8 @@ pub(in crate::engine::rows) enum IndexTask {
 }
 
 impl Snapshot {
-    /// Returns the work that is left, and adds the indexes to `stats`. `counts` has the rows of the indexed keyspaces.
+    /// Returns the work that is left, and adds the indexes to `stats`. `counts` has the rows of the
+    /// indexed keyspaces.
     pub(in crate::engine::rows) fn survey_indexes(
         &self,
         wanted: &Indexes,
@@ -78,7 +81,8 @@ impl Snapshot {
 }
 
 impl RowsWriter {
-    /// Works through `tasks` until a chunk is full. A build pauses before it would take the space of clients' writes.
+    /// Works through `tasks` until a chunk is full. A build pauses before it would take the space
+    /// of clients' writes.
     pub(in crate::engine::rows) fn sweep_indexes(
         &mut self,
         mut tasks: Vec<IndexTask>,

@@ -1,6 +1,7 @@
 //! Reading the table `indexes`: pages for lookups, and the scrub's search for lost entries.
 //!
-//! Shape: a search ends at the entry after those that it wants. Ranges in the *gap* before that entry need no search.
+//! Shape: a search ends at the entry after those that it wants. Ranges in the *gap* before that
+//! entry need no search.
 //! Invariant: a page is returned only from a built section, without a stray in or beside its range.
 
 use std::collections::BTreeMap;
@@ -24,7 +25,8 @@ use crate::rules::StorageRule;
 
 use super::{SectionHeader, Sections, may_have_rows};
 
-/// Keys that the table lacks, because they lie between two intact neighbors. It is empty, or ends at the second one.
+/// Keys that the table lacks, because they lie between two intact neighbors. It is empty, or ends
+/// at the second one.
 type EntryGap = Range<Vec<u8>>;
 
 impl Snapshot {
@@ -109,7 +111,8 @@ impl Snapshot {
         Ok((header, if stray.is_none() { gap } else { EntryGap::default() }))
     }
 
-    /// Offers the entries of a range to a page, and notes the gap behind it. Returns a key beside a stray, which voids that gap.
+    /// Offers the entries of a range to a page, and notes the gap behind it. Returns a key beside a
+    /// stray, which voids that gap.
     fn search_entries(
         &self,
         range: &EntryRange,

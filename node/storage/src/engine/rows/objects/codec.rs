@@ -1,7 +1,9 @@
 //! Compression with zstd, and what a file keeps in memory for it.
 //!
-//! Shape: each object is one frame. Each thread has its own contexts, and prepared dictionaries are cached.
-//! Memory: the caches are limited by number. Each keyspace that was written or dropped adds a `Trend`.
+//! Shape: each object is one frame. Each thread has its own contexts, and prepared dictionaries are
+//! cached.
+//! Memory: the caches are limited by number. Each keyspace that was written or dropped adds a
+//! `Trend`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -37,7 +39,8 @@ pub(super) struct WriterState {
     pub(super) checked: Vec<u8>,
 }
 
-/// How well the recent objects of a keyspace have compressed. Objects too large for a dictionary do not count.
+/// How well the recent objects of a keyspace have compressed. Objects too large for a dictionary do
+/// not count.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Trend {
     /// The dictionary for new rows, with its ratio when it was trained.
@@ -84,7 +87,8 @@ impl Codec {
         Ok(frame)
     }
 
-    /// Returns the object of `plain_bytes` in a frame; `None` if the frame or its dictionary is damaged.
+    /// Returns the object of `plain_bytes` in a frame; `None` if the frame or its dictionary is
+    /// damaged.
     pub(super) fn decompress(
         &self,
         table: &impl ReadPairs,
@@ -142,8 +146,9 @@ impl WriterState {
     }
 }
 
-/// A cache of prepared dictionaries, with the least recently used one first. A full cache replaces a random one:
-/// flushes and scans pass through all keyspaces in each partition, so the oldest is needed next.
+/// A cache of prepared dictionaries, with the least recently used one first. A full cache replaces
+/// a random one: flushes and scans pass through all keyspaces in each partition, so the oldest is
+/// needed next.
 struct Prepared<T, const COUNT_MAX: usize>(Mutex<Vec<(DictionaryName, Arc<T>)>>);
 
 impl<T, const COUNT_MAX: usize> Default for Prepared<T, COUNT_MAX> {
@@ -183,7 +188,8 @@ pub(super) fn encoder(dictionary: &[u8]) -> Option<CDict<'static>> {
     CDict::try_create(dictionary, DICTIONARY_LEVEL)
 }
 
-/// Compresses an object; `None` unless that saves a sixteenth, which pays for decompressing it at each read.
+/// Compresses an object; `None` unless that saves a sixteenth, which pays for decompressing it at
+/// each read.
 pub(super) fn frame(object: &[u8], encoder: Option<&CDict<'_>>) -> Option<Vec<u8>> {
     let mut frame = Vec::with_capacity(compress_bound(object.len()));
     let len = COMPRESSOR.with_borrow_mut(|context| match encoder {
@@ -212,9 +218,11 @@ pub(super) const COMPRESSED_BYTES_MIN: usize = 64;
 pub(super) const DICTIONARY_OBJECT_BYTES_MAX: usize = 16 << 10;
 /// After this many objects that did not shrink, only one in this many is tried.
 const MISSES_COUNT_MAX: usize = 32;
-/// A larger object is always tried. Otherwise a small delta could make its row take many more pages.
+/// A larger object is always tried. Otherwise a small delta could make its row take many more
+/// pages.
 const SKIPPED_BYTES_MAX: usize = 4 << 10;
-/// Dictionaries that a file keeps prepared for reading and for writing. Guess: a few megabytes of each.
+/// Dictionaries that a file keeps prepared for reading and for writing. Guess: a few megabytes of
+/// each.
 const DECODERS_COUNT_MAX: usize = 64;
 const ENCODERS_COUNT_MAX: usize = 16;
 

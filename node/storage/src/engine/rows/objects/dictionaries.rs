@@ -1,9 +1,11 @@
 //! The stored dictionaries of a file.
 //!
-//! Shape: copy (1), keyspace id (8), id (4) -> sealed: generation (4), ratio (4), zstd dictionary. The id is a hash of
-//! the dictionary, and each frame names it. So a lost dictionary is never mistaken for a later one.
-//! Invariants: a dictionary is committed before its first row, and never changed. It is stored twice, because its loss
-//! damages all its rows. It leaves a file only after the last row of a dropped keyspace, or when it is lost.
+//! Shape: copy (1), keyspace id (8), id (4) -> sealed: generation (4), ratio (4), zstd dictionary.
+//! The id is a hash of the dictionary, and each frame names it. So a lost dictionary is never
+//! mistaken for a later one.
+//! Invariants: a dictionary is committed before its first row, and never changed. It is stored
+//! twice, because its loss damages all its rows. It leaves a file only after the last row of a
+//! dropped keyspace, or when it is lost.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -156,8 +158,8 @@ impl RowsWriter {
         Ok(())
     }
 
-    /// Checks one dictionary after the other, and restores a damaged copy. Reads use only the first sound copy, so
-    /// nothing else would notice the damage before both are lost.
+    /// Checks one dictionary after the other, and restores a damaged copy. Reads use only the first
+    /// sound copy, so nothing else would notice the damage before both are lost.
     pub(in crate::engine::rows) fn check_next_dictionary(&self) -> Result<(), StoreFailure> {
         let snapshot = self.reader().snapshot();
         let table = &snapshot.objects.dictionaries;
@@ -187,7 +189,8 @@ impl RowsWriter {
             table.remove(key.as_slice()).map_err(failed)?;
             sound.map_or(Ok(()), |dictionary| dictionary.put(&mut table))
         })?;
-        // The caches would hide a loss from the scrub, and let new rows depend on the lost dictionary.
+        // The caches would hide a loss from the scrub, and let new rows depend on the lost
+        // dictionary.
         self.codec.forget(name.keyspace);
         Ok(())
     }

@@ -1,9 +1,10 @@
 //! Pieces: the part of a long row that does not fit into a page.
 //!
-//! Shape: partition (5), hash of the row key (16), number (2) -> bytes. redb rounds a leaf up to a power of two, so
-//! each piece exactly fills a leaf of 64, 32, 16, 8 or 4 KiB, the largest first. A rest of under half a page stays in
-//! the row, and a larger one is the last piece.
-//! Invariant: the key of a row alone names its pieces, so those of an unreadable row are removed with it.
+//! Shape: partition (5), hash of the row key (16), number (2) -> bytes. redb rounds a leaf up to a
+//! power of two, so each piece exactly fills a leaf of 64, 32, 16, 8 or 4 KiB, the largest first. A
+//! rest of under half a page stays in the row, and a larger one is the last piece.
+//! Invariant: the key of a row alone names its pieces, so those of an unreadable row are removed
+//! with it.
 
 use std::borrow::Cow;
 
@@ -79,7 +80,8 @@ pub(super) fn remove(table: &mut Bytes<'_>, row: &[u8]) -> Result<(), StoreFailu
     Ok(())
 }
 
-/// Returns the keys of a row's pieces, in order. The hash is BLAKE3, because clients choose row keys.
+/// Returns the keys of a row's pieces, in order. The hash is BLAKE3, because clients choose row
+/// keys.
 fn keys(row: &[u8]) -> impl Iterator<Item = [u8; KEY_BYTES]> {
     let mut key = [0; KEY_BYTES];
     key.copy_from_slice(&blake3::hash(row).as_bytes()[..KEY_BYTES]);
@@ -95,7 +97,8 @@ const PAGE_BYTES: usize = 4 << 10;
 /// Bytes of one key and value that fill a page. redb adds a header and two offsets.
 pub(super) const LEAF_BYTES: usize = PAGE_BYTES - 12;
 const OVERHEAD_BYTES: usize = PAGE_BYTES - LEAF_BYTES + KEY_BYTES;
-/// Largest leaf of a piece. The search for another piece can fetch it, and it needs contiguous free space.
+/// Largest leaf of a piece. The search for another piece can fetch it, and it needs contiguous free
+/// space.
 const PIECE_LEAF_BYTES_MAX: usize = 64 << 10;
 /// Most bytes that a row keeps besides its pieces. Two such rows with usual keys share a page.
 const TAIL_BYTES_MAX: usize = PAGE_BYTES / 2 - 128;

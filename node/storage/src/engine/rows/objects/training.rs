@@ -1,10 +1,12 @@
 //! Training: when a keyspace gets a dictionary, and from which samples.
 //!
-//! Shape: a keyspace is due if it has no dictionary, or if the ratio of its new rows has worsened by a quarter. The
-//! samples are the rows just written, and then others of the keyspace. One half trains the dictionary, and the other
-//! half shows whether it is better. After each failed attempt, the next one waits for twice as many written bytes.
+//! Shape: a keyspace is due if it has no dictionary, or if the ratio of its new rows has worsened
+//! by a quarter. The samples are the rows just written, and then others of the keyspace. One half
+//! trains the dictionary, and the other half shows whether it is better. After each failed attempt,
+//! the next one waits for twice as many written bytes.
 //! Units: plain bytes. Source: docs/design/storage.md#compression.
-//! Invariant: samples are read from the file, so a keyspace that waits for a dictionary holds none in memory.
+//! Invariant: samples are read from the file, so a keyspace that waits for a dictionary holds none
+//! in memory.
 
 use std::collections::BTreeMap;
 
@@ -24,13 +26,15 @@ use super::DICTIONARIES;
 use super::codec::{COMPRESSED_BYTES_MIN, DICTIONARY_OBJECT_BYTES_MAX, Trend, encoder, frame};
 use super::dictionaries::{Dictionary, DictionaryName};
 
-/// Returns the bytes of samples that a keyspace needs. They take no more memory than the file's page cache.
+/// Returns the bytes of samples that a keyspace needs. They take no more memory than the file's
+/// page cache.
 pub(in crate::engine::rows) fn training_bytes(cache_bytes: usize) -> usize {
     cache_bytes.clamp(TRAINING_BYTES_MIN, TRAINING_BYTES_MAX)
 }
 
 impl RowsWriter {
-    /// Tries to train a dictionary for one keyspace that is due. `written` are the latest committed rows.
+    /// Tries to train a dictionary for one keyspace that is due. `written` are the latest committed
+    /// rows.
     pub(in crate::engine::rows) fn train(
         &self,
         written: &[impl KeyValue],
@@ -68,7 +72,8 @@ impl RowsWriter {
 }
 
 impl Trend {
-    /// Returns whether to train now. That counts as a failure, because a new dictionary begins a new trend.
+    /// Returns whether to train now. That counts as a failure, because a new dictionary begins a
+    /// new trend.
     fn take_due(&mut self, training_bytes: usize) -> bool {
         let period_bytes = match self.failures_count {
             // The file may have had enough samples before it was opened.
@@ -149,7 +154,8 @@ impl Samples {
             && self.examined_bytes < EXAMINED_FACTOR * self.wanted_bytes)
     }
 
-    /// Trains a dictionary; `None` unless it saves a tenth, compared with the `current` one or with none.
+    /// Trains a dictionary; `None` unless it saves a tenth, compared with the `current` one or with
+    /// none.
     fn train(self, keyspace: KeyspaceId, current: Option<&Dictionary>) -> Option<Dictionary> {
         let samples: Vec<_> = self.objects.into_values().collect();
         let (training, held_out) = samples.split_at(samples.len() / 2);

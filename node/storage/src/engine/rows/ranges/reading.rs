@@ -1,7 +1,8 @@
 //! Bounded reads of a tree: its root, the ranges of a level, and the rows of ranges.
 //!
-//! Invariants: a range with known damage has no hash, and neither have its ancestors. Rows are listed only after their whole
-//! range was checked, because a peer takes the keys that are not listed for absent.
+//! Invariants: a range with known damage has no hash, and neither have its ancestors. Rows are
+//! listed only after their whole range was checked, because a peer takes the keys that are not
+//! listed for absent.
 
 use bytes::Bytes;
 use shoal_protocol::id::Partition;
@@ -66,7 +67,8 @@ impl Snapshot {
         Ok(page)
     }
 
-    /// Lists the rows of `span`, range by range, until it has read `bytes_max`. It reads at least one range.
+    /// Lists the rows of `span`, range by range, until it has read `bytes_max`. It reads at least
+    /// one range.
     pub(crate) fn list_rows(
         &self,
         partition: Partition,
@@ -105,7 +107,8 @@ impl Snapshot {
         Ok(page)
     }
 
-    /// Calls `each` with all rows of the range that contains a position, and compares them with its sum.
+    /// Calls `each` with all rows of the range that contains a position, and compares them with its
+    /// sum.
     pub(in crate::engine::rows) fn check_range(
         &self,
         partition: Partition,
@@ -128,7 +131,8 @@ impl Snapshot {
         Ok(CheckedRange { span: stored.span, found, is_wrong })
     }
 
-    /// Returns the range at a position, and whether it is intact. The level must not lie above the root.
+    /// Returns the range at a position, and whether it is intact. The level must not lie above the
+    /// root.
     fn stored_range(
         &self,
         level: Level,

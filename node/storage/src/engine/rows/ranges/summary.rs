@@ -1,4 +1,5 @@
-//! What a tree knows about a row or a range, and how these are grouped into the ranges of the next level.
+//! What a tree knows about a row or a range, and how these are grouped into the ranges of the next
+//! level.
 //!
 //! Units: bytes of keys and canonical objects.
 
@@ -10,14 +11,16 @@ use crate::key::RowKey;
 use crate::row::{RowSize, SealedKind, seal, unseal};
 use crate::tree::{Fanout, ROOT_LEVEL};
 
-/// The numbers that add up over rows. They wrap around, so those of a damaged table are wrong and cause no panic.
+/// The numbers that add up over rows. They wrap around, so those of a damaged table are wrong and
+/// cause no panic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     /// The sum of the digests.
     pub(crate) sum: u128,
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
-    /// The part of `bytes` in rows of which reads show nothing, and in the removed parts of the others.
+    /// The part of `bytes` in rows of which reads show nothing, and in the removed parts of the
+    /// others.
     pub(crate) deleted_bytes: u64,
     /// Rows that are unreadable, or replaced an unreadable one.
     pub(crate) damaged: u64,
@@ -62,8 +65,8 @@ impl Totals {
         }
     }
 
-    /// Returns whether the rows that were `found` are the expected ones. If one `is_unreadable`, its digest is unknown, and
-    /// only their number can be compared.
+    /// Returns whether the rows that were `found` are the expected ones. If one `is_unreadable`,
+    /// its digest is unknown, and only their number can be compared.
     pub(crate) fn accounts_for(self, found: Self, is_unreadable: bool) -> bool {
         self == found || is_unreadable && self.rows == found.rows
     }
@@ -124,7 +127,8 @@ impl Summary {
 }
 
 impl Fanout {
-    /// Adds the rank to the totals of a row. A large row has a rank more often, so ranges are limited in bytes, too.
+    /// Adds the rank to the totals of a row. A large row has a rank more often, so ranges are
+    /// limited in bytes, too.
     pub(crate) fn ranked(self, digest_key: &DigestKey, key: &RowKey, totals: Totals) -> Summary {
         // With another key than that of the digests, neither hash tells anything about the other.
         let hash = blake3::keyed_hash(&digest_key.0.map(|byte| !byte), key.position());
@@ -143,8 +147,8 @@ impl Fanout {
             || totals.rows > 1 && totals.bytes > slack * RANGE_BYTES
     }
 
-    /// Groups adjacent children into ranges of `level`. An overfull range is cut into halves of the limit, which leaves
-    /// them room to grow.
+    /// Groups adjacent children into ranges of `level`. An overfull range is cut into halves of the
+    /// limit, which leaves them room to grow.
     pub(super) fn group(self, level: u8, children: &[(Bytes, Summary)]) -> Vec<(Bytes, Summary)> {
         let half = Self { slack: self.slack / 2, ..self };
         let mut ranges = Vec::new();
@@ -175,7 +179,8 @@ impl Fanout {
     }
 }
 
-/// Returns the root over some hashes. That of a single hash is the hash itself, so levels above a root need no entries.
+/// Returns the root over some hashes. That of a single hash is the hash itself, so levels above a
+/// root need no entries.
 fn merkle_root(leaves: &[[u8; 16]]) -> u128 {
     let root = match leaves {
         [] | [_] => leaves.first().copied(),
@@ -184,7 +189,8 @@ fn merkle_root(leaves: &[[u8; 16]]) -> u128 {
     root.map_or(0, u128::from_be_bytes)
 }
 
-/// BLAKE3, cut to 16 bytes. Leaves need no prefix of their own, because no client can compute sums of keyed digests.
+/// BLAKE3, cut to 16 bytes. Leaves need no prefix of their own, because no client can compute sums
+/// of keyed digests.
 #[derive(Clone)]
 struct Blake3;
 
@@ -200,7 +206,8 @@ impl Hasher for Blake3 {
     }
 }
 
-/// Average bytes of a range of large rows. With the default slack, no range of several rows exceeds 4 MiB.
+/// Average bytes of a range of large rows. With the default slack, no range of several rows exceeds
+/// 4 MiB.
 const RANGE_BYTES: u64 = 256 << 10;
 /// The work for one row besides its bytes. Guess.
 const ROW_COST_BYTES: u64 = 128;

@@ -1,8 +1,10 @@
 //! Updating the trees at the end of a transaction, once for all its rows.
 //!
-//! Shape: a change is added to the sum of its range. Only a range that splits, or has damage, is summed from its rows. Then the
-//! ancestors of the changed ranges are grouped again, level by level.
-//! Invariant: rows are compared with their old sum before it is replaced. If they differ, their range is quarantined.
+//! Shape: a change is added to the sum of its range. Only a range that splits, or has damage, is
+//! summed from its rows. Then the ancestors of the changed ranges are grouped again, level by
+//! level.
+//! Invariant: rows are compared with their old sum before it is replaced. If they differ, their
+//! range is quarantined.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -58,7 +60,8 @@ impl RowTables<'_> {
         Ok(())
     }
 
-    /// Removes the strays around the first `count` rows of `from..to`, so that redb can search and change these.
+    /// Removes the strays around the first `count` rows of `from..to`, so that redb can search and
+    /// change these.
     pub(crate) fn remove_strays(
         &mut self,
         from: &[u8],
@@ -81,7 +84,8 @@ impl RowTables<'_> {
         })
     }
 
-    /// Repeats a search until it meets no stray. Each stray is removed, and the ranges that it may belong to become suspects.
+    /// Repeats a search until it meets no stray. Each stray is removed, and the ranges that it may
+    /// belong to become suspects.
     fn without_strays<T>(
         &mut self,
         kind: SealedKind,
@@ -287,8 +291,8 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
         Ok(())
     }
 
-    /// Computes the range at a position again from its children, together with the neighbors from which no rank separates it.
-    /// Returns the span of all these.
+    /// Computes the range at a position again from its children, together with the neighbors from
+    /// which no rank separates it. Returns the span of all these.
     fn regroup(&mut self, position: &[u8]) -> Result<KeySpan, StoreFailure> {
         let level = self.level;
         let mut span = self.find(position)?.span;

@@ -1,4 +1,5 @@
-//! The work of tombstone GC, of the feed and of drops does not grow with the rows. Bytes are counted at the file.
+//! The work of tombstone GC, of the feed and of drops does not grow with the rows. Bytes are
+//! counted at the file.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -140,7 +141,8 @@ fn put(bytes: usize) -> Operation {
     }
 }
 
-/// Returns ten rows, of which the first four are deleted and the next four overwritten by an actor that ends on day 7.
+/// Returns ten rows, of which the first four are deleted and the next four overwritten by an actor
+/// that ends on day 7.
 fn with_due_rows() -> World {
     let mut world = World::new();
     world.writer.bounds.feed_bytes_min = 1 << 20;

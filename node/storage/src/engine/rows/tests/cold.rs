@@ -74,7 +74,8 @@ fn key(number: usize) -> RowKey {
 }
 
 impl World {
-    /// Returns a world without a page cache, which has expiring rows for all even numbers below 4,000.
+    /// Returns a world without a page cache, which has expiring rows for all even numbers below
+    /// 4,000.
     fn cold() -> Self {
         let disk = ColdDisk(InMemoryBackend::new());
         let database = Database::builder().set_cache_size(0).create_with_backend(disk).unwrap();

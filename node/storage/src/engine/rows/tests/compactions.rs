@@ -4,7 +4,8 @@ use super::super::copy::TABLES;
 use super::*;
 
 impl World {
-    /// Copies one chunk, and replaces the file after the last one. Returns whether the copy goes on.
+    /// Copies one chunk, and replaces the file after the last one. Returns whether the copy goes
+    /// on.
     pub(super) fn compact(&mut self) -> bool {
         if !self.writer.is_copied() {
             let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();

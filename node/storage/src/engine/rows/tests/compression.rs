@@ -114,7 +114,8 @@ impl Shop {
     }
 }
 
-/// Returns a maker of documents that only a dictionary can compress. Those of different kinds have nothing in common.
+/// Returns a maker of documents that only a dictionary can compress. Those of different kinds have
+/// nothing in common.
 fn of_kind(kind: u64) -> impl Fn(&mut Documents) -> Vec<u8> {
     move |documents| [Documents(kind << 32).noise(500), documents.noise(200)].concat()
 }

@@ -140,7 +140,8 @@ const ROWS_COUNT: usize = 150;
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 
-/// Returns worlds in each of which one bit of one key has flipped, in any table, and in a page of this kind.
+/// Returns worlds in each of which one bit of one key has flipped, in any table, and in a page of
+/// this kind.
 fn with_flipped_keys(page_kind: u8, stride: usize) -> impl Iterator<Item = World> {
     let mut world = World::new();
     let file = SharedFile::default();

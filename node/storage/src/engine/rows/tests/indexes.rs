@@ -40,7 +40,8 @@ pub(super) fn chosen(bits: u8) -> Arc<Indexes> {
 }
 
 impl World {
-    /// Compares the entries with the model, after sweeps have ended. A row that was unreadable can have left old entries.
+    /// Compares the entries with the model, after sweeps have ended. A row that was unreadable can
+    /// have left old entries.
     pub(super) fn check_indexes(&self, stats: &RowStats) {
         let found = self.pairs(INDEXES).into_iter().map(|(key, _)| key);
         let found: BTreeSet<_> =

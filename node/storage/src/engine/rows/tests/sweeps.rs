@@ -3,7 +3,8 @@
 use super::*;
 
 impl World {
-    /// Sweeps until no work is left, as a store does. Values expire by `by`, and the keyspace `dropped` is removed.
+    /// Sweeps until no work is left, as a store does. Values expire by `by`, and the keyspace
+    /// `dropped` is removed.
     pub(super) fn sweep(&mut self, by: u64, dropped: Option<KeyspaceId>) -> RowStats {
         let by = WallTime(by);
         let work = Sweep {
@@ -107,7 +108,8 @@ fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
     };
     let last = (0..KEYS_COUNT).max_by_key(|row| row_key(*row)).unwrap();
 
-    // Nothing is ingested, so the first rows stay due. The last row is written again during the lap.
+    // Nothing is ingested, so the first rows stay due. The last row is written again during the
+    // lap.
     let mut found = Vec::new();
     while found.is_empty() || (world.writer.lap.is_some() && found.len() <= KEYS_COUNT) {
         found.extend(

@@ -1,4 +1,5 @@
-//! A relay in front of a node that reads along. It has the cluster secret, so each side accepts it as the other one.
+//! A relay in front of a node that reads along. It has the cluster secret, so each side accepts it
+//! as the other one.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

@@ -30,7 +30,8 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    /// Starts both nodes. With `relays`, everything that is sent to them goes over these and is recorded.
+    /// Starts both nodes. With `relays`, everything that is sent to them goes over these and is
+    /// recorded.
     pub(super) async fn start(relays: Option<([UdpSocket; 2], Tape)>) -> Self {
         let data = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
@@ -75,8 +76,8 @@ impl Pair {
     }
 }
 
-/// Plays the session, and returns what is worth keeping: everything that the client and node a have said to each
-/// other, and samples of what the nodes have.
+/// Plays the session, and returns what is worth keeping: everything that the client and node a have
+/// said to each other, and samples of what the nodes have.
 pub(super) async fn record() -> Vec<Line> {
     let tape = Tape::default();
     let sockets = [0, 1].map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
@@ -181,7 +182,8 @@ async fn transact(client: &Client) {
     client.snapshot([&sold, &order, &ban]).await.unwrap();
 }
 
-/// Keeps one request of each kind with its responses, one hello with its welcome, and gossip of each kind.
+/// Keeps one request of each kind with its responses, one hello with its welcome, and gossip of
+/// each kind.
 fn samples(nodes: Vec<Heard>) -> Vec<Line> {
     let mut seen = BTreeSet::new();
     let mut kept = BTreeMap::new();
@@ -201,7 +203,8 @@ fn samples(nodes: Vec<Heard>) -> Vec<Line> {
             }
             // The second byte is the kind.
             FrameKind::Gossip => seen.insert(format!("gossip {}", heard.frame.body[1])),
-            // If both nodes connect at once, the first hello and the first welcome can come from the same one.
+            // If both nodes connect at once, the first hello and the first welcome can come from
+            // the same one.
             FrameKind::Hello => true,
             FrameKind::Welcome | FrameKind::Goodbye | FrameKind::Trace => {
                 seen.insert(format!("{:?}", heard.frame.kind))

@@ -49,8 +49,8 @@ fn skip(bytes: &mut &[u8], count: usize) {
     }
 }
 
-/// Returns whether `new` is equal to `old` except for additional last items of arrays. For two encodings of one value,
-/// these are new fields of structs.
+/// Returns whether `new` is equal to `old` except for additional last items of arrays. For two
+/// encodings of one value, these are new fields of structs.
 pub(super) fn has_only_grown(mut old: &[u8], mut new: &[u8]) -> bool {
     fn grown(old: &mut &[u8], new: &mut &[u8], count: usize) -> bool {
         (0..count).all(|_| match (next(old), next(new)) {
@@ -69,7 +69,8 @@ pub(super) fn has_only_grown(mut old: &[u8], mut new: &[u8]) -> bool {
     grown(&mut old, &mut new, 1)
 }
 
-/// Returns the names of the first variant in a message and of those directly in it, such as `Ok.Got`.
+/// Returns the names of the first variant in a message and of those directly in it, such as
+/// `Ok.Got`.
 pub(super) fn variant(mut bytes: &[u8]) -> String {
     let mut names = Vec::new();
     while !bytes.is_empty() {
@@ -85,7 +86,8 @@ pub(super) fn variant(mut bytes: &[u8]) -> String {
     names.join(".")
 }
 
-/// Ids, contexts and other large values that an earlier node has given out, each with the value of the present node.
+/// Ids, contexts and other large values that an earlier node has given out, each with the value of
+/// the present node.
 #[derive(Debug, Default)]
 pub(super) struct Learned(Vec<(Vec<u8>, Vec<u8>)>);
 

@@ -1,6 +1,8 @@
-//! A client with a token for one collection sends arbitrary requests. No row of another collection is shown or changed.
+//! A client with a token for one collection sends arbitrary requests. No row of another collection
+//! is shown or changed.
 //!
-//! The client gets more than it could obtain itself: the real contexts and cursors of all collections.
+//! The client gets more than it could obtain itself: the real contexts and cursors of all
+//! collections.
 
 use std::cell::{Cell, RefCell};
 
@@ -38,7 +40,8 @@ struct Inventory {
     /// The keyspace of the granted collection, and another one.
     keyspaces: [KeyspaceId; 2],
     collections: Vec<Bytes>,
-    /// Watches of all collections, keys and their partitions, with cursors from before the first write.
+    /// Watches of all collections, keys and their partitions, with cursors from before the first
+    /// write.
     watches: Vec<Watch>,
     foreign: Vec<(Place, Got)>,
 }
@@ -239,7 +242,8 @@ async fn connect(server: &RunningServer) -> (Caller, Caller) {
     (Caller::with_token(address, operator_token).await, Caller::with_token(address, token).await)
 }
 
-/// Returns whether the encoded response to the request contains the hidden text, and whether it contains the own value.
+/// Returns whether the encoded response to the request contains the hidden text, and whether it
+/// contains the own value.
 async fn shows(caller: &mut Caller, request: ClientRequest) -> (bool, bool) {
     caller.say(FrameKind::Request, 1, &ClientCall { deadline_ms: 5_000, request }).await;
     let response = caller.frame().await.body;

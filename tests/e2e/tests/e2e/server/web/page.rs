@@ -157,8 +157,8 @@ async fn socket_over<S: Stream>(
     Ok(client_async(request, stream).await?.0)
 }
 
-/// Sends a hello and requests in one message of at least `bytes_count` and returns the node's response; `None`
-/// if there is none.
+/// Sends a hello and requests in one message of at least `bytes_count` and returns the node's
+/// response; `None` if there is none.
 pub(super) async fn say_in_one_message(address: SocketAddr, bytes_count: usize) -> Option<Message> {
     let mut bytes = frame(FrameKind::Hello, 0, &client_hello(PROTOCOL_VERSIONS));
     while bytes.len() < bytes_count {
@@ -169,7 +169,8 @@ pub(super) async fn say_in_one_message(address: SocketAddr, bytes_count: usize) 
     socket.next().await?.ok()
 }
 
-/// Opens a WebSocket and returns it as a stream. Data written at once is sent in one message if it fits.
+/// Opens a WebSocket and returns it as a stream. Data written at once is sent in one message if it
+/// fits.
 pub(super) async fn websocket(address: SocketAddr, origin: Option<&str>) -> Result<Open, Error> {
     Ok(piped(socket(address, origin).await?))
 }
@@ -209,8 +210,8 @@ fn piped<S: Stream + Send + 'static>(socket: WebSocketStream<S>) -> Open {
     Open(Box::new(ours), Box::new(()))
 }
 
-/// The parts of a WebTransport session besides its stream: the connection, the settings of HTTP/3, and the
-/// request with its response.
+/// The parts of a WebTransport session besides its stream: the connection, the settings of HTTP/3,
+/// and the request with its response.
 pub(super) type Session = (Endpoint, Connection, SendStream, (SendStream, RecvStream));
 
 /// Opens a connection for HTTP/3 as browsers do, except for the check of the certificate.
@@ -222,8 +223,8 @@ pub(super) async fn http3(address: SocketAddr) -> (Endpoint, Connection) {
     (endpoint, connection)
 }
 
-/// Opens a WebTransport session at a path, from a page of `origin`, with its stream. The error is the HTTP
-/// status of a refusal.
+/// Opens a WebTransport session at a path, from a page of `origin`, with its stream. The error is
+/// the HTTP status of a refusal.
 pub(super) async fn webtransport(
     address: SocketAddr,
     path: &str,

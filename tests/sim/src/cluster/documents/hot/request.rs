@@ -1,6 +1,7 @@
 //! The random requests for hot documents, and their operations.
 //!
-//! Shape: a document has the number `n`, the array `t`, and the object `m` with two such fields. No field changes its type.
+//! Shape: a document has the number `n`, the array `t`, and the object `m` with two such fields. No
+//! field changes its type.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use shoal_testkit::fields::{Change, Json, Request, path};
 
 use crate::cluster::dice::Dice;
 
-/// Draws a request. An offline one appends only a `fresh` element, because the rules leave open which repeated additions it replaces.
+/// Draws a request. An offline one appends only a `fresh` element, because the rules leave open
+/// which repeated additions it replaces.
 pub(super) fn draw(dice: &mut Dice, fresh: Option<usize>) -> Request {
     match dice.index(100) {
         0..=3 => return Request::Delete,

@@ -1,5 +1,5 @@
-//! Power loss at every write operation: while the WAL appends, creates, reuses and releases segments, and
-//! during recovery.
+//! Power loss at every write operation: while the WAL appends, creates, reuses and releases
+//! segments, and during recovery.
 
 use shoal_protocol::id::Lsn;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
@@ -20,7 +20,8 @@ fn work(disk: &SimDisk, point: u64, seed: u64, steps: usize) -> History {
     history
 }
 
-/// Opens the WAL after a crash, checks it, appends a record, and checks that everything is found again.
+/// Opens the WAL after a crash, checks it, appends a record, and checks that everything is found
+/// again.
 fn check(image: &SimDisk, history: &History, what: &str) {
     let (mut wal, visited) = open_whole(image, history.replay_from, what);
     history.check(&visited, what);

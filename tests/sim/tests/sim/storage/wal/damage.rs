@@ -9,8 +9,8 @@ use shoal_storage::engine::wal::{Damaged, SegmentState, Wal, WalOptions};
 use shoal_storage::{StoreFailure, WalRecord};
 use shoal_testkit::tier;
 
-/// Fills and reuses segments of four blocks, until three of them contain records above 40 that are followed by old
-/// groups, and seals the WAL. Returns the records above 40.
+/// Fills and reuses segments of four blocks, until three of them contain records above 40 that are
+/// followed by old groups, and seals the WAL. Returns the records above 40.
 fn sealed(disk: &SimDisk) -> Vec<WalRecord> {
     let options = WalOptions { segment_bytes: 4 * 4096, secret: 0 };
     let (mut wal, _) = Wal::open(disk, STORE_ID, Lsn(0), options, &mut |_| {}).unwrap();
@@ -33,8 +33,8 @@ fn sealed(disk: &SimDisk) -> Vec<WalRecord> {
     records[40..].to_vec()
 }
 
-/// Checks that every returned record was written, and that every missing one is reported. Returns whether
-/// damage was reported.
+/// Checks that every returned record was written, and that every missing one is reported. Returns
+/// whether damage was reported.
 fn check_named(disk: &SimDisk, replay_from: u64, written: &[WalRecord], what: &str) -> bool {
     let (_, visited, replayed) =
         open(disk, replay_from).unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -88,7 +88,8 @@ fn a_flipped_bit_anywhere_in_the_newest_segment_is_reported() {
     wal.append(&disk, &written[..2]).unwrap();
     wal.append(&disk, &written[2..]).unwrap();
     wal.seal(&disk).unwrap();
-    // The header, a group of one block and a group of two. The closing group after them contains no records.
+    // The header, a group of one block and a group of two. The closing group after them contains no
+    // records.
     for byte in tier::sample("bytes", 1_000, 0..4 * 4096) {
         disk.flip("wal-000001", byte, (byte % 8) as u8);
         assert!(
@@ -238,7 +239,8 @@ fn groups_from_an_earlier_use_of_a_segment_are_never_read() {
         wal.segments().into_iter().find(|segment| segment.state == SegmentState::Active).unwrap();
     assert_eq!(reused.name, "wal-000001");
 
-    // Complete old groups follow the new one, but they do not belong to the WAL, whatever the rows contain.
+    // Complete old groups follow the new one, but they do not belong to the WAL, whatever the rows
+    // contain.
     let image = disk.crash(Survival::Nothing, 0);
     assert_eq!(open_whole(&image, 10, "old groups").1, [record(11, 10)]);
     let (_, visited, replayed) = open(&image, 0).unwrap();
@@ -254,7 +256,8 @@ fn a_value_that_looks_like_a_group_is_not_replayed() {
             Wal::open(disk, STORE_ID, Lsn(from), options, &mut |_| {}).unwrap().0
         };
 
-        // The client plays the future on a disk of its own: the first segment is used again, and gets the record 99.
+        // The client plays the future on a disk of its own: the first segment is used again, and
+        // gets the record 99.
         let imagined = SimDisk::default();
         start(&imagined, 0, OPTIONS).append(&imagined, &[record(1, 10)]).unwrap();
         let mut wal = start(&imagined, 1, OPTIONS);

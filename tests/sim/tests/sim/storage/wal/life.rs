@@ -1,4 +1,5 @@
-//! The WAL without faults: filling, releasing and reusing segments, large records, and changed options.
+//! The WAL without faults: filling, releasing and reusing segments, large records, and changed
+//! options.
 
 use shoal_protocol::id::Lsn;
 use shoal_sim::cluster::disk::{SimDisk, Survival};

@@ -30,7 +30,8 @@ const WRITER: Tenant = Tenant::of(1);
 const READER: Tenant = Tenant::of(2);
 const WALL: WallTime = WallTime(1_000_000);
 
-/// A proposer on node 1 of three, whose requests are for one key. `vote` is the response of a replica, if it gives one.
+/// A proposer on node 1 of three, whose requests are for one key. `vote` is the response of a
+/// replica, if it gives one.
 struct Scene {
     proposer: Proposer<Tenant>,
     now: Instant,
@@ -142,7 +143,8 @@ impl Scene {
     }
 }
 
-/// Returns the response of a replica whose state is of the first epoch, and that has promised this one.
+/// Returns the response of a replica whose state is of the first epoch, and that has promised this
+/// one.
 fn granted(promised: Epoch) -> PeerResponse {
     let state = Versioned { ballot: Ballot(Epoch(1).start().0 + 1), ..Versioned::default() };
     let standing = Standing { accepted: state.ballot, promised };
