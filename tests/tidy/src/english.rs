@@ -102,7 +102,7 @@ mod tests {
         assert!(
             rules_broken("gossip/src/probe.rs", "//! An operator who asks, `who`.\n").is_empty()
         );
-        let long = |count: usize| format!("//! {}\n//! who, who, who\n", "node ".repeat(count));
+        let long = |count: usize| format!("{}//! who, who, who\n", "//! node\n".repeat(count));
         assert_eq!(rules_broken("gossip/src/probe.rs", &long(1000)).len(), 3);
         assert_eq!(rules_broken("gossip/src/probe.rs", &long(1500)), Vec::<String>::new());
     }

@@ -73,6 +73,7 @@ impl fmt::Display for Finding {
 fn check(file: &File<'_>) -> Vec<Finding> {
     let File { path, text, .. } = file;
     let mut found = traces::machine_traces(path, text);
+    found.extend(shape::wraps_its_comments(file));
     if path.ends_with("Cargo.toml") {
         found.extend(manifests::inherits_from_workspace(path, text));
         found.extend(manifests::cores_have_no_io(path, text));

@@ -10,6 +10,8 @@
 use super::{File, Finding};
 
 const LINES_MAX: usize = 800;
+/// The width of the formatters.
+const COLUMNS_MAX: usize = 100;
 
 pub(super) fn opens_with_header(file: &File<'_>) -> Vec<Finding> {
     if file.text.starts_with("//! ") {
@@ -31,6 +33,30 @@ pub(super) fn is_short(file: &File<'_>) -> Vec<Finding> {
         1,
         format!("has {lines} lines of code before its tests, over {LINES_MAX}: split the file"),
     )]
+}
+
+/// Finds comments that are too wide. The formatters leave comments as they are.
+pub(super) fn wraps_its_comments(file: &File<'_>) -> Vec<Finding> {
+    let extension = file.path.rsplit('.').next().unwrap_or_default();
+    let markers: &[&str] = match extension {
+        "rs" => &["//"],
+        "js" | "mjs" | "ts" | "tsx" => &["//", "/*", "* "],
+        "py" => &["#"],
+        _ => return Vec::new(),
+    };
+
+    let mut found = Vec::new();
+    for (index, line) in file.text.lines().enumerate() {
+        let is_comment = markers.iter().any(|marker| line.trim_start().starts_with(marker));
+        // The row of a table cannot be wrapped.
+        let is_table_row = line.ends_with('|');
+        if is_comment && !is_table_row && line.chars().count() > COLUMNS_MAX {
+            found.push(
+                file.finding(index + 1, format!("wrap the comment at {COLUMNS_MAX} columns")),
+            );
+        }
+    }
+    found
 }
 
 /// Finds parameters such as `(a, b): (A, B)`, which hide arguments from clippy's limit.
@@ -95,6 +121,17 @@ mod tests {
         };
         assert_eq!(rules_broken("gossip/src/probe.rs", &long(800, 800)), Vec::<String>::new());
         assert!(rules_broken("gossip/src/probe.rs", &long(801, 0))[0].contains("has 801 lines"));
+    }
+
+    #[test]
+    fn a_comment_beyond_100_columns_is_found_unless_it_is_a_table() {
+        let broken =
+            |path: &str, line: String| rules_broken(path, &format!("//! x\n{line}\n")).len();
+        assert_eq!(broken("gossip/src/probe.rs", format!("  // {}", "é".repeat(95))), 0);
+        assert_eq!(broken("gossip/src/probe.rs", format!("  // {}", "a".repeat(96))), 1);
+        assert_eq!(broken("gossip/src/probe.rs", format!("// | {} |", "a".repeat(100))), 0);
+        assert_eq!(broken("examples/a.ts", format!(" * {}", "a".repeat(100))), 1);
+        assert_eq!(broken("examples/a.py", format!("# {}", "a".repeat(100))), 1);
     }
 
     #[test]
