@@ -35,7 +35,7 @@ impl Chaos {
             7 if self.network.lives(one) => self.network.freeze(one),
             8 if self.network.lives(one) => self.network.release(one),
             9 if one > 0 && self.network.lives(one) => {
-                if other % 2 == 0 {
+                if other.is_multiple_of(2) {
                     self.network.act(one, |list, now, out| feed(list, now, Input::Leave, out));
                 }
                 self.network.kill(one);

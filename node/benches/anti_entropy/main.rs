@@ -7,7 +7,7 @@
 //! no limits on time.
 //!
 //!     cargo bench -p shoal-node --bench anti_entropy               all parts
-//!     cargo bench -p shoal-node --bench anti_entropy -- --quick    few keys, to check that it works
+//!     cargo bench -p shoal-node --bench anti_entropy -- --quick    few keys, as a check
 
 #![allow(
     clippy::disallowed_methods,

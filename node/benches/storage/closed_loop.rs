@@ -97,8 +97,8 @@ pub(crate) fn puts(
             };
             let Taken { sequence, hold } = system.put(put?)?;
             in_flight.push_back(Waiting { sequence, since: now, due: now + hold });
-            idle = idle - 1;
-            taken = taken + 1;
+            idle -= 1;
+            taken += 1;
         }
         if in_flight.is_empty() && held.is_empty() {
             break;
@@ -116,8 +116,8 @@ pub(crate) fn puts(
         while let Some(entry) = held.first_entry().filter(|entry| entry.key().0 <= now) {
             let micros = u64::try_from((now - entry.remove()).as_micros()).unwrap_or(u64::MAX);
             latency.saturating_record(micros);
-            idle = idle + 1;
-            done = done + 1;
+            idle += 1;
+            done += 1;
         }
     }
 

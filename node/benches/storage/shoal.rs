@@ -176,8 +176,8 @@ impl ShoalStore {
                 is_over = requested.is_multiple_of(64) && start.elapsed() >= time;
                 let key = keys.random_key();
                 if self.respond(&key)? {
-                    count = count + 1;
-                    hits = hits + 1;
+                    count += 1;
+                    hits += 1;
                 } else {
                     *waiting.entry(key).or_default() += 1;
                     idle -= 1;

@@ -75,7 +75,7 @@ impl Browser {
                 Effect::Keep(witness) => self.witness = Some(witness),
                 Effect::Send { request, body } => self.flying.push_back((request, body)),
                 Effect::Watch { collection, cursor } => {
-                    drop(self.watches.insert(collection, Watch::from(cursor)))
+                    self.watches.insert(collection, Watch::from(cursor));
                 }
                 Effect::Unwatch(collection) => drop(self.watches.remove(&collection)),
                 Effect::Reconnect => self.cut(),

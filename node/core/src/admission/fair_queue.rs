@@ -120,8 +120,8 @@ impl<T> FairQueue<T> {
     /// order.
     pub fn push_sized(&mut self, tenant: Tenant, value: T, size: usize) {
         let size = size.max(1);
-        self.len = self.len + 1;
-        self.size = self.size + size;
+        self.len += 1;
+        self.size += size;
         self.credentials.update(tenant.credential, |credential| {
             credential.size += size;
             credential.content.update(tenant.subject, |subject| {
@@ -288,8 +288,8 @@ impl<T> FairQueue<T> {
             });
             item.inspect(|item| credential.size -= item.size)
         })?;
-        self.len = self.len - 1;
-        self.size = self.size - item.size;
+        self.len -= 1;
+        self.size -= item.size;
         Some((item.tenant, item.value))
     }
 

@@ -137,7 +137,7 @@ impl HotCollections {
         if self.requests_count >= REQUESTS_COUNT_MAX {
             self.requests_count /= 2;
             for counter in &mut self.counters {
-                counter.count = counter.count / 2;
+                counter.count /= 2;
                 counter.error = counter.error.div_ceil(2);
             }
         }
@@ -155,8 +155,8 @@ impl HotCollections {
                 };
                 match sum.counters.iter_mut().find(is_its) {
                     Some(known) => {
-                        known.count = known.count + added.count;
-                        known.error = known.error + added.error;
+                        known.count += added.count;
+                        known.error += added.error;
                         known.recent.include(added.recent);
                     }
                     None => sum.counters.push(added.clone()),

@@ -299,8 +299,8 @@ mod tests {
             n in 1u64..6, needed in 1u8..6, events in prop::collection::vec((0u64..7, any::<bool>()), 0..20)
         ) {
             let mut tally = tally(0..n, needed);
-            let mut yes = vec![false; 7];
-            let mut no = vec![false; 7];
+            let mut yes = [false; 7];
+            let mut no = [false; 7];
             for (node, responded) in events {
                 if responded { tally.count_response(NodeId(node)); yes[node as usize] = true; }
                 else { tally.lose(NodeId(node)); no[node as usize] = true; }

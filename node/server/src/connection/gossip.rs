@@ -132,7 +132,7 @@ impl GossipLink {
             // be.
             Parcel::Packet(bytes) => drop(self.connection.send_datagram(bytes)),
             Parcel::Message(bytes) => {
-                drop(self.outbox.queue(FrameKind::Gossip, RequestId(0), &bytes))
+                _ = self.outbox.queue(FrameKind::Gossip, RequestId(0), &bytes);
             }
         }
         let bytes_max = self.datagram_bytes_max();

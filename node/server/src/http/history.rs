@@ -109,7 +109,7 @@ impl Traffic {
             let mut last = None;
             for (bound, added) in buckets {
                 if so_far * 100 < count * percent {
-                    so_far = so_far + added;
+                    so_far += added;
                     last = bound.or(last);
                 }
             }

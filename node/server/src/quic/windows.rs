@@ -196,8 +196,8 @@ mod tests {
                 break;
             }
             recent = recent.with(written);
-            count = count + 1;
-            bytes = bytes + written;
+            count += 1;
+            bytes += written;
         }
         (count, bytes)
     }

@@ -129,8 +129,8 @@ impl PartitionBackup<'_, '_> {
             };
             cursor = page.cursor;
             retries = Retries::default();
-            pages_count = pages_count + 1;
-            rows_count = rows_count + page.rows.len() as u64;
+            pages_count += 1;
+            rows_count += page.rows.len() as u64;
             self.progress
                 .left_out
                 .extend(page.left_out.map(|(collection, key)| name_of(&collection, &key)));

@@ -420,7 +420,7 @@ async fn backups_of_another_cluster_are_pruned_only_on_request() {
     let mut rig = Rig::new().await;
     for cluster in ["there", "here", "here", "there", "here"] {
         rig.cluster = cluster;
-        rig.day = rig.day + 7;
+        rig.day += 7;
         rig.back_up(1).await;
     }
     assert_eq!(rig.prune(2, None).await, [2]);

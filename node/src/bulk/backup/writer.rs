@@ -187,7 +187,7 @@ impl<'a> BackupWriter<'a> {
             // cancels this call.
             self.repository.put(&part.path, bytes.clone()).await?;
             *bytes = Vec::new();
-            self.unnoted_bytes = self.unnoted_bytes + part.stored_bytes;
+            self.unnoted_bytes += part.stored_bytes;
             saved.parts.push(part);
         }
         self.part_bytes = 0;

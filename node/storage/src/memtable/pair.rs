@@ -545,8 +545,8 @@ mod tests {
                 (pieces_count == 0, rows_count + rows.iter().len() as u64 == last.0)
             );
             assert!(piece.replay_from.is_none_or(|replay_from| replay_from == last));
-            rows_count = rows_count + rows.iter().len() as u64;
-            pieces_count = pieces_count + 1;
+            rows_count += rows.iter().len() as u64;
+            pieces_count += 1;
             memtables.flushed();
             assert_eq!(memtables.bytes(), before - rows.bytes());
         }

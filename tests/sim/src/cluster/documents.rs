@@ -238,7 +238,7 @@ impl Application<'_> {
             6..=9 => self.change_index(),
             10..=25 => self.repeat(),
             // After an unknown outcome of such a write, its document cannot be judged.
-            26..=58 if index % 5 == 0 && !document.spec.kind.has_versions() => {
+            26..=58 if index.is_multiple_of(5) && !document.spec.kind.has_versions() => {
                 self.write_without_session(index)
             }
             26..=33 => self.write(index, &Observed::default(), 0),

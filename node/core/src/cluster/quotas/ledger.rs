@@ -91,7 +91,7 @@ impl UsageLedger {
         }
         entry.measured = Some(bytes);
         entry.measured_at = now;
-        entry.written = entry.written / 2;
+        entry.written /= 2;
     }
 
     pub(super) fn last_measured(&self, subtree: &Subtree) -> Option<SubtreeBytes> {

@@ -59,7 +59,7 @@ impl UsageRounds {
         let told = alive.iter().filter(|_| !request.totals.is_empty());
         let mut requests: BTreeMap<_, _> = told.map(|node| (*node, request.clone())).collect();
 
-        self.number = self.number + 1;
+        self.number += 1;
         self.began = now;
         self.is_partial = false;
         for partition in classes.into_iter().flat_map(partitions) {

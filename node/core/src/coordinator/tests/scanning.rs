@@ -147,8 +147,8 @@ fn a_small_page_passes_many_deleted_rows_in_few_requests() {
                 coordinator.on_response(cluster, request_id, rows(), out)
             });
         }
-        shown = shown + rows_max;
-        rounds = rounds + 1;
+        shown += rows_max;
+        rounds += 1;
     }
 
     assert!(scene.trace.ends_with("response 9 1 rows, complete true\n"), "{}", scene.trace);

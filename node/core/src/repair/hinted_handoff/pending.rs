@@ -107,7 +107,7 @@ impl PendingHandoffs {
             cursor.laps_count = 0;
         } else if stretch.through >= *cursor.lap_end.get_or_insert(stretch.limit) {
             cursor.lap_end = Some(stretch.limit);
-            cursor.laps_count = cursor.laps_count + 1;
+            cursor.laps_count += 1;
         }
 
         let progress = match (stretch.finished && !cursor.is_renewed, cursor.laps_count >= LAPS_MAX)

@@ -45,7 +45,7 @@ impl FinishedBatches {
 
     pub(super) fn add(&mut self, lines: LineCounts) -> Result<(), Failure> {
         let ledger = self.ledger();
-        self.count = self.count + 1;
+        self.count += 1;
         self.lines = self.lines.and(lines);
         let bytes = serde_json::to_vec(&(self.count, self.lines)).map_err(io::Error::from)?;
         let stored = write_durably(&self.directory.join(FINISHED), &bytes)

@@ -184,7 +184,7 @@ pub(super) fn trim(
             }
         }
         last = last.max(Some(lsn));
-        removed_bytes = removed_bytes + bytes;
+        removed_bytes += bytes;
     }
     drop(cursor);
 

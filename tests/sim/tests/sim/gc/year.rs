@@ -48,7 +48,7 @@ fn the_bytes_of_a_session_store_a_shop_and_a_chat_stay_flat_for_a_year() {
         let date = day % MONTH;
         let node = 1 + month as usize % 4;
         match date {
-            0 if month % 2 == 0 => business.stage.act(Act::Crash(node)),
+            0 if month.is_multiple_of(2) => business.stage.act(Act::Crash(node)),
             0 => business.stage.act(Act::Wipe(node)),
             WEEK => business.stage.act(Act::Boot(node)),
             _ if date == MONTH - 1 => monthly_bytes.push(business.stage.sum("rows_bytes")),

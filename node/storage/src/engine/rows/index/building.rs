@@ -141,8 +141,8 @@ impl IndexChunk {
             Search::ascending(SealedKind::Index, &prefix).run(&tables.indexes, |key, _| {
                 let goes_on = key.starts_with(&prefix) && !self.is_full();
                 if goes_on {
-                    self.count = self.count + 1;
-                    self.weight = self.weight + key.len();
+                    self.count += 1;
+                    self.weight += key.len();
                     key.clone_into(&mut last);
                 }
                 Ok(goes_on)

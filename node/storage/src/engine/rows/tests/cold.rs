@@ -29,8 +29,8 @@ impl StorageBackend for ColdDisk {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         WAITS.with_borrow_mut(|waits| {
             if waits.cached.insert(offset) {
-                waits.pages = waits.pages + 1;
-                waits.time = waits.time + 1;
+                waits.pages += 1;
+                waits.time += 1;
                 if waits.reads_ahead {
                     read_ahead::offer(fetch_all);
                 }
