@@ -43,9 +43,12 @@ impl Model for Accounts {
 }
 
 fn main() -> ExitCode {
-    let calls: Vec<Call> = serde_json::from_reader(std::io::stdin().lock()).expect("the input is a history");
+    let calls: Vec<Call> =
+        serde_json::from_reader(std::io::stdin().lock()).expect("the input is a history");
     let mut is_right = is_accepted(&format!("the history of {} calls", calls.len()), &calls);
-    for (name, falsified) in falsifications(&calls).expect("the history has transfers and snapshots") {
+    for (name, falsified) in
+        falsifications(&calls).expect("the history has transfers and snapshots")
+    {
         is_right &= !is_accepted(name, &falsified);
     }
     if is_right { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -69,9 +72,15 @@ fn falsifications(calls: &[Call]) -> Option<[(&'static str, Vec<Call>); 5]> {
     let last = calls.last()?;
     let half = calls.len() / 2;
     let transfer = half + calls[half..].iter().position(|call| !call.added.is_empty())?;
-    let snapshot =
-        half + calls[half..].iter().position(|call| call.seen.len() == last.seen.len() && call.seen != last.seen)?;
-    let changed = calls[snapshot].seen.iter().zip(&last.seen).position(|(earlier, later)| earlier != later)?;
+    let snapshot = half
+        + calls[half..]
+            .iter()
+            .position(|call| call.seen.len() == last.seen.len() && call.seen != last.seen)?;
+    let changed = calls[snapshot]
+        .seen
+        .iter()
+        .zip(&last.seen)
+        .position(|(earlier, later)| earlier != later)?;
 
     let with = |index: usize, falsify: &dyn Fn(&mut Call)| {
         let mut copy = calls.to_vec();
@@ -82,9 +91,15 @@ fn falsifications(calls: &[Call]) -> Option<[(&'static str, Vec<Call>); 5]> {
         ("with a transfer that nobody made", with(transfer, &|call| call.added.clear())),
         ("with half a transfer", with(transfer, &|call| call.added.truncate(1))),
         ("with a doubled transfer", with(transfer, &|call| call.added.extend_from_within(..))),
-        ("with a snapshot of two moments", with(snapshot, &|call| call.seen[changed] = last.seen[changed])),
+        (
+            "with a snapshot of two moments",
+            with(snapshot, &|call| call.seen[changed] = last.seen[changed]),
+        ),
         // This one is serializable, but not strictly.
-        ("with a stale snapshot", with(snapshot, &|call| (call.began, call.ended) = (last.ended + 1, last.ended + 2))),
+        (
+            "with a stale snapshot",
+            with(snapshot, &|call| (call.began, call.ended) = (last.ended + 1, last.ended + 2)),
+        ),
     ])
 }
 

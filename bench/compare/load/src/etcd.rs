@@ -141,12 +141,16 @@ impl Member {
                 key: key.clone(),
                 mod_revision: Some(revision),
             });
+            request.success.push(RequestOp {
+                range: None,
+                put: Some(PutRequest { key: key.clone(), value: value.to_vec() }),
+            });
             request
-                .success
-                .push(RequestOp { range: None, put: Some(PutRequest { key: key.clone(), value: value.to_vec() }) });
-            request.failure.push(RequestOp { range: Some(RangeRequest { key, end: Vec::new() }), put: None });
+                .failure
+                .push(RequestOp { range: Some(RangeRequest { key, end: Vec::new() }), put: None });
         }
-        let TxnResponse { header, succeeded, responses } = self.call::<TxnResponse>("Txn", &request).await?;
+        let TxnResponse { header, succeeded, responses } =
+            self.call::<TxnResponse>("Txn", &request).await?;
         let written = header.ok_or("a response without a header")?.revision;
         for ((_, revision), response) in keys.iter_mut().zip(responses) {
             let found = response.range.and_then(|mut range| range.pairs.pop());
@@ -157,7 +161,8 @@ impl Member {
 
     /// Returns the revision of a key's last write.
     pub async fn revision(&mut self, key: Vec<u8>) -> Outcome<i64> {
-        let found = self.call::<RangeResponse>("Range", &RangeRequest { key, end: Vec::new() }).await?;
+        let found =
+            self.call::<RangeResponse>("Range", &RangeRequest { key, end: Vec::new() }).await?;
         Ok(found.pairs.first().map_or(0, |pair| pair.mod_revision))
     }
 
@@ -201,7 +206,9 @@ fn framed(message: &impl Message) -> Outcome<Bytes> {
 fn check(trailers: &HeaderMap) -> Outcome<()> {
     match trailers.get("grpc-status") {
         Some(status) if status == "0" => Ok(()),
-        Some(status) => Err(format!("gRPC status {status:?}: {:?}", trailers.get("grpc-message")).into()),
+        Some(status) => {
+            Err(format!("gRPC status {status:?}: {:?}", trailers.get("grpc-message")).into())
+        }
         None => Err("a response without a gRPC status".into()),
     }
 }

@@ -123,15 +123,19 @@ async fn run(options: Options) -> Outcome<()> {
     for endpoint in options.endpoints.iter().cycle().take(tasks_count) {
         let rest = async |api| rest::Server::connect(endpoint, api).await.map(Connection::Rest);
         connections.push(match options.system {
-            System::Etcd => match connections.get(connections.len().wrapping_sub(options.endpoints.len())) {
-                Some(shared) if !options.own_connections => shared.clone(),
-                _ => Connection::Etcd(etcd::Member::connect(endpoint).await?),
-            },
+            System::Etcd => {
+                match connections.get(connections.len().wrapping_sub(options.endpoints.len())) {
+                    Some(shared) if !options.own_connections => shared.clone(),
+                    _ => Connection::Etcd(etcd::Member::connect(endpoint).await?),
+                }
+            }
             System::Redis => Connection::Redis(redis::Primary::connect(endpoint).await?),
             System::Postgres => Connection::Postgres(postgres::Backend::connect(endpoint).await?),
             System::ShoalHttp => rest(Api::Shoal { token: options.credential.clone() }).await?,
             System::EtcdHttp => rest(Api::Etcd).await?,
-            System::Garage => rest(Api::Garage(garage::Access::parse(&options.credential)?)).await?,
+            System::Garage => {
+                rest(Api::Garage(garage::Access::parse(&options.credential)?)).await?
+            }
         });
     }
     if !options.filled {
@@ -163,9 +167,15 @@ async fn write_all(connections: &[Connection], options: &Options) -> Outcome<()>
     Ok(())
 }
 
-async fn phase(mix: Mix, connections: &[Connection], keys_count: &Rc<Cell<u32>>, options: &Options) -> Outcome<()> {
+async fn phase(
+    mix: Mix,
+    connections: &[Connection],
+    keys_count: &Rc<Cell<u32>>,
+    options: &Options,
+) -> Outcome<()> {
     let mut revisions = vec![0; options.keys as usize];
-    if let (Mix::Replace | Mix::Pair, Connection::Etcd(member)) = (mix, &mut connections[0].clone()) {
+    if let (Mix::Replace | Mix::Pair, Connection::Etcd(member)) = (mix, &mut connections[0].clone())
+    {
         for (n, revision) in (0..).zip(&mut revisions) {
             *revision = member.revision(key(n)).await?;
         }
@@ -224,13 +234,17 @@ async fn closed_loop(mix: Mix, client: Client, options: &Options, end: Instant) 
         let action = mix.draw_action(&mut dice);
         let n = match (mix, action) {
             (Mix::Replace | Mix::Pair, _) => {
-                (dice.next_u32() % (options.keys / options.clients).max(1) * options.clients + client) % options.keys
+                (dice.next_u32() % (options.keys / options.clients).max(1) * options.clients
+                    + client)
+                    % options.keys
             }
             (_, Action::Insert) => keys_count.replace(keys_count.get() + 1),
             _ => mix.draw_key(keys_count.get(), &mut dice),
         };
         let numbers: &[u32] = match mix {
-            Mix::Pair => &[n, (n + options.clients) % (options.keys / options.clients * options.clients)],
+            Mix::Pair => {
+                &[n, (n + options.clients) % (options.keys / options.clients * options.clients)]
+            }
             Mix::Transfer => &[n, (n + 1 + dice.next_u32() % (options.keys - 1)) % options.keys],
             _ => &[n],
         };
@@ -238,22 +252,30 @@ async fn closed_loop(mix: Mix, client: Client, options: &Options, end: Instant) 
             *front = dice.next_u64().to_be_bytes();
         }
         // The insert of a new key may still be in flight.
-        let found = |is_found| if is_found || n >= options.keys { Ok(()) } else { Err("no such key".into()) };
+        let found = |is_found| {
+            if is_found || n >= options.keys { Ok(()) } else { Err("no such key".into()) }
+        };
 
         let key = key(n);
         let start = Instant::now();
         let response = match action {
             Action::Put | Action::Insert => connection.put(key, value.clone()).await,
             Action::Get => connection.get(key).await.and_then(found),
-            Action::Scan => connection.scan(n, 1 + dice.next_u32() % SCAN_ROWS_MAX).await.and_then(found),
-            Action::Modify => {
-                connection.get(key.clone()).await.and_then(found).and(connection.put(key, value.clone()).await)
+            Action::Scan => {
+                connection.scan(n, 1 + dice.next_u32() % SCAN_ROWS_MAX).await.and_then(found)
             }
+            Action::Modify => connection
+                .get(key.clone())
+                .await
+                .and_then(found)
+                .and(connection.put(key, value.clone()).await),
             Action::Replace => connection.replace(numbers, &mut revisions, &value).await,
             Action::Update => connection.update(n, &mut revisions, &value).await,
         };
         match response {
-            Ok(()) => done.latencies.push(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX)),
+            Ok(()) => {
+                done.latencies.push(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX))
+            }
             Err(_) => done.errors += 1,
         }
     }
@@ -272,7 +294,12 @@ impl Connection {
 
     /// Writes a value to some keys by their revisions, again and again until no other write has
     /// come in between.
-    async fn replace(&mut self, numbers: &[u32], revisions: &mut [i64], value: &[u8]) -> Outcome<()> {
+    async fn replace(
+        &mut self,
+        numbers: &[u32],
+        revisions: &mut [i64],
+        value: &[u8],
+    ) -> Outcome<()> {
         let Self::Etcd(member) = self else { return Err(NO_REVISIONS.into()) };
         let mut keys: Vec<_> = numbers.iter().map(|&n| (key(n), revisions[n as usize])).collect();
         while !member.replace(&mut keys, value).await? {}
@@ -309,7 +336,9 @@ impl Connection {
             Self::Etcd(member) => member.read(from, to).await,
             Self::Redis(_) => Err("the keys of Redis have no order".into()),
             Self::Postgres(backend) => backend.scan(from, limit).await,
-            Self::Rest(server) => server.scan(str::from_utf8(&from)?, str::from_utf8(&to)?, limit).await,
+            Self::Rest(server) => {
+                server.scan(str::from_utf8(&from)?, str::from_utf8(&to)?, limit).await
+            }
         }
     }
 }

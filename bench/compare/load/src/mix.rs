@@ -44,7 +44,8 @@ pub enum Action {
 
 impl Mix {
     pub fn draw_action(self, dice: &mut impl Rng) -> Action {
-        let mut either = |percent, usual, other| if dice.next_u32() % 100 < percent { usual } else { other };
+        let mut either =
+            |percent, usual, other| if dice.next_u32() % 100 < percent { usual } else { other };
         match self {
             Self::Put => Action::Put,
             Self::Get | Self::C => Action::Get,
@@ -60,14 +61,21 @@ impl Mix {
 
     /// Draws one of `count` keys, and returns its number.
     pub fn draw_key(self, count: u32, dice: &mut impl Rng) -> u32 {
-        let mut rank =
-            || Zipf::new(f64::from(count), ZIPF_EXPONENT).map_or(1, |zipf| zipf.sample(dice) as u32).min(count);
+        let mut rank = || {
+            Zipf::new(f64::from(count), ZIPF_EXPONENT)
+                .map_or(1, |zipf| zipf.sample(dice) as u32)
+                .min(count)
+        };
         match self {
             Self::A | Self::B | Self::C | Self::E | Self::F => rank() - 1,
             Self::D => count - rank(),
-            Self::Put | Self::Get | Self::Replace | Self::Add | Self::Update | Self::Pair | Self::Transfer => {
-                dice.next_u32() % count
-            }
+            Self::Put
+            | Self::Get
+            | Self::Replace
+            | Self::Add
+            | Self::Update
+            | Self::Pair
+            | Self::Transfer => dice.next_u32() % count,
         }
     }
 }

@@ -27,10 +27,12 @@ impl Backend {
             // If the connection fails, all open statements fail and report the error.
             let _ = connection.await;
         });
-        let put =
-            client.prepare("INSERT INTO bench VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = $2").await?;
+        let put = client
+            .prepare("INSERT INTO bench VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = $2")
+            .await?;
         let get = client.prepare("SELECT value FROM bench WHERE key = $1").await?;
-        let scan = client.prepare("SELECT * FROM bench WHERE key >= $1 ORDER BY key LIMIT $2").await?;
+        let scan =
+            client.prepare("SELECT * FROM bench WHERE key >= $1 ORDER BY key LIMIT $2").await?;
         Ok(Self { client: Rc::new(client), put, get, scan })
     }
 

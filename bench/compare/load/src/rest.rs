@@ -62,8 +62,9 @@ impl Server {
             Api::Shoal { .. } => format!("{SHOAL_COLLECTION}{key}"),
             Api::Garage(_) => format!("/bench/all?sort_key={key}"),
             Api::Etcd => {
-                let response =
-                    self.send(Method::POST, "/v3/kv/range", format!(r#"{{"key":"{}"}}"#, base64(key))).await?;
+                let response = self
+                    .send(Method::POST, "/v3/kv/range", format!(r#"{{"key":"{}"}}"#, base64(key)))
+                    .await?;
                 return Ok(response.is_some_and(|body| body.contains("\"kvs\"")));
             }
         };
@@ -74,7 +75,11 @@ impl Server {
     /// any.
     pub async fn scan(&self, from: &str, to: &str, limit: u32) -> Outcome<bool> {
         let (method, path, body) = match self.api {
-            Api::Shoal { .. } => (Method::GET, format!("{SHOAL_COLLECTION}?from={from}&limit={limit}"), String::new()),
+            Api::Shoal { .. } => (
+                Method::GET,
+                format!("{SHOAL_COLLECTION}?from={from}&limit={limit}"),
+                String::new(),
+            ),
             Api::Etcd => (
                 Method::POST,
                 "/v3/kv/range".into(),
@@ -92,8 +97,10 @@ impl Server {
 
     /// Returns the body of the response; `None` for the status 404.
     async fn send(&self, method: Method, path: &str, body: String) -> Outcome<Option<String>> {
-        let mut request = Request::builder().method(&method).uri(path).header("host", &self.authority);
-        request = request.header("accept", "application/json").header("content-type", "application/json");
+        let mut request =
+            Request::builder().method(&method).uri(path).header("host", &self.authority);
+        request =
+            request.header("accept", "application/json").header("content-type", "application/json");
         request = match &self.api {
             Api::Shoal { token } => request.header("authorization", format!("Bearer {token}")),
             Api::Etcd => request,

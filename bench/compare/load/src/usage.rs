@@ -25,7 +25,9 @@ impl Usage {
             usage.written += written(&pid)?;
 
             // A child may end at any moment.
-            for child in fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?.split_ascii_whitespace() {
+            for child in fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?
+                .split_ascii_whitespace()
+            {
                 usage.servers_ns += cpu_ns(child).unwrap_or(0);
                 usage.written += written(child).unwrap_or(0);
             }
@@ -58,7 +60,8 @@ fn cpu_ns(process: &str) -> Outcome<u64> {
 /// ended children.
 fn stat_ns(process: &str, first_field: usize) -> Outcome<u64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
-    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(first_field - 3);
+    let mut fields =
+        stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(first_field - 3);
     Ok((number(fields.next())? + number(fields.next())?) * TICK_NS)
 }
 
