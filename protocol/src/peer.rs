@@ -461,7 +461,8 @@ pub enum ApplyCause {
     Write,
     /// A read found that this replica was behind.
     ReadRepair,
-    /// The replica missed the write, and another replica delivers it.
+    /// The replica may have missed a write. Another replica delivers it, or the coordinator of its
+    /// repetition.
     Handoff,
     /// Anti-entropy found that this replica was behind.
     AntiEntropy,

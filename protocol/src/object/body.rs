@@ -77,18 +77,6 @@ impl Body {
             .try_fold(left, |left, field| field.subtract_floors(left.checked_sub(1)?))
     }
 
-    /// Returns the content under `dots`, all counter totals of `actor`, and all counter floors.
-    pub(crate) fn retold(&self, actor: Actor, dots: &Context) -> Self {
-        Self {
-            register: self.register.only(dots),
-            flag: self.flag.only(dots),
-            set: self.set.parts(&|_, element| element.only(dots)),
-            marks: self.marks.parts(&|_, element| element.only(dots)),
-            counter: self.counter.retold(actor),
-            map: self.map.parts(&|_, body| body.retold(actor, dots)),
-        }
-    }
-
     /// Returns the content that `old`, an object with the context `seen`, lacks.
     pub(crate) fn unseen_by(&self, old: &Self, seen: &Context) -> Self {
         let no_dots = DotSet::default();

@@ -202,16 +202,6 @@ impl Counter {
         Self::from_cells(actors.map(|actor| (actor, self.cell(actor))))
     }
 
-    /// Returns the cell of `actor`, and the resets of all others. A live sum is left out: without
-    /// its totals, it would replace the cells of a replica that has not summed them yet.
-    pub(crate) fn retold(&self, actor: Actor) -> Self {
-        let cells = self.iter().filter(|(by, cell)| by.summed_days().is_none() || !cell.is_live());
-        Self::from_cells(cells.map(|(by, cell)| {
-            let removed = Cell { pr: cell.pr, nr: cell.nr, ..Cell::default() };
-            (by, if by == actor { *cell } else { removed })
-        }))
-    }
-
     /// Returns the floors that reset every cell.
     pub(crate) fn floors(&self) -> Self {
         Self::from_cells(self.iter().map(|(actor, cell)| (actor, cell.floor())))

@@ -65,11 +65,6 @@ impl<V: Payload> DotMap<V> {
         self.0.iter().map(|(dot, value)| (*dot, value))
     }
 
-    /// Returns the entries under these dots.
-    pub(crate) fn only(&self, dots: &Context) -> Self {
-        self.filter(&|dot, _| dots.covers(dot))
-    }
-
     /// Returns the entries that `keep` selects.
     pub(crate) fn filter(&self, keep: &dyn Fn(Dot, &V) -> bool) -> Self {
         let mut kept = Self::default();

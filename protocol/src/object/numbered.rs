@@ -6,9 +6,9 @@
 //! from a read quorum.
 //! Shape: write number `n` of a session gets the dot `n << 16 | fingerprint`, with a fingerprint of
 //! the operation. The session's latest dot at the key tells which number comes next. The write with
-//! that number is bound, an earlier number gets the delta of the latest write again (`retold`), and
-//! a later number is refused. A patch sets the top bit of its fingerprint, so the dots just below
-//! belong to the same number.
+//! that number is bound, an earlier number is a repetition and spreads the object as it was found,
+//! and a later number is refused. A patch sets the top bit of its fingerprint, so the dots just
+//! below belong to the same number.
 //! Invariants: a client begins write `n + 1` only after a write quorum has acknowledged write `n`.
 //! So every node that reads a quorum binds `n + 1` to the same dot and the same totals. An object
 //! that has seen a dot of a session also has all totals of that session up to that dot, or its
@@ -18,10 +18,11 @@ use crate::causality::{Context, Dot};
 use crate::codec;
 use crate::error::RequestError;
 use crate::id::Actor;
-use crate::object::gone::{Gone, Part, Spot};
+use crate::object::gone::{Part, Spot};
 use crate::object::join::DotStore;
+
 use crate::object::patch::DOTS_MAX;
-use crate::object::{Mint, Object, Operation, Path, Totals, TypeTag, bind_seen};
+use crate::object::{Mint, Object, Operation, Path, SeenTotals, TypeTag, bind_read};
 use crate::time::WallTime;
 
 /// A write with its number within its session.
@@ -35,10 +36,17 @@ pub struct Numbered<'a> {
     pub operation: &'a Operation,
     /// The context that the client had read. `None`: the write replaces what the node finds.
     pub seen: Option<&'a Context>,
+    /// The totals of the counters in that read, if the client has them.
+    pub seen_totals: Option<&'a SeenTotals>,
 }
 
 impl Numbered<'_> {
     /// Returns the delta of this write. `found` is the object as a read quorum shows it.
+    ///
+    /// The delta of a repetition is all of `found`, which must be no excerpt then. The first delta
+    /// cannot be made again, because later writes may have replaced its content. And a part of
+    /// `found` would not do: a replica that has missed one of those writes would learn that the old
+    /// value is gone, without getting the new one.
     ///
     /// # Errors
     /// The number is out of order or was used for another operation, `found` lacks earlier writes
@@ -60,13 +68,16 @@ impl Numbered<'_> {
             return Err(RequestError::NumberReused { number });
         }
         if self.is_repetition(found) {
-            return self.retold(found, last);
+            return Ok(found.clone());
         }
         if number - last_number > 1 {
             return Err(RequestError::NumberTooEarly { number, last: last_number });
         }
 
-        if self.seen.is_some_and(|seen| found.resets_unseen(self.operation, seen)) {
+        if self
+            .seen
+            .is_some_and(|seen| !found.resets_exactly(self.operation, seen, self.seen_totals))
+        {
             return Err(RequestError::CounterChanged);
         }
         let mint = Mint {
@@ -75,8 +86,8 @@ impl Numbered<'_> {
             hlc: found.hlc_before(self.operation).next_write(wall),
             total: None,
         };
-        let mut delta =
-            bind_seen(self.operation, &mint, found, self.seen.unwrap_or(found.context()))?;
+        let seen = self.seen.unwrap_or(found.context());
+        let mut delta = bind_read(self.operation, &mint, found, seen, self.seen_totals)?;
         if !all.is_empty() {
             // Each write is dated by another node. At a replica that has missed the removal of the
             // session's earlier value, that value must not win by its date.
@@ -110,26 +121,16 @@ impl Numbered<'_> {
         u64::from(self.number) <= found.context().max(self.session) >> FINGERPRINT_BITS
     }
 
-    /// Returns the delta of the session's write `last` again. `found` cannot tell which entries
-    /// below its floor were removed, so the operation removes them again, unless that would remove
-    /// anything live.
-    fn retold(&self, found: &Object, last: Dot) -> Result<Object, RequestError> {
-        let mut delta = found.retold(last);
-        let floor = Context::of_floor(found.context().floor());
-        if floor.is_empty() {
-            return Ok(delta);
-        }
-        let prev = last.n.saturating_sub(self.operation.dots_count());
-        let mint = Mint { dot: last, prev, hlc: found.hlc_max(), total: Some(Totals::default()) };
-        let again = bind_seen(self.operation, &mint, found, &floor)?;
-        let mut removal = again.gone;
-        if again.context.covers_all(&floor) {
-            removal.add(&Spot { path: Path::new(), part: Part::All }, &floor);
-        }
-        if removal.dots_of(&found.body).is_empty() {
-            delta.gone.merge(&removal, &delta.context);
-        }
-        Ok(delta)
+    /// Returns the dots of the session's latest write in `found`. The response to a repetition
+    /// names only these, because its client has not seen the other content.
+    #[must_use]
+    pub fn latest_dots(&self, found: &Object) -> Context {
+        let last = found.context().max(self.session);
+        let first_of_number = last >> FINGERPRINT_BITS << FINGERPRINT_BITS;
+        let first = first_of_number.max(last.saturating_sub(DOTS_MAX - 1));
+        let mut dots = Context::default();
+        dots.insert_range(self.session, first.saturating_sub(1), last);
+        dots
     }
 
     fn dot(&self) -> Dot {
@@ -148,39 +149,6 @@ impl Numbered<'_> {
     }
 }
 
-impl Object {
-    /// Returns the delta of `dot` again, the latest write of its actor: the content of that write
-    /// that is still live, all totals of the actor, and the removals. The delta covers no dots of
-    /// other actors, because it would then claim to have their counter totals, too.
-    fn retold(&self, dot: Dot) -> Self {
-        let first =
-            (dot.n >> FINGERPRINT_BITS << FINGERPRINT_BITS).max(dot.n.saturating_sub(DOTS_MAX - 1));
-        let mut written = Context::default();
-        written.insert_range(dot.actor, first.saturating_sub(1), dot.n);
-        // Nodes take no value from a client that a sweep has emptied in a field.
-        let is_swept = |live: &Dot| {
-            self.body
-                .holder(*live)
-                .register
-                .get(*live)
-                .is_some_and(|entry| entry.value.outlasts_its_expiry())
-        };
-        let written =
-            written.minus(&self.body.covered_by(&written).into_iter().filter(is_swept).collect());
-
-        let others: Context = self.body.dots().filter(|live| !written.covers(*live)).collect();
-        let known = self.context.after(self.context.floor()).minus(&others);
-        let mut own = Context::default();
-        for (actor, lo, hi) in known.ranges().filter(|(actor, _, _)| *actor == dot.actor) {
-            own.insert_range(actor, lo, hi);
-        }
-        let mut gone = Gone::default();
-        gone.add(&Spot { path: Path::new(), part: Part::All }, &known);
-        gone.settle(&own);
-        Self { gone, ..Self::new(own, self.body.retold(dot.actor, &written)) }
-    }
-}
-
 /// Low bits of a dot's number, which tell apart two operations that were sent under one number.
 const FINGERPRINT_BITS: u32 = u16::BITS;
 
@@ -192,7 +160,8 @@ mod tests {
     const SESSION: Actor = Actor::session(20_000, 1);
 
     fn bound(number: u32, operation: &Operation, found: &Object) -> Result<Object, RequestError> {
-        Numbered { session: SESSION, number, operation, seen: None }.bind(found, WallTime(5))
+        Numbered { session: SESSION, number, operation, seen: None, seen_totals: None }
+            .bind(found, WallTime(5))
     }
 
     #[test]
@@ -227,7 +196,8 @@ mod tests {
         let theirs = Operation::CounterAdd { by: 5 };
         let first = bound(1, &ours, &Object::default()).unwrap();
         let session = Actor::session(20_000, 2);
-        let other = Numbered { session, number: 1, operation: &theirs, seen: None };
+        let other =
+            Numbered { session, number: 1, operation: &theirs, seen: None, seen_totals: None };
         let both = merge(&first, &other.bind(&first, WallTime(6)).unwrap());
         let again = bound(1, &ours, &both).unwrap();
         let counted = merge(&again, &other.bind(&again, WallTime(6)).unwrap());
@@ -238,8 +208,13 @@ mod tests {
     fn a_put_replaces_a_value_from_a_wrong_clock_and_does_not_take_its_date() {
         let old = Operation::Put { value: Value::json("1") };
         let new = Operation::Put { value: Value::json("2") };
-        let ahead =
-            Numbered { session: Actor::session(20_000, 2), number: 1, operation: &old, seen: None };
+        let ahead = Numbered {
+            session: Actor::session(20_000, 2),
+            number: 1,
+            operation: &old,
+            seen: None,
+            seen_totals: None,
+        };
         let found = ahead.bind(&Object::default(), WallTime(WallTime::DAY_MS)).unwrap();
         assert!(
             !merge(&found, &bound(1, &new, &found).unwrap()).hlc_max().is_implausible(WallTime(0))
@@ -250,7 +225,13 @@ mod tests {
     fn a_put_with_an_earlier_date_survives_at_a_replica_that_missed_the_delete_before_it() {
         let plain = Operation::Put { value: Value::json("1") };
         for put in [crate::document::merge_patch(r#"{"a": {"b": 1}}"#).unwrap(), plain] {
-            let ahead = Numbered { session: SESSION, number: 1, operation: &put, seen: None };
+            let ahead = Numbered {
+                session: SESSION,
+                number: 1,
+                operation: &put,
+                seen: None,
+                seen_totals: None,
+            };
             let first = ahead.bind(&Object::default(), WallTime(3_000)).unwrap();
             let deleted = merge(&first, &bound(2, &Operation::Delete, &first).unwrap());
             let third = bound(3, &put, &deleted).unwrap();
@@ -267,9 +248,38 @@ mod tests {
         let first = bound(1, &put("1"), &Object::default()).unwrap();
         let session = Actor::session(20_000, 2);
         let operation = put("2");
-        let theirs = Numbered { session, number: 1, operation: &operation, seen: None };
+        let theirs =
+            Numbered { session, number: 1, operation: &operation, seen: None, seen_totals: None };
         let replaced = merge(&first, &theirs.bind(&first, WallTime(6)).unwrap());
         let again = bound(1, &put("1"), &replaced).unwrap();
         assert_eq!(merge(&replaced, &again), replaced);
+    }
+
+    #[test]
+    fn a_repetition_hides_no_field_at_a_replica_that_has_missed_its_replacement() {
+        use crate::document::{Document, merge_patch, whole_write};
+
+        let by_another = |actor, operation: &Operation, found: &Object| {
+            let session = Actor::session(20_000, actor);
+            let write = Numbered { session, number: 1, operation, seen: None, seen_totals: None };
+            merge(found, &write.bind(found, WallTime(6)).unwrap())
+        };
+        let shown = |object: &Object| {
+            Document::of(&object.view(Conflict::Lww, WallTime(7))).map(|document| document.json)
+        };
+        let created = by_another(2, &whole_write(r#"{"price":30}"#).unwrap(), &Object::default());
+        let changes = [merge_patch(r#"{"price":25}"#), whole_write(r#"{"price":25}"#)];
+        for change in changes.map(Result::unwrap) {
+            // The session writes another field. Its first attempt reaches the replica.
+            let own = merge_patch(r#"{"sold":true}"#).unwrap();
+            let changed = by_another(3, &change, &created);
+            let first = bound(1, &own, &changed).unwrap();
+            let replica = merge(&created, &first);
+            assert_eq!(shown(&replica).as_deref(), Some(r#"{"price":30,"sold":true}"#));
+
+            let repeated = bound(1, &own, &merge(&changed, &first)).unwrap();
+            let replica = merge(&replica, &repeated);
+            assert_eq!(shown(&replica).as_deref(), Some(r#"{"price":25,"sold":true}"#));
+        }
     }
 }

@@ -147,6 +147,31 @@ impl Write {
         Ok(op)
     }
 
+    /// Creates the repetition of a numbered write. It brings the `object` that a read has found to
+    /// the write's quorum. The response names only `dots`, those of the write itself.
+    pub(crate) fn repeated(
+        cluster: ClusterView<'_>,
+        operate: &client::Operate,
+        object: &Object,
+        dots: Context,
+    ) -> Result<Self, RequestError> {
+        let info = validate::keyspace(cluster, operate.place.keyspace)?;
+        let scope = Scope::of(info, operate.level);
+        let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum, scope };
+        let payload = Payload::Bound {
+            delta: object.encode(),
+            visitor: None,
+            must_win: None,
+            has_read: true,
+        };
+        let mut op = Self::new(cluster, info, operate.place.clone(), wanted, payload)?;
+
+        // Replicas have accepted all of the object before, so none validates it again.
+        op.cause = ApplyCause::Handoff;
+        op.bound = Some((dots, object.hlc_max()));
+        Ok(op)
+    }
+
     fn new(
         cluster: ClusterView<'_>,
         info: &KeyspaceInfo,

@@ -16,7 +16,8 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Footprint, Numbered, Object, Operation};
 
 use super::{Call, RequestResult, TaskContext};
-use crate::quorum::{ClusterView, OP_BYTES, validate};
+use crate::quorum::op::Op;
+use crate::quorum::{self, ClusterView, OP_BYTES, validate};
 
 #[derive(Debug)]
 pub(crate) struct NumberedTask {
@@ -35,6 +36,7 @@ enum NumberedStage {
     Reading,
     InSession,
     WithoutSession,
+    Repeating,
 }
 
 impl NumberedTask {
@@ -95,9 +97,10 @@ impl NumberedTask {
             (NumberedStage::WithoutSession, Ok(ClientResponse::Written(written))) => {
                 cx.respond(Ok(ClientResponse::Written(written.without_session())));
             }
-            (NumberedStage::InSession | NumberedStage::WithoutSession, result) => {
-                cx.respond(result)
-            }
+            (
+                NumberedStage::InSession | NumberedStage::WithoutSession | NumberedStage::Repeating,
+                result,
+            ) => cx.respond(result),
         }
     }
 
@@ -110,11 +113,8 @@ impl NumberedTask {
             Ok(ClientResponse::Got(got)) => {
                 cx.spend(got.object.len());
                 let found = Object::decode_shared(&got.object).map_err(|_| UNREADABLE)?;
-                // The delta of a repetition removes all that the object lacks, so it needs the
-                // whole object.
-                if self.numbered(cx, None).is_repetition(&found) && self.footprint.take().is_some()
-                {
-                    self.read(cx);
+                if self.numbered(cx, None).is_repetition(&found) {
+                    self.repeat(cx, &found)?;
                 } else {
                     let bound = self.bind(cx, &found, Some(got.context))?;
                     self.write(cx, bound);
@@ -149,6 +149,25 @@ impl NumberedTask {
         Ok(())
     }
 
+    /// Makes sure that a write quorum has a write which the read has shown already. This succeeds
+    /// even if its document was deleted since.
+    fn repeat(&mut self, cx: &mut TaskContext<'_>, found: &Object) -> Result<(), RequestError> {
+        // The whole object is written, so an excerpt will not do.
+        if self.footprint.take().is_some() {
+            self.read(cx);
+            return Ok(());
+        }
+
+        let numbered = self.numbered(cx, None);
+        let object = numbered.bind(found, cx.cluster.now.wall)?;
+        let dots = numbered.latest_dots(found);
+        let write = quorum::write::Write::repeated(cx.cluster, &self.operate, &object, dots)?;
+        self.stage = NumberedStage::Repeating;
+        cx.reservation.set(OP_BYTES);
+        cx.run(Ok(Op::Write(Box::new(write))), cx.client.deadline);
+        Ok(())
+    }
+
     /// Binds the operation to `found`, which has the context `read` if replicas have shown it.
     /// Returns `None` if the key has no capacity for the session.
     fn bind(
@@ -167,19 +186,15 @@ impl NumberedTask {
         let seen = self.seen(cx)?;
         let numbered = self.numbered(cx, seen.as_ref());
 
-        // A repetition is acknowledged even if its document was deleted since.
-        if !numbered.is_repetition(found) {
-            let is_ahead = |seen: &Context| {
-                !seen.is_empty() && (read.is_none() || !found.context().covers_all(seen))
-            };
-            match (found.check_target(operation, self.spec.conflict(), wall), &self.read_error) {
-                // Only a quorum proves that a document is absent. A client that has read a later
-                // state knows better.
-                (Err(RequestError::NoDocument), Some(_)) if seen.as_ref().is_some_and(is_ahead) => {
-                }
-                (Err(RequestError::NoDocument), Some(error)) => return Err(error.clone()),
-                (verdict, _) => verdict?,
-            }
+        let is_ahead = |seen: &Context| {
+            !seen.is_empty() && (read.is_none() || !found.context().covers_all(seen))
+        };
+        match (found.check_target(operation, self.spec.conflict(), wall), &self.read_error) {
+            // Only a quorum proves that a document is absent. A client that has read a later state
+            // knows better.
+            (Err(RequestError::NoDocument), Some(_)) if seen.as_ref().is_some_and(is_ahead) => {}
+            (Err(RequestError::NoDocument), Some(error)) => return Err(error.clone()),
+            (verdict, _) => verdict?,
         }
 
         let delta = numbered.bind(found, wall)?.encode();

@@ -340,13 +340,6 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_write_does_not_replace_cells_by_the_reset_part_of_a_sum() {
-        let cells = Counter::from_cells([cell(2, 5, 0, 5), cell(3, 7, 0, 0)].into_iter());
-        let repeated = cells.purged(Day(3)).retold(cell(9, 0, 0, 0).0);
-        assert_eq!(repeated.sums().0.len(), 0);
-    }
-
-    #[test]
     fn a_counter_that_is_used_now_and_then_does_not_grow() {
         let all = Counter::from_cells((1..=100).map(|week| cell(7 * week, 3, 0, 0)));
         let early = all.purged(Day(350));

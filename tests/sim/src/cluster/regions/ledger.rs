@@ -1,20 +1,31 @@
 //! The promises of the levels, for one key to which each write adds an item of its own.
 //!
 //! Shape: item `i` is the element `i` of a set, or adds 4^i to a counter. So a read shows how often
-//! each write has counted.
+//! each write has counted. In a document, a field that is only overwritten must never be absent.
 //! Rules: a read shows each earlier write whose regions must overlap with its own. No write counts
 //! twice. In the end, every acknowledged write is there, and no refused one. A region that is wiped
 //! or lost takes only its own `local` writes.
 
 use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::document::{merge_patch, whole_write};
 use shoal_protocol::object::{Element, Operation, View};
 use shoal_protocol::region::Level;
 
 use super::RegionStep;
 
+/// What the items of a key are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum ItemKind {
+    #[default]
+    Element,
+    Addition,
+    /// A write of a document. Two of three overwrite its field `price`, and none removes that.
+    DocumentWrite,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    pub(super) is_counter: bool,
+    pub(super) kind: ItemKind,
     /// For each item, the number of its attempts that were not refused.
     pub(super) attempts: Vec<u32>,
     pub(super) acks: Vec<Ack>,
@@ -108,16 +119,19 @@ impl Ledger {
     pub(super) fn add(&mut self) -> Option<(usize, Operation)> {
         let item = Some(self.attempts.len()).filter(|item| *item < ITEMS_COUNT_MAX)?;
         self.attempts.push(0);
-        let operation = if self.is_counter {
-            Operation::CounterAdd { by: 1 << (2 * item) }
-        } else {
-            Operation::SetAdd { element: Element::Int(item as i64) }
+        let operation = match self.kind {
+            ItemKind::Element => Operation::SetAdd { element: Element::Int(item as i64) },
+            ItemKind::Addition => Operation::CounterAdd { by: 1 << (2 * item) },
+            ItemKind::DocumentWrite => document_write(item),
         };
         Some((item, operation))
     }
 
     /// Describes the first item that a read shows too rarely or too often.
     pub(super) fn fault(&self, view: &View, floor: &[usize]) -> Option<String> {
+        if self.kind == ItemKind::DocumentWrite {
+            return price_fault(view, floor);
+        }
         (0..ITEMS_COUNT_MAX).find_map(|item| {
             let times = match view {
                 View::Absent => 0,
@@ -140,6 +154,23 @@ impl Ledger {
             })
         })
     }
+}
+
+fn document_write(item: usize) -> Operation {
+    let price = format!(r#"{{"price":{item}}}"#);
+    let operation = match item % 3 {
+        0 => whole_write(&price),
+        1 => merge_patch(&price),
+        _ => merge_patch(&format!(r#"{{"note":{item}}}"#)),
+    };
+    operation.expect("the JSON is an object")
+}
+
+/// A field that is only overwritten is never absent for a read that must show one of its writes.
+fn price_fault(view: &View, floor: &[usize]) -> Option<String> {
+    let written = floor.iter().find(|item| *item % 3 < 2)?;
+    let has_price = matches!(view, View::Map(fields) if fields.contains_key("price"));
+    (!has_price).then(|| format!("item {written} has written a price, but the key is {view:?}"))
 }
 
 /// Each item takes two bits of a counter.
@@ -165,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_missing_a_doubled_and_a_refused_addition_are_faults() {
-        let ledger = Ledger { is_counter: true, attempts: vec![1, 2, 0], acks: Vec::new() };
+        let ledger = Ledger { kind: ItemKind::Addition, attempts: vec![1, 2, 0], acks: Vec::new() };
         let right: Vec<i64> =
             (0..64).filter(|sum| ledger.fault(&View::Counter(*sum), &[0]).is_none()).collect();
         assert_eq!(right, [1, 5]);

@@ -20,7 +20,7 @@ use shoal_protocol::object::{Conflict, Object, Operation, View};
 use shoal_protocol::region::Level;
 use shoal_protocol::time::WallTime;
 
-use super::ledger::{Ack, Ledger, Past, Quorum};
+use super::ledger::{Ack, ItemKind, Ledger, Past, Quorum};
 use super::{DEADLINE, MARKER};
 use crate::cluster::Sim;
 use crate::cluster::browsers::Backdrop;
@@ -46,10 +46,9 @@ impl Sim {
 
     /// Lets the users work, and checks their responses.
     pub(in crate::cluster) fn use_levels(&mut self) {
-        let ledgers = std::array::from_fn(|key| Ledger {
-            is_counter: key < KEYS_COUNT / 2,
-            ..Ledger::default()
-        });
+        let kinds =
+            [ItemKind::Addition, ItemKind::Addition, ItemKind::Element, ItemKind::DocumentWrite];
+        let ledgers = kinds.map(|kind| Ledger { kind, ..Ledger::default() });
         let mut records = Records { ledgers, in_flight: BTreeMap::new(), repeatable: Vec::new() };
         let mut work = |sim: &mut Self, steps_count: usize, pause_ms_max: u64| {
             let mut users = Users { sim, records: &mut records };
@@ -149,8 +148,11 @@ impl Users<'_> {
             }
             self.write(call, item);
         } else {
-            let acks = &self.records.ledgers[key].acks;
-            let min_ctx = acks.last().filter(|_| kind == 5).map(|ack| ack.context.clone());
+            let ledger = &self.records.ledgers[key];
+            let acks = &ledger.acks;
+            // The context of a whole write also names the writes that it has replaced, which may be lost.
+            let has_context = kind == 5 && ledger.kind != ItemKind::DocumentWrite;
+            let min_ctx = acks.last().filter(|_| has_context).map(|ack| ack.context.clone());
             let awaited = Awaited::Read { acks_count: acks.len(), has_context: min_ctx.is_some() };
             let request = if kind == 4 {
                 DataRequest::Scan(self.scan(key, level))
@@ -373,7 +375,7 @@ fn view(object: &Bytes) -> View {
         .view(Conflict::Siblings, WallTime(0))
 }
 
-/// The first half are counters, the others sets.
+/// Two counters, a set and a document.
 pub(super) const KEYS_COUNT: usize = 4;
 /// Duration of the faults.
 const WORK: Duration = Duration::from_secs(9);

@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use shoal_protocol::client::{ClientResponse, DataRequest, Get, Operate};
+use shoal_protocol::document::{merge_patch, whole_write};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Conflict, Operation, Value, View};
 use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::region::Level;
 use shoal_protocol::time::WallTime;
+use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{Stage, USUAL};
 use shoal_sim::cluster::world::client_clock;
 
@@ -141,4 +143,40 @@ fn a_context_from_beyond_a_split_is_stale_and_not_lost() {
     stage.reconnect("us");
     stage.rest();
     stage.send(0, get).unwrap();
+}
+
+#[test]
+fn a_repeated_write_hides_no_field_in_a_region_that_has_missed_its_replacement() {
+    let changes = [merge_patch(r#"{"price":25}"#), whole_write(r#"{"price":25}"#)];
+    let eu = 0;
+    let us = 1;
+    let ap = 2;
+    let mut stage = Stage::in_regions(&[("eu", 1), ("us", 1), ("ap", 1)]);
+    let shop = stage.create_as("shop", USUAL);
+    stage.pause(5);
+    let operate = |key, operation, level| {
+        let place = Stage::place(shop, key);
+        Operate { place, operation, context: None, w: None, quorum: None, level: Some(level) }
+    };
+    for key in 0..2 {
+        let created = operate(key, whole_write(r#"{"price":30}"#).unwrap(), Level::Each);
+        stage.send(eu, DataRequest::Operate(created)).unwrap();
+    }
+    stage.act(Act::Stop(stage.links("eu", "us")));
+
+    for (key, change) in (0..).zip(changes) {
+        stage.send(us, DataRequest::Operate(operate(key, change.unwrap(), Level::Local))).unwrap();
+        stage.pause(1);
+        let sold = Box::new(operate(key, merge_patch(r#"{"sold":true}"#).unwrap(), Level::Local));
+        for attempt in ["the write", "its repetition"] {
+            let attempt_id =
+                stage.begin(ap, DataRequest::Numbered { operate: sold.clone(), number: 1 });
+            stage.finish(attempt_id);
+            stage.pause(1);
+            let view =
+                stage.read_through(eu, shop, key).unwrap().view(Conflict::Siblings, WallTime(0));
+            let has_price = matches!(&view, View::Map(fields) if fields.contains_key("price"));
+            assert!(has_price, "after {attempt}, key {key} is {view:?}");
+        }
+    }
 }
