@@ -138,10 +138,9 @@ impl Execution {
         permission: Permission,
     ) -> Result<Self, RequestError> {
         // The requests of these two tasks are checked against the client's rights again.
-        if let DataRequest::Numbered { operate, number } = request {
-            return Ok(Self::Task(Task::Numbered(Box::new(NumberedTask::new(
-                cluster, *operate, number,
-            )?))));
+        if let DataRequest::Numbered { operate, number, is_exact } = request {
+            let task = NumberedTask::new(cluster, *operate, number, is_exact)?;
+            return Ok(Self::Task(Task::Numbered(Box::new(task))));
         } else if let DataRequest::ProposeOnce(proposal) = request {
             return Ok(Self::Task(Task::Restamping(Box::new(Restamping::new(proposal)))));
         }

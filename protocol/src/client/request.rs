@@ -72,6 +72,10 @@ pub enum DataRequest {
         operate: Box<Operate>,
         /// Its position among the session's writes to this key, from 1.
         number: u32,
+        /// Whether a crowded key refuses the write with `Crowded`. Otherwise it takes the write
+        /// without its session, and each attempt can count.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_exact: bool,
     },
     /// Like `Propose`, for a write that its sender will not repeat. The node replaces an
     /// idempotency key that is refused.

@@ -23,6 +23,8 @@ use crate::quorum::{self, ClusterView, OP_BYTES, validate};
 pub(crate) struct NumberedTask {
     operate: Operate,
     number: u32,
+    /// Whether the write is refused instead of being made without its session.
+    is_exact: bool,
     spec: KeyspaceSpec,
     /// What the next read asks for; `None` for the whole object.
     footprint: Option<Footprint>,
@@ -44,6 +46,7 @@ impl NumberedTask {
         cluster: ClusterView<'_>,
         mut operate: Operate,
         number: u32,
+        is_exact: bool,
     ) -> Result<Self, RequestError> {
         let info = validate::keyspace(cluster, operate.place.keyspace)?;
         validate::merges(info)?;
@@ -61,6 +64,7 @@ impl NumberedTask {
         Ok(Self {
             operate,
             number,
+            is_exact,
             spec: info.spec,
             footprint,
             read_error: None,
@@ -222,6 +226,7 @@ impl NumberedTask {
     fn write(&mut self, cx: &mut TaskContext<'_>, bound: Option<Write>) {
         let (stage, request) = match bound {
             Some(write) => (NumberedStage::InSession, DataRequest::Write(write)),
+            None if self.is_exact => return cx.respond(Err(RequestError::Crowded)),
             None => (
                 NumberedStage::WithoutSession,
                 DataRequest::Operate(self.operate.clone().into_fallback()),

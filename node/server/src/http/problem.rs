@@ -186,9 +186,8 @@ impl From<RequestError> for Problem {
                 StatusCode::PRECONDITION_FAILED
             }
             "limit" if error.is_watch_limit() => StatusCode::TOO_MANY_REQUESTS,
-            "superseded" | "counter_changed" | "last_admin" | "number_too_early" | "conflict" => {
-                StatusCode::CONFLICT
-            }
+            "superseded" | "crowded" | "counter_changed" | "last_admin" | "number_too_early"
+            | "conflict" => StatusCode::CONFLICT,
             "number_reused" | "idempotency_key_reused" => StatusCode::UNPROCESSABLE_ENTITY,
             "limit" => StatusCode::PAYLOAD_TOO_LARGE,
             "quota_exceeded"

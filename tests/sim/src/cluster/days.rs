@@ -332,8 +332,10 @@ impl Cluster for Sim {
     }
 
     fn write_numbered(&mut self, grant: SessionGrant, number: u32, operate: Operate) -> Outcome {
-        let response =
-            self.send_as(grant, DataRequest::Numbered { operate: Box::new(operate), number });
+        let response = self.send_as(
+            grant,
+            DataRequest::Numbered { operate: Box::new(operate), number, is_exact: false },
+        );
         if let Some(Err(error @ RequestError::NumberReused { .. })) = &response {
             self.world
                 .find("honest responses", format!("a correct numbered write was told: {error}"));

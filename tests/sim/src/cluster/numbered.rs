@@ -131,7 +131,8 @@ impl NumberedClients {
             quorum,
             level: None,
         });
-        let request = ClientRequest::Data(DataRequest::Numbered { operate, number });
+        let request =
+            ClientRequest::Data(DataRequest::Numbered { operate, number, is_exact: false });
         let call =
             Box::new(ClientCall { deadline_ms: world.dice.pick(&[400, 1_500, 4_000]), request });
 

@@ -67,7 +67,12 @@ fn a_lone_node_writes_any_number_of_fields_before_and_after_a_restart() {
             quorum: None,
             level: None,
         };
-        stage.send(0, DataRequest::Numbered { operate: Box::new(operate), number: 1 }).unwrap();
+        stage
+            .send(
+                0,
+                DataRequest::Numbered { operate: Box::new(operate), number: 1, is_exact: false },
+            )
+            .unwrap();
         stage
             .send(
                 0,

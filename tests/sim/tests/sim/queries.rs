@@ -408,8 +408,11 @@ fn each_kind_of_write_and_its_repetition_end_with_a_read_only_in_the_scope_of_th
             level: None,
         };
         // The node turns this into a bound write, as sessions and browsers send them.
-        let numbered =
-            DataRequest::Numbered { operate: Box::new(operate("numbered".into())), number: 1 };
+        let numbered = DataRequest::Numbered {
+            operate: Box::new(operate("numbered".into())),
+            number: 1,
+            is_exact: false,
+        };
         for request in [
             ClientRequest::Data(DataRequest::Operate(operate("plain".into()))),
             ClientRequest::Data(DataRequest::OperateOnCopy(on_copy)),

@@ -142,7 +142,10 @@ fn a_create_waits_for_the_quorum_of_its_keyspace() {
 #[test]
 fn the_fallback_of_a_numbered_create_is_tried_again() {
     let mut scene = Scene::new();
-    start(&mut scene, DataRequest::Numbered { operate: Box::new(weak_put()), number: 1 });
+    start(
+        &mut scene,
+        DataRequest::Numbered { operate: Box::new(weak_put()), number: 1, is_exact: false },
+    );
     read(&mut scene, &Object::default());
     read(&mut scene, &Object::default());
     scene.respond(1, PeerResponse::Refused(Refusal::Request(RequestError::Crowded)));

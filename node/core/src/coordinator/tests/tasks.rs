@@ -12,7 +12,7 @@ fn operate(operation: Operation, w: Option<u8>) -> client::Operate {
 }
 
 fn numbered(number: u32, operate: client::Operate) -> DataRequest {
-    DataRequest::Numbered { operate: Box::new(operate), number }
+    DataRequest::Numbered { operate: Box::new(operate), number, is_exact: false }
 }
 
 /// Returns a coordinator that reaches only its own replica.
@@ -48,6 +48,17 @@ fn a_numbered_write_goes_on_without_its_session_if_its_key_becomes_crowded() {
     scene.respond(2, PeerResponse::Same);
     scene.respond(1, PeerResponse::Refused(Refusal::Request(RequestError::Crowded)));
     assert_eq!(outcome(&scene), "request 1 mint");
+}
+
+#[test]
+fn an_exact_numbered_write_is_refused_if_its_key_becomes_crowded() {
+    let mut scene = Scene::new();
+    let operate = Box::new(operate(ADD, None));
+    scene.start(DataRequest::Numbered { operate, number: 1, is_exact: true });
+    scene.respond(1, scene.state(&Object::default()));
+    scene.respond(2, PeerResponse::Same);
+    scene.respond(1, PeerResponse::Refused(Refusal::Request(RequestError::Crowded)));
+    assert_eq!(outcome(&scene), "crowded");
 }
 
 #[test]

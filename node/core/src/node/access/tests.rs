@@ -123,7 +123,7 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
         DataRequest::GetPart(..) => {
             let operation = Operation::CounterAdd { by: 1 };
             let operate = Operate { place, operation, context, w, quorum, level: None };
-            DataRequest::Numbered { operate: Box::new(operate), number: 1 }
+            DataRequest::Numbered { operate: Box::new(operate), number: 1, is_exact: false }
         }
         DataRequest::Numbered { .. } => {
             DataRequest::ProposeOnce(Proposal { place, write: None, is_failover: false })

@@ -104,6 +104,8 @@ pub(super) struct WriteParameters {
     pub(super) expires_in: Option<NonZeroU32>,
     /// Expiry of register values, in milliseconds since 1970.
     pub(super) expires_at: Option<u64>,
+    /// `false`: a crowded key refuses a numbered write, instead of taking it without its session.
+    pub(super) fallback: Option<bool>,
     pub(super) r#as: Representation,
 }
 
@@ -128,12 +130,14 @@ pub(super) struct DeleteParameters {
     quorum: Option<QuorumParameter>,
     level: Option<Level>,
     timeout_ms: Option<u32>,
+    fallback: Option<bool>,
     r#as: Representation,
 }
 
 impl From<DeleteParameters> for WriteParameters {
-    fn from(DeleteParameters { w, quorum, level, timeout_ms, r#as }: DeleteParameters) -> Self {
-        Self { w, quorum, level, timeout_ms, r#as, expires_in: None, expires_at: None }
+    fn from(parameters: DeleteParameters) -> Self {
+        let DeleteParameters { w, quorum, level, timeout_ms, fallback, r#as } = parameters;
+        Self { w, quorum, level, timeout_ms, fallback, r#as, expires_in: None, expires_at: None }
     }
 }
 

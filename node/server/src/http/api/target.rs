@@ -160,7 +160,9 @@ impl AddressedObject {
                 level: writing.level,
             };
             let written = if let Some(WriteNumber { session, number }) = numbered {
-                let request = DataRequest::Numbered { operate: Box::new(operate), number };
+                let is_exact = writing.fallback == Some(false);
+                let request =
+                    DataRequest::Numbered { operate: Box::new(operate), number, is_exact };
                 send(&caller.in_session(session), writing, request).await
             } else {
                 send(caller, writing, DataRequest::Operate(operate)).await

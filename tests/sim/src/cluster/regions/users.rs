@@ -150,7 +150,8 @@ impl Users<'_> {
         } else {
             let ledger = &self.records.ledgers[key];
             let acks = &ledger.acks;
-            // The context of a whole write also names the writes that it has replaced, which may be lost.
+            // The context of a whole write also names the writes that it has replaced, which may be
+            // lost.
             let has_context = kind == 5 && ledger.kind != ItemKind::DocumentWrite;
             let min_ctx = acks.last().filter(|_| has_context).map(|ack| ack.context.clone());
             let awaited = Awaited::Read { acks_count: acks.len(), has_context: min_ctx.is_some() };
@@ -181,7 +182,7 @@ impl Users<'_> {
         let operate = Operate { place, operation, context: None, w: None, quorum: None, level };
         match self.sim.world.dice.index(3) {
             0 => DataRequest::Operate(operate),
-            1 => DataRequest::Numbered { operate: Box::new(operate), number: 1 },
+            1 => DataRequest::Numbered { operate: Box::new(operate), number: 1, is_exact: false },
             _ => {
                 let Operate { place, operation, .. } = &operate;
                 let spec = &self.sim.history.spaces[0].spec;

@@ -85,7 +85,8 @@ fn a_numbered_addition_that_is_repeated_across_a_split_counts_once() {
             quorum: None,
             level: None,
         });
-        let attempt = stage.begin(node, DataRequest::Numbered { operate, number: 1 });
+        let attempt =
+            stage.begin(node, DataRequest::Numbered { operate, number: 1, is_exact: false });
         stage.finish(attempt);
     }
 
@@ -169,8 +170,10 @@ fn a_repeated_write_hides_no_field_in_a_region_that_has_missed_its_replacement()
         stage.pause(1);
         let sold = Box::new(operate(key, merge_patch(r#"{"sold":true}"#).unwrap(), Level::Local));
         for attempt in ["the write", "its repetition"] {
-            let attempt_id =
-                stage.begin(ap, DataRequest::Numbered { operate: sold.clone(), number: 1 });
+            let attempt_id = stage.begin(
+                ap,
+                DataRequest::Numbered { operate: sold.clone(), number: 1, is_exact: false },
+            );
             stage.finish(attempt_id);
             stage.pause(1);
             let view =
