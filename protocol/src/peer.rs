@@ -194,6 +194,9 @@ pub enum ReplicaRequest {
         is_blind: bool,
         /// As in `client::OperateOnCopy`.
         offline: Option<Box<OfflineTerms>>,
+        /// The totals of the counters in the read of `observed`, if the client has them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seen_totals: Option<Box<crate::object::SeenTotals>>,
     },
     /// Bind an operation, and apply nothing. Response: `Bound` or `Refused`. If no response comes,
     /// another replica may be asked to bind it.
@@ -213,6 +216,9 @@ pub enum ReplicaRequest {
         is_blind: bool,
         /// As in `client::OperateOnCopy`.
         offline: Option<Box<OfflineTerms>>,
+        /// The totals of the counters in the read of `observed`, if the client has them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seen_totals: Option<Box<crate::object::SeenTotals>>,
     },
     /// A request for a watch. Response: `Watch`.
     Watch(WatchRequest),

@@ -14,7 +14,7 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::conditional::Version;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{LeaseTerms, Object, Operation, Versioned};
+use shoal_protocol::object::{LeaseTerms, Object, Operation, SeenTotals, Versioned};
 use shoal_protocol::region::Level;
 use shoal_protocol::time::Instant;
 
@@ -114,7 +114,8 @@ impl Engine {
 
         let intent = key.intent(operation, observed);
         if self.settings.sessionless {
-            Box::pin(self.let_a_node_mint(key, operate(&intent), deadline)).await
+            Box::pin(self.let_a_node_mint(key, with_totals(operate(&intent), observed), deadline))
+                .await
         } else if operation.binds_counters() {
             Box::pin(self.apply_in_order(key, &intent, deadline)).await
         } else {
@@ -262,7 +263,8 @@ impl Engine {
                         Box::pin(self.apply_once(key, intent, deadline, false)).await
                     }
                     Some(NextForm::WithoutSession(operate)) => {
-                        Box::pin(self.let_a_node_mint(key, *operate, deadline)).await
+                        let operate = with_totals(*operate, intent.observed);
+                        Box::pin(self.let_a_node_mint(key, operate, deadline)).await
                     }
                 };
                 second.map_err(|second| {
@@ -313,6 +315,12 @@ impl Engine {
         }
         error
     }
+}
+
+/// Lets a write without a session reset exactly the additions that its read has shown.
+fn with_totals(operate: Operate, observed: &Observed) -> Operate {
+    let totals = SeenTotals::of(&observed.object);
+    Operate { context: operate.context.map(|context| context.with_totals(&totals)), ..operate }
 }
 
 /// Decodes an object, and lets the session observe it.

@@ -3,6 +3,8 @@
 //! Shape: version (1 B), keyed hash of the full `Place` (8 B), the context's canonical bytes, key
 //! id (1 B), MAC (16 B, keyed blake3 over everything before it). Text form: base64url without
 //! padding. About 12 B per actor.
+//! The context of a read can begin with the totals of its counters: `TOTALS_TAG`, their length
+//! (2 B), and the `SeenTotals`. These are not sealed.
 //! Invariant: `open` returns only contexts that were sealed with the cluster's key for this place.
 
 use std::borrow::Cow;
@@ -19,7 +21,7 @@ use crate::address::Place;
 use crate::arena::Arena;
 use crate::causality::Context;
 use crate::msgpack::{DecodeError, write_array};
-use crate::object::Object;
+use crate::object::{Object, SeenTotals};
 
 /// Why a client's context was refused. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -48,6 +50,10 @@ pub enum ContextError {
 pub struct EncodedContext(pub Bytes);
 
 impl EncodedContext {
+    /// Largest context in a header of HTTP, in bytes. As text, it then fits into the 8 KiB that
+    /// proxies allow for all headers. Source: docs/design/data-model.md#contexts.
+    pub const HEADER_BYTES_MAX: usize = 5 << 10;
+
     /// Seals `context` for `place` with the first key.
     ///
     /// # Panics
@@ -86,8 +92,56 @@ impl EncodedContext {
             && (*count == WITH_FLOOR) == Object::has_floor_in(object)
     }
 
+    /// Adds the totals of the counters in the read that has returned this context. A write that
+    /// names the result can replace a counter to which others have added since.
+    ///
+    /// The context stays as it is if it would become too long for a header of HTTP.
+    #[must_use]
+    pub fn with_totals(&self, totals: &SeenTotals) -> Self {
+        // Most keys have no counters, and then the actors are not needed.
+        let seen = if totals.is_empty() { Ok(Context::default()) } else { self.claim() };
+        let Ok(seen) = seen else { return self.clone() };
+        let totals = totals.encode(&seen);
+
+        let (_, sealed) = self.parts();
+        let length = u16::try_from(totals.len()).unwrap_or(u16::MAX);
+        let bytes = [&[TOTALS_TAG][..], &length.to_be_bytes(), &totals, sealed].concat();
+        if bytes.len() > Self::HEADER_BYTES_MAX { self.clone() } else { Self(bytes.into()) }
+    }
+
+    /// Returns the context as it was before `with_totals`.
+    #[must_use]
+    pub fn without_totals(&self) -> Self {
+        let (_, sealed) = self.parts();
+        Self(self.0.slice_ref(sealed))
+    }
+
+    /// Returns what `with_totals` has added, if anything.
+    ///
+    /// # Errors
+    /// `Malformed`.
+    pub fn seen_totals(&self) -> Result<Option<SeenTotals>, ContextError> {
+        let (Some(totals), _) = self.parts() else { return Ok(None) };
+        if self.0.len() > Self::HEADER_BYTES_MAX {
+            return Err(ContextError::Malformed);
+        }
+        SeenTotals::decode(totals, &self.claim()?).map(Some).ok_or(ContextError::Malformed)
+    }
+
+    /// Returns the totals, if there are any, and the sealed context.
+    fn parts(&self) -> (Option<&[u8]>, &[u8]) {
+        if let [TOTALS_TAG, high, low, rest @ ..] = &self.0[..]
+            && let Some((totals, sealed)) =
+                rest.split_at_checked(u16::from_be_bytes([*high, *low]).into())
+        {
+            return (Some(totals), sealed);
+        }
+        (None, &self.0)
+    }
+
     fn content(&self) -> Option<&[u8]> {
-        self.0.get(1 + PLACE_HASH_BYTES..self.0.len().saturating_sub(1 + MAC_BYTES))
+        let (_, sealed) = self.parts();
+        sealed.get(1 + PLACE_HASH_BYTES..sealed.len().saturating_sub(1 + MAC_BYTES))
     }
 
     fn seal_with(
@@ -150,8 +204,9 @@ impl EncodedContext {
     /// # Errors
     /// See `ContextError`.
     pub fn verify(&self, keys: &ContextKeys, place: &Place) -> Result<(), ContextError> {
+        let (_, sealed) = self.parts();
         let (signed, mac) =
-            self.0.split_last_chunk::<MAC_BYTES>().ok_or(ContextError::Malformed)?;
+            sealed.split_last_chunk::<MAC_BYTES>().ok_or(ContextError::Malformed)?;
         let (&key_id, head) = signed.split_last().ok_or(ContextError::Malformed)?;
         let (&version, head) = head.split_first().ok_or(ContextError::Malformed)?;
         let (place_hash, _) =
@@ -267,6 +322,8 @@ impl fmt::Debug for ContextKey {
 pub struct ContextKeys(pub Vec<ContextKey>);
 
 const VERSION: u8 = 1;
+/// The first byte of a context with totals. No version has this number.
+const TOTALS_TAG: u8 = 0xfc;
 /// The first byte of a context with a floor: an array of three parts.
 const WITH_FLOOR: u8 = 0x93;
 const MAC_LABEL: &[u8] = b"shoal context mac";

@@ -24,7 +24,7 @@ use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::register::Entry;
 use crate::object::value::Value;
-use crate::object::{DEPTH_MAX, Element, Object, Operation, PatchError, Path, TypeTag};
+use crate::object::{DEPTH_MAX, Element, Object, Operation, PatchError, Path, SeenTotals, TypeTag};
 use crate::time::Hlc;
 
 /// The values that the minter chooses for one operation.
@@ -97,7 +97,22 @@ pub fn bind_seen(
     observed: &Object,
     seen: &Context,
 ) -> Result<Object, BindError> {
-    Binding::new(*mint, &[], observed, seen).delta(operation, observed)
+    bind_read(operation, mint, observed, seen, None)
+}
+
+/// Does the same for an author that may also know the totals of the counters that it has read. Its
+/// resets then leave later additions; see `Object::resets_exactly`.
+///
+/// # Errors
+/// See `BindError`.
+pub fn bind_read(
+    operation: &Operation,
+    mint: &Mint,
+    observed: &Object,
+    seen: &Context,
+    seen_totals: Option<&SeenTotals>,
+) -> Result<Object, BindError> {
+    Binding { seen_totals, ..Binding::new(*mint, &[], observed, seen) }.delta(operation, observed)
 }
 
 /// Does the same as `bind` for a minter that keeps its running totals itself. `totals` has the new
@@ -141,6 +156,7 @@ struct Binding<'a> {
     observed: &'a Object,
     /// What was seen of it.
     seen: &'a Context,
+    seen_totals: Option<&'a SeenTotals>,
     context: Context,
     /// The map fields that lead to the current place.
     path: Path,
@@ -157,6 +173,7 @@ impl<'a> Binding<'a> {
             totals,
             observed,
             seen,
+            seen_totals: None,
             context,
             path,
             gone,
@@ -173,7 +190,10 @@ impl<'a> Binding<'a> {
         }
         self.context.insert_range(last.actor, prev, last.n);
 
-        let body = self.observed.sparing_new_actors(self.top_level(operation)?, self.seen);
+        let mut body = self.observed.sparing_new_actors(self.top_level(operation)?, self.seen);
+        if let Some(totals) = self.seen_totals.filter(|_| body.has_cells()) {
+            body = totals.limit_resets(&body, &self.observed.context.minus(self.seen), &[]);
+        }
         let revived = whole.body.revived_by(&body).joined(self.restart_expired(operation, whole));
         self.gone.settle(&self.context);
         let mut delta =

@@ -151,6 +151,7 @@ mod tests {
                     number,
                     operation: &operation(number),
                     seen: None,
+                    seen_totals: None,
                 };
                 object.merge_into(&write.bind(&object, WallTime(0)).unwrap());
                 (object.weight(), object.excerpt(&footprint).weight())

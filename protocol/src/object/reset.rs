@@ -12,7 +12,7 @@ use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter};
 use crate::object::gc::with_counters;
 use crate::object::join::DotStore;
-use crate::object::{Object, Operation, Path};
+use crate::object::{Object, Operation, Path, SeenTotals};
 use crate::time::Day;
 
 impl Object {
@@ -31,8 +31,20 @@ impl Object {
     /// be it to another field, or was purged since.
     #[must_use]
     pub fn resets_unseen(&self, operation: &Operation, seen: &Context) -> bool {
+        !self.resets_exactly(operation, seen, None)
+    }
+
+    /// Returns whether `operation`, bound to this object, resets no additions that its author has
+    /// not read. With the totals of that read, only a purge since can prevent it.
+    #[must_use]
+    pub fn resets_exactly(
+        &self,
+        operation: &Operation,
+        seen: &Context,
+        seen_totals: Option<&SeenTotals>,
+    ) -> bool {
         if !self.resets_more_than(operation, 0) {
-            return false;
+            return true;
         }
         let unseen = self.context.minus(seen);
         let first_end = unseen.actors().map(Actor::last_day).min();
@@ -42,13 +54,14 @@ impl Object {
             let is_purged = since <= unseen.floor() && through > seen.floor();
             let is_summed =
                 actor.summed_days().is_some() && first_end.is_some_and(|end| end <= through);
-            is_purged || is_summed || unseen.max(actor) > 0 && !self.is_new_to(seen, actor)
+            let has_written_again = unseen.max(actor) > 0 && !self.is_new_to(seen, actor);
+            is_purged || is_summed || (has_written_again && seen_totals.is_none())
         };
         let mut resets = false;
         for body in self.reset_by(operation) {
             body.each_cell(&mut |actor, cell| resets |= cell.is_live() && is_unseen(actor));
         }
-        resets
+        !resets
     }
 
     /// Does the same as `as_seen_by`, and also leaves out the cells of the actors that are new to
@@ -177,6 +190,7 @@ mod tests {
                 number: 1,
                 operation: &reset,
                 seen: Some(&read.context),
+                seen_totals: None,
             };
             assert!(reset.bind(&after(&read, 3, &Operation::Enable), WallTime(0)).is_ok());
 

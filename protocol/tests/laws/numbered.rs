@@ -18,7 +18,7 @@ proptest! {
         for operation in &operations {
             let Some(footprint) = Footprint::of(operation) else { continue };
             let outcome = |found: &Object| {
-                let write = |seen| Numbered { session: Actor::session(20_000, 9), number: 1, operation, seen };
+                let write = |seen| Numbered { session: Actor::session(20_000, 9), number: 1, operation, seen, seen_totals: None };
                 let checks = [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins].map(|conflict| {
                     let depends = operation.depends_on(found, conflict);
                     (found.check_target(operation, conflict, wall), depends)

@@ -405,6 +405,7 @@ mod tests {
             dated_after: Default::default(),
             is_blind: true,
             offline: None,
+            seen_totals: None,
         }));
         rig.peer_request(PeerRequest::Replica(ReplicaRequest::Get {
             place,

@@ -466,6 +466,7 @@ mod tests {
             dated_after: Hlc::default(),
             is_blind: true,
             offline: None,
+            seen_totals: None,
         };
         assert!(weight(&request) >= encoded_bytes);
     }

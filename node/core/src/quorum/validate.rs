@@ -15,7 +15,7 @@ use shoal_protocol::client::{
 use shoal_protocol::conditional::{Change, ConditionalWrite, Proposal};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Partition};
-use shoal_protocol::object::{AuthorError, DecodeError, Object};
+use shoal_protocol::object::{AuthorError, DecodeError, Object, SeenTotals};
 use shoal_protocol::time::Day;
 use shoal_protocol::transaction::{ActionKind, TransactionStep};
 
@@ -127,6 +127,13 @@ fn restricted_change(proposal: &mut Proposal) -> Result<Option<&mut Change>, Wri
         Some(ConditionalWrite { change, fence, .. }) => (change, *fence),
     };
     if fence.is_some() { Err(WriteRefusal::Fence) } else { Ok(Some(change)) }
+}
+
+/// Returns the totals of the counters that a client has read with this context, if it has them.
+pub(crate) fn seen_totals(
+    context: Option<&EncodedContext>,
+) -> Result<Option<SeenTotals>, RequestError> {
+    context.map_or(Ok(None), |context| context.seen_totals().map_err(context_error))
 }
 
 /// Checks the lengths of a collection's name and of a key or key prefix.

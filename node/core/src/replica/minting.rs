@@ -14,7 +14,7 @@ use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::OfflineTerms;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::object::{
-    BindError, Mint, Object, Operation, bind_offline, bind_seen, own_total,
+    BindError, Mint, Object, Operation, SeenTotals, bind_offline, bind_read, own_total,
 };
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Day, Hlc, WallTime};
@@ -30,6 +30,8 @@ use crate::rules::Rule;
 pub(super) struct Basis<'a> {
     /// The context that the client has read.
     pub(super) observed: Option<&'a Context>,
+    /// The totals of the counters in that read.
+    pub(super) seen_totals: Option<&'a SeenTotals>,
     /// The latest date that the coordinator has found at other replicas.
     pub(super) dated_after: Hlc,
     /// Whether `observed` is from a read of the coordinator, because the client wants all content
@@ -64,7 +66,10 @@ impl Basis<'_> {
             bind_offline(operation, &mint, visible, &removal).map_err(invalid)?
         } else {
             self.check(operation, visible, horizon)?;
-            bound(operation, self.seen(operation, visible).as_deref(), visible, mint)?
+            check_additions(operation, visible, mint)?;
+            let seen = self.seen(operation, visible);
+            let seen = seen.as_deref().unwrap_or(visible.context());
+            bind_read(operation, &mint, visible, seen, self.seen_totals).map_err(invalid)?
         };
         if visible.is_sum_split_by(&delta, horizon) {
             Err(Refusal::Request(RequestError::CounterChanged))
@@ -92,7 +97,8 @@ impl Basis<'_> {
         }
 
         let seen = self.observed.filter(|_| !self.is_blind && !Rule::ResetsAreExact.is_broken());
-        let takes_more = seen.is_some_and(|seen| visible.resets_unseen(operation, seen));
+        let takes_more =
+            seen.is_some_and(|seen| !visible.resets_exactly(operation, seen, self.seen_totals));
         if takes_more { Err(Refusal::Request(RequestError::CounterChanged)) } else { Ok(()) }
     }
 
@@ -212,17 +218,6 @@ impl<T: Clone> Replica<T> {
     }
 }
 
-/// Returns the delta of an operation on the object `visible`.
-fn bound(
-    operation: &Operation,
-    observed: Option<&Context>,
-    visible: &Object,
-    mint: Mint,
-) -> Result<Object, Refusal> {
-    check_additions(operation, visible, mint)?;
-    bind_seen(operation, &mint, visible, observed.unwrap_or(visible.context())).map_err(invalid)
-}
-
 fn invalid(error: BindError) -> Refusal {
     Refusal::Request(RequestError::BadRequest { reason: error.to_string() })
 }
@@ -296,6 +291,18 @@ mod tests {
 
     const STORE: Actor = Actor(5);
 
+    /// Returns the delta of an operation on the object `visible`.
+    fn bound(
+        operation: &Operation,
+        observed: Option<&Context>,
+        visible: &Object,
+        mint: Mint,
+    ) -> Result<Object, Refusal> {
+        check_additions(operation, visible, mint)?;
+        let seen = observed.unwrap_or(visible.context());
+        bind_read(operation, &mint, visible, seen, None).map_err(invalid)
+    }
+
     fn add(element: i64, n: u64, prev: u64, visible: &Object) -> Object {
         let operation = Operation::SetAdd { element: Element::Int(element) };
         let mint = Mint { dot: Dot { actor: STORE, n }, prev, hlc: Hlc::default(), total: None };
@@ -342,6 +349,7 @@ mod tests {
             dated_after: Hlc::default(),
             is_blind: false,
             offline: None,
+            seen_totals: None,
             is_mint: true,
         };
         let check = |visible| basis.check(&Operation::Delete, visible, Day::NONE);

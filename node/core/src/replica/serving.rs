@@ -293,6 +293,7 @@ impl<T: Clone> Replica<T> {
                 dated_after,
                 is_blind,
                 offline,
+                seen_totals,
             }
             | ReplicaRequest::Bind {
                 place,
@@ -302,12 +303,14 @@ impl<T: Clone> Replica<T> {
                 dated_after,
                 is_blind,
                 offline,
+                seen_totals,
             } => {
                 operation.expire_values_by_default(*expires_at);
                 let observed = observed.as_deref();
                 let offline = offline.as_deref();
                 let basis = Basis {
                     observed,
+                    seen_totals: seen_totals.as_deref(),
                     dated_after: *dated_after,
                     is_blind: *is_blind,
                     offline,

@@ -343,6 +343,7 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
             dated_after: Hlc(0),
             is_blind: true,
             offline: None,
+            seen_totals: None,
         };
         bench.request(tenant, request);
         bench.complete(&Object::default());

@@ -188,7 +188,9 @@ impl NumberedTask {
         let Operate { place, operation, context, w, quorum, .. } = &self.operate;
         let wall = cx.cluster.now.wall;
         let seen = self.seen(cx)?;
-        let numbered = self.numbered(cx, seen.as_ref());
+        let seen_totals = validate::seen_totals(context.as_ref())?;
+        let numbered =
+            Numbered { seen_totals: seen_totals.as_ref(), ..self.numbered(cx, seen.as_ref()) };
 
         let is_ahead = |seen: &Context| {
             !seen.is_empty() && (read.is_none() || !found.context().covers_all(seen))
@@ -246,6 +248,7 @@ impl NumberedTask {
             number: self.number,
             operation: &self.operate.operation,
             seen,
+            seen_totals: None,
         }
     }
 

@@ -89,7 +89,8 @@ fn judge(restriction: &Restriction, before: &Object, delta: &Object) -> String {
 fn a_create_can_be_repeated_whatever_became_of_its_key_but_its_dots_carry_nothing_else() {
     let absent = Object::default();
     let operation = put(r#"{"title":"a"}"#);
-    let numbered = Numbered { session: USER, number: 1, operation: &operation, seen: None };
+    let numbered =
+        Numbered { session: USER, number: 1, operation: &operation, seen: None, seen_totals: None };
     let created = numbered.bind(&absent, NOW).unwrap();
     let patched = served(&created, &patch(r#"{"title":"b"}"#));
     let deleted = served(&created, &Operation::Delete);

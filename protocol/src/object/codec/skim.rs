@@ -289,6 +289,16 @@ impl Object {
         has_siblings(&mut reader, 0)
     }
 
+    /// Returns whether these canonical bytes have a counter, be it live or reset.
+    ///
+    /// # Errors
+    /// The bytes are not an object. Not every fault is found.
+    pub fn has_counter_in(input: &[u8]) -> Result<bool, DecodeError> {
+        let mut reader = Reader::new(input);
+        Self::skip_head(&mut reader)?;
+        has_counter(&mut reader, 0)
+    }
+
     /// Passes over everything before the body.
     fn skip_head(reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         let found = reader.byte()?;
@@ -318,6 +328,30 @@ fn has_siblings(reader: &mut Reader<'_>, depth: usize) -> Result<bool, DecodeErr
         } else {
             // The only entry of a register, or the content of another type.
             reader.skip(1)?;
+        }
+    }
+    Ok(false)
+}
+
+fn has_counter(reader: &mut Reader<'_>, depth: usize) -> Result<bool, DecodeError> {
+    if depth > DEPTH_MAX {
+        return Err(DecodeError::TooDeep);
+    }
+    for _ in 0..reader.map()? {
+        let number = reader.byte()?;
+        if number == TypeTag::Counter.number() {
+            return Ok(true);
+        }
+        if number != TypeTag::Map.number() {
+            reader.skip(1)?;
+            continue;
+        }
+        for _ in 0..reader.map()? {
+            // The name of the field.
+            reader.skip(1)?;
+            if has_counter(reader, depth + 1)? {
+                return Ok(true);
+            }
         }
     }
     Ok(false)

@@ -375,6 +375,7 @@ fn a_write_by_a_context_merges_with_the_additions_of_a_new_writer() {
             number: 1,
             operation: &operation,
             seen: Some(&read.context),
+            seen_totals: None,
         };
         assert_eq!(
             shown(&applied(&found, &write.bind(&found, NOW).unwrap()).unwrap(), Conflict::Lww),
@@ -393,9 +394,15 @@ fn a_numbered_patch_is_repeated_with_all_its_fields() {
         let bind = |found: &Object, expiry| {
             let mut operation = operation.clone();
             operation.expire_by_default(Some(WallTime(expiry)));
-            Numbered { session: writer(1), number: 1, operation: &operation, seen: None }
-                .bind(found, NOW)
-                .unwrap()
+            Numbered {
+                session: writer(1),
+                number: 1,
+                operation: &operation,
+                seen: None,
+                seen_totals: None,
+            }
+            .bind(found, NOW)
+            .unwrap()
         };
         let first = bind(&Object::default(), 100);
         assert_eq!(bind(&first, 101), first);

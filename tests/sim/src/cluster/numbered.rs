@@ -195,8 +195,13 @@ impl NumberedWriter {
         let mut object = Object::default();
         for (grant, number, mut operation) in self.writes[..count].iter().cloned() {
             self.spec.prepare(&mut operation, WallTime(0)).expect("the operations are valid");
-            let write =
-                Numbered { session: grant.actor, number, operation: &operation, seen: None };
+            let write = Numbered {
+                session: grant.actor,
+                number,
+                operation: &operation,
+                seen: None,
+                seen_totals: None,
+            };
             object.merge_into(&write.bind(&object, WallTime(0)).expect("the numbers are in order"));
         }
         object.view(self.spec.conflict(), WallTime(0))

@@ -36,7 +36,13 @@ fn seen(scene: &Scene, object: &Object) -> EncodedContext {
 
 /// Returns the first write of another session.
 fn of_another(operation: &Operation) -> Object {
-    let write = Numbered { session: Actor::session(20_000, 2), number: 1, operation, seen: None };
+    let write = Numbered {
+        session: Actor::session(20_000, 2),
+        number: 1,
+        operation,
+        seen: None,
+        seen_totals: None,
+    };
     write.bind(&Object::default(), WallTime(1)).unwrap()
 }
 

@@ -83,6 +83,7 @@ impl Write {
         })?;
         let expires_at =
             operate.operation.values().iter().map(|value| value.expires_at).min().flatten();
+        let seen_totals = validate::seen_totals(operate.context.as_ref())?.map(Box::new);
         // A put is dated now, so it replaces all values, seen or not.
         let observed = observed
             .filter(|_| !info.spec.conflict().is_lww() || !operate.operation.is_blind_put());
@@ -93,6 +94,7 @@ impl Write {
             expires_at,
             dated_after: Hlc::default(),
             offline,
+            seen_totals,
         };
         let wanted = validate::Wanted {
             w: operate.w,

@@ -5,7 +5,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
 use shoal_protocol::client::OfflineTerms;
 use shoal_protocol::id::{Actor, NodeId};
-use shoal_protocol::object::Operation;
+use shoal_protocol::object::{Operation, SeenTotals};
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
 use shoal_protocol::time::{Hlc, WallTime};
 
@@ -25,6 +25,7 @@ pub(crate) enum Payload {
         dated_after: Hlc,
         is_blind: bool,
         offline: Option<Box<OfflineTerms>>,
+        seen_totals: Option<Box<SeenTotals>>,
     },
     /// Dropped to free memory, because every replica was sent the write.
     Sent,
@@ -77,9 +78,18 @@ impl Payload {
                     }
                 })
             }
-            Self::Unbound { operation, observed, expires_at, dated_after, is_blind, offline } => {
+            Self::Unbound {
+                operation,
+                observed,
+                expires_at,
+                dated_after,
+                is_blind,
+                offline,
+                seen_totals,
+            } => {
                 let operation = operation.clone();
                 let offline = offline.clone();
+                let seen_totals = seen_totals.clone();
                 let expires_at = *expires_at;
                 let dated_after = *dated_after;
                 let is_blind = *is_blind;
@@ -93,6 +103,7 @@ impl Payload {
                         dated_after,
                         is_blind,
                         offline,
+                        seen_totals,
                     },
                     WriteRole::Validate | WriteRole::Apply(_) | WriteRole::StoreHint { .. } => {
                         ReplicaRequest::Mint {
@@ -103,6 +114,7 @@ impl Payload {
                             dated_after,
                             is_blind,
                             offline,
+                            seen_totals,
                         }
                     }
                 })

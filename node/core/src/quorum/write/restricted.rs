@@ -11,7 +11,7 @@ use shoal_protocol::causality::{Context, Dot, EncodedContext};
 use shoal_protocol::client::{ClientResponse, Get, QuorumMode};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Mint, Object, TrialWrite, bind_offline, bind_seen, merge};
+use shoal_protocol::object::{Mint, Object, TrialWrite, bind_offline, bind_read, merge};
 use shoal_protocol::time::WallTime;
 
 use super::Write;
@@ -131,7 +131,7 @@ impl Write {
     fn pin_to(&mut self, found: &Object, wall: WallTime) -> Result<Object, RequestError> {
         match &mut self.payload {
             Payload::Bound { delta, .. } => decode(delta),
-            Payload::Unbound { operation, observed, is_blind, offline, .. } => {
+            Payload::Unbound { operation, observed, is_blind, offline, seen_totals, .. } => {
                 *is_blind = false;
                 let seen = observed.get_or_insert_with(|| found.context().clone());
 
@@ -146,7 +146,7 @@ impl Write {
                 let mint = Mint { dot, prev, hlc, total: None };
                 Ok(match offline {
                     Some(terms) => bind_offline(operation, &mint, found, &decode(&terms.removal)?)?,
-                    None => bind_seen(operation, &mint, found, seen)?,
+                    None => bind_read(operation, &mint, found, seen, seen_totals.as_deref())?,
                 })
             }
             Payload::Sent => Err(UNREADABLE),

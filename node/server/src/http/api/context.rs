@@ -1,12 +1,13 @@
 //! Contexts as text: in the header `Shoal-Context` of requests and responses, and in JSON
 //! documents.
 
+use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::KeyspaceKind;
-use shoal_protocol::object::{Conflict, Operation};
+use shoal_protocol::object::{Conflict, Object, Operation, SeenTotals};
 
 use super::Problem;
 
@@ -92,11 +93,25 @@ impl From<SeenContext> for Option<EncodedContext> {
     }
 }
 
+/// Returns the context of a read as a client gets it: with the totals of the object's counters.
+pub(super) fn of_read(context: &EncodedContext, object: &Bytes) -> Result<EncodedContext, Problem> {
+    // Most rows have no counter, and need not be decoded.
+    let totals = if Object::has_counter_in(object).map_err(Problem::damaged)? {
+        SeenTotals::of(&Object::decode_shared(object).map_err(Problem::damaged)?)
+    } else {
+        SeenTotals::default()
+    };
+    Ok(context.with_totals(&totals))
+}
+
 /// Returns the header with a context; none if the context is too large for a header.
 pub(super) fn headers(context: &EncodedContext) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    if context.0.len() <= CONTEXT_BYTES_MAX
-        && let Ok(value) = HeaderValue::try_from(text(context))
+    // The record has the totals in any case.
+    let is_short = context.0.len() <= TOTALS_HEADER_BYTES_MAX;
+    let context = if is_short { context.clone() } else { context.without_totals() };
+    if context.0.len() <= EncodedContext::HEADER_BYTES_MAX
+        && let Ok(value) = HeaderValue::try_from(text(&context))
     {
         headers.insert(CONTEXT, value);
     }
@@ -108,7 +123,7 @@ pub(super) fn text(context: &EncodedContext) -> String {
     URL_SAFE_NO_PAD.encode(&context.0)
 }
 
+/// Longest context with totals in a header. By default, nginx takes 4 KiB for all headers.
+const TOTALS_HEADER_BYTES_MAX: usize = 2 << 10;
 /// The header that contains a context.
 pub(in crate::http) const CONTEXT: HeaderName = HeaderName::from_static("shoal-context");
-/// Largest context in a header, in bytes. Source: docs/design/data-model.md#contexts.
-const CONTEXT_BYTES_MAX: usize = 4 << 10;

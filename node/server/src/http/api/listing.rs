@@ -212,7 +212,13 @@ pub(super) fn record_of(
 
     let collection = &row.collection;
     let key = &row.key;
-    let context = row.context.as_ref().map(ToString::to_string);
+    let context = match &row.context {
+        Some(context) if !row.object.is_empty() => {
+            Some(super::context::of_read(context, &row.object)?)
+        }
+        context => context.clone(),
+    };
+    let context = context.as_ref().map(super::context::text);
     let mut text = Vec::with_capacity(row_bytes(row) + MEMBERS_BYTES);
     let written = match (representation, skim) {
         (Representation::Document, Some(skim)) => {

@@ -14,7 +14,7 @@ use shoal_protocol::client::{
     self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate,
 };
 use shoal_protocol::conditional::Version;
-use shoal_protocol::object::{Footprint, Object, Operation, View};
+use shoal_protocol::object::{Footprint, Object, Operation, SeenTotals, View};
 use shoal_protocol::time::WallTime;
 
 use super::conditional::{DoneDocument, RequestedChange, Terms};
@@ -91,11 +91,14 @@ impl AddressedObject {
         let object_bytes = object.len();
         let place = self.place.clone();
         let conflict = self.info.spec.conflict();
-        let shown = Some(context::text(&context));
+        let has_versions = self.info.spec.kind.has_versions();
         let now = caller.now();
         let representation = reading.r#as;
         let record = move || {
             let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
+            let context =
+                if has_versions { context } else { context.with_totals(&SeenTotals::of(&object)) };
+            let shown = Some(context::text(&context));
             let view = object.client_view(conflict, now);
             let versioning = Versioning::of(&object);
             let Place { collection, key, .. } = &place;

@@ -1,0 +1,166 @@
+//! The totals of counters as a read has shown them, for a client that keeps only a context.
+//!
+//! Why: a context says which writes were seen, but not how much each has added. Say that a client
+//! reads `views: 1`, a visitor adds 1 for the second time, and the client puts the document back.
+//! The node finds the visitor's total of 2. Only with the total of the read can it reset 1, and let
+//! the other addition count.
+//! Shape: for each counter its path, and the totals of its actors. In an `EncodedContext`, an actor
+//! is its position among those of the context.
+//! Source: docs/design/data-model.md#contexts.
+//! Invariant: these totals only lower a reset. So a client that forges them gains nothing, and they
+//! need no seal.
+
+use serde::{Deserialize, Serialize};
+
+use crate::causality::Context;
+use crate::codec;
+use crate::id::Actor;
+use crate::object::body::Body;
+use crate::object::counter::{Cell, Counter};
+use crate::object::join::DotStore;
+use crate::object::{Object, Path, Totals};
+
+/// The totals of all counters of a key, at the time of a read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeenTotals(Vec<(Path, Vec<(Actor, Totals)>)>);
+
+/// The form within a context: the position of each actor, and its totals.
+type CompactTotals = Vec<(Path, Vec<(u32, u64, u64)>)>;
+
+impl SeenTotals {
+    /// Returns the totals of the counters in `object`.
+    #[must_use]
+    pub fn of(object: &Object) -> Self {
+        let mut totals = Self::default();
+        totals.collect(&object.body, &mut Path::new());
+        totals
+    }
+
+    fn collect(&mut self, body: &Body, path: &mut Path) {
+        let cells: Vec<_> =
+            body.counter.iter().map(|(actor, cell)| (actor, cell.totals())).collect();
+        if !cells.is_empty() {
+            self.0.push((path.clone(), cells));
+        }
+        for (name, field) in body.map.iter().filter(|(_, field)| field.has_cells()) {
+            path.push(name.clone());
+            self.collect(field, path);
+            path.pop();
+        }
+    }
+
+    /// Returns whether the read has shown no counter.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Encodes the totals of the actors in `seen`. All others have ended, so theirs do not change.
+    pub(crate) fn encode(&self, seen: &Context) -> Vec<u8> {
+        let actors: Vec<Actor> = seen.actors().collect();
+        let compact_cell = |(actor, totals): &(Actor, Totals)| {
+            let position = actors.binary_search(actor).ok()?;
+            Some((u32::try_from(position).ok()?, totals.p, totals.n))
+        };
+
+        let mut compact = CompactTotals::new();
+        for (path, cells) in &self.0 {
+            compact.push((path.clone(), cells.iter().filter_map(compact_cell).collect()));
+        }
+        codec::encode(&compact).to_vec()
+    }
+
+    /// Decodes what `encode` has written for the same context.
+    pub(crate) fn decode(bytes: &[u8], seen: &Context) -> Option<Self> {
+        let actors: Vec<Actor> = seen.actors().collect();
+        let cell = |(position, p, n): (u32, u64, u64)| {
+            Some((*actors.get(position as usize)?, Totals { p, n }))
+        };
+
+        let mut counters = Vec::new();
+        for (path, cells) in codec::decode::<CompactTotals>(bytes).ok()? {
+            counters.push((path, cells.into_iter().map(cell).collect::<Option<_>>()?));
+        }
+        Some(Self(counters))
+    }
+
+    /// Returns the body of a delta whose resets take only what was read. That concerns the actors
+    /// that have written since, which are those of `unseen`.
+    pub(super) fn limit_resets(&self, delta: &Body, unseen: &Context, path: &[String]) -> Body {
+        if !delta.has_cells() {
+            return delta.clone();
+        }
+        let cells_here = self.0.iter().find(|(at, _)| at == path).map(|(_, cells)| &cells[..]);
+        let limit = |(actor, cell): (Actor, &Cell)| {
+            if unseen.max(actor) == 0 {
+                return (actor, *cell);
+            }
+            // An actor without a total had not added to this counter yet.
+            let found = cells_here.unwrap_or_default().iter().find(|(by, _)| *by == actor);
+            let read = found.map(|(_, totals)| *totals).unwrap_or_default();
+            (actor, Cell { pr: cell.pr.min(read.p), nr: cell.nr.min(read.n), ..*cell })
+        };
+        let limit_field = |name: &String, field: &Body| {
+            let inner = [path, std::slice::from_ref(name)].concat();
+            self.limit_resets(field, unseen, &inner)
+        };
+
+        Body {
+            counter: Counter::from_cells(delta.counter.iter().map(limit)),
+            map: delta.map.parts(&limit_field),
+            ..delta.clone()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::{Document, whole_write};
+    use crate::error::RequestError;
+    use crate::object::{Conflict, Numbered, Operation, merge};
+    use crate::time::WallTime;
+
+    const NOW: WallTime = WallTime(5);
+    const SITE: Actor = Actor::session(20_000, 1);
+    const EDITOR: Actor = Actor::session(20_000, 2);
+
+    fn write(session: Actor, number: u32, operation: &Operation, found: &Object) -> Object {
+        let write = Numbered { session, number, operation, seen: None, seen_totals: None };
+        merge(found, &write.bind(found, NOW).unwrap())
+    }
+
+    fn add(field: &str, by: i64) -> Operation {
+        let operation = Box::new(Operation::CounterAdd { by });
+        Operation::MapUpdate { field: field.into(), operation }
+    }
+
+    #[test]
+    fn a_put_replaces_the_additions_that_were_read_and_later_ones_count() {
+        let draft = whole_write(r#"{"likes":0,"title":"Draft","views":0}"#).unwrap();
+        let created = write(SITE, 1, &draft, &Object::default());
+        let read = write(SITE, 2, &add("views", 3), &created);
+        let viewed = write(SITE, 3, &add("views", 4), &read);
+        let found = write(SITE, 4, &add("likes", -1), &viewed);
+
+        let seen = read.context();
+        let totals = SeenTotals::decode(&SeenTotals::of(&read).encode(seen), seen).unwrap();
+        let edit = whole_write(r#"{"likes":0,"title":"Final","views":3}"#).unwrap();
+        let put = |seen_totals| {
+            Numbered { session: EDITOR, number: 1, operation: &edit, seen: Some(seen), seen_totals }
+                .bind(&found, NOW)
+        };
+        assert_eq!(put(None), Err(RequestError::CounterChanged));
+
+        let edited = merge(&found, &put(Some(&totals)).unwrap());
+        let shown = Document::of(&edited.view(Conflict::Lww, NOW)).unwrap();
+        assert_eq!(shown.json, r#"{"likes":-1,"title":"Final","views":7}"#);
+    }
+
+    #[test]
+    fn totals_that_name_an_actor_outside_of_their_context_are_refused() {
+        let read = write(SITE, 1, &add("views", 3), &Object::default());
+        let bytes = SeenTotals::of(&read).encode(read.context());
+        assert_eq!(SeenTotals::decode(&bytes, &Context::default()), None);
+    }
+}
