@@ -137,6 +137,9 @@ class Watchers:
             async for line in reader:
                 if line.startswith(b"id: "):
                     position = line[4:].strip().decode()
+                elif line.startswith(b"position: "):
+                    _, kept, added = line.rstrip(b"\n").decode().split(" ")
+                    position = position[: int(kept)] + added
                 elif line == b"event: caught_up\n":
                     self.events.setdefault(number, 0)
                 elif line == b"event: error\n":

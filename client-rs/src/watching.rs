@@ -9,7 +9,11 @@
 //! docs/decisions/0022.
 
 #[cfg(feature = "quic")]
+pub mod part;
+#[cfg(feature = "quic")]
 pub mod position;
+#[cfg(feature = "quic")]
+pub mod steps;
 #[cfg(feature = "quic")]
 pub mod watcher;
 
@@ -30,6 +34,9 @@ pub enum WatchEvent<T = Row> {
     /// Changes may have been missed. All content follows, up to `CaughtUp`. Keys that are not
     /// reported by then do not exist any more.
     Restarted,
+    /// Nothing has changed, but the position has moved. Store it like any other, because an old
+    /// position expires.
+    Progress,
 }
 
 /// Position of a watch. It can be stored, and any client can continue it at any node.
@@ -53,6 +60,17 @@ enum Stage {
     Following {
         cursor: Bytes,
     },
+}
+
+#[cfg(feature = "quic")]
+impl Stage {
+    /// Returns the cursor from which changes are reported.
+    const fn cursor(&self) -> Option<&Bytes> {
+        match self {
+            Self::Beginning { .. } => None,
+            Self::Listing { cursor, .. } | Self::Following { cursor } => Some(cursor),
+        }
+    }
 }
 
 impl Watching {

@@ -7,9 +7,12 @@
 //! a slow client gets the newest state of each key instead of a queue.
 //! Source: docs/design/requests.md#watches; Garage's K2V `PollRange`. See docs/decisions/0022.
 
+mod cursor;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::cursor::{CursorContent, ReplicaProgress};
 use crate::address::Place;
 use crate::client::Row;
 use crate::id::{Actor, Lsn, Partition, ReplicationClass};

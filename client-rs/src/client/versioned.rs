@@ -274,7 +274,12 @@ impl Versioned {
                         row.lease,
                     )))
                 }
-                Ok(WatchEvent::Changed(_) | WatchEvent::CaughtUp | WatchEvent::Restarted) => None,
+                Ok(
+                    WatchEvent::Changed(_)
+                    | WatchEvent::CaughtUp
+                    | WatchEvent::Restarted
+                    | WatchEvent::Progress,
+                ) => None,
                 Err(error) => Some(Err(error)),
             })
         });

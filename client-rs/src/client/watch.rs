@@ -18,7 +18,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::{self, ClientRequest, ClientResponse, KeyspaceInfo};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Partition;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::engine::Call;
 use super::operate::{decode, version_in};
@@ -28,8 +28,11 @@ use crate::error::Error;
 use crate::retry::{Repeat, backoff};
 use crate::transport::locked;
 use crate::watching::WatchEvent;
+use crate::watching::part::PartPosition;
 use crate::watching::position::WatchPosition;
-use crate::watching::watcher::{PartRequest, WatchFrom, WatchSender, Watcher};
+use crate::watching::watcher::{
+    EventPage, PROGRESS_EVERY, PartRequest, WatchFrom, WatchSender, Watcher,
+};
 
 /// A stream of changes of a key, a collection, a subtree or a keyspace. It may skip or repeat
 /// states, but never misses the last one.
@@ -41,9 +44,13 @@ pub struct Watch {
     client: Client,
     info: Arc<KeyspaceInfo>,
     watcher: Watcher<NativeSender>,
-    ready: VecDeque<WatchEvent<Row>>,
-    /// Position before the events in `ready`.
-    before: WatchPosition,
+    /// The events of the latest response that were not yielded yet.
+    ready: VecDeque<(WatchEvent, Option<PartPosition>)>,
+    /// The position of their part after the last event that was yielded. The watcher is further.
+    within: Option<PartPosition>,
+    /// When the last event was yielded, and whether the position has moved since.
+    yielded_at: Instant,
+    has_moved: bool,
     has_ended: bool,
 }
 
@@ -124,23 +131,38 @@ impl Watch {
         Ok(Self {
             client,
             info,
-            before: watcher.position().clone(),
+            within: None,
+            yielded_at: Instant::now(),
+            has_moved: false,
             watcher,
             ready: VecDeque::new(),
             has_ended: false,
         })
     }
 
-    /// Returns the position after the events so far. Store it when their work is done, and continue
-    /// with [`WatchFrom::Position`]. The last few events may then be repeated.
+    /// Returns the position after the last event. Store it when the work for that event is done, and
+    /// continue with [`WatchFrom::Position`].
     #[must_use]
     pub fn position(&self) -> WatchPosition {
-        if self.ready.is_empty() && !self.has_ended {
-            self.watcher.position()
-        } else {
-            &self.before
+        let mut position = self.watcher.position().clone();
+        if let Some(within) = &self.within {
+            position.set(within.clone());
         }
-        .clone()
+        position
+    }
+
+    /// Yields an event of the latest response. One that cannot be read ends the watch before it.
+    fn yield_event(
+        &mut self,
+        event: WatchEvent,
+        after: Option<PartPosition>,
+    ) -> Result<WatchEvent<Row>, Error> {
+        let event =
+            with_view(&self.client, &self.info, event).inspect_err(|_| self.has_ended = true)?;
+        self.within = after;
+        self.yielded_at = Instant::now();
+        self.has_moved = false;
+        Ok(event)
     }
 
     /// Returns whether the last error has ended the watch.
@@ -162,18 +184,24 @@ impl Stream for Watch {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         loop {
-            if let Some(event) = this.ready.pop_front() {
-                return Poll::Ready(Some(Ok(event)));
-            }
             if this.has_ended {
                 return Poll::Ready(None);
             }
+            if let Some((event, after)) = this.ready.pop_front() {
+                return Poll::Ready(Some(this.yield_event(event, after)));
+            }
+            this.within = None;
+            if this.has_moved && this.yielded_at.elapsed() >= PROGRESS_EVERY {
+                return Poll::Ready(Some(this.yield_event(WatchEvent::Progress, None)));
+            }
 
-            this.before = this.watcher.position().clone();
-            let events = ready!(this.watcher.poll_events(cx));
-            let viewed = |event| with_view(&this.client, &this.info, event);
-            match events.and_then(|events| events.into_iter().map(viewed).collect()) {
-                Ok(events) => this.ready = events,
+            match ready!(this.watcher.poll_events(cx)) {
+                Ok(EventPage { before, events }) => {
+                    this.has_moved |=
+                        before.as_ref().is_some_and(|before| this.watcher.has_moved_from(before));
+                    this.within = before;
+                    this.ready = events.into();
+                }
                 Err(error) => {
                     this.has_ended = !is_passing(&error);
                     return Poll::Ready(Some(Err(error)));
@@ -200,7 +228,7 @@ impl WatchSender for NativeSender {
             let request = ClientRequest::Data(part.request);
             let deadline = engine.deadline(part.wait);
             let session = engine.session(deadline).await?;
-            let call = Call { request, repeat: Repeat::Reads, partition, deadline, again: false };
+            let call = Call::new(request, Repeat::Reads, partition, deadline);
             let response = engine.send_request(session.grant(), call).await;
             response.map_err(|failure| engine.noticed(&info, &session, failure.into_error(None)))
         })
@@ -242,6 +270,7 @@ fn with_view(
     Ok(match event {
         WatchEvent::CaughtUp => WatchEvent::CaughtUp,
         WatchEvent::Restarted => WatchEvent::Restarted,
+        WatchEvent::Progress => WatchEvent::Progress,
         WatchEvent::Changed(client::Row { collection, key, object, context }) => {
             let object = decode(&object)?;
             let clock = &client.engine.clock;

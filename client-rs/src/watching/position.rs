@@ -3,7 +3,9 @@
 //! Shape: a watch consists of *parts*, each at a stage of `Watching`: one for a key or a
 //! collection, and one for each partition of a subtree or a keyspace. The text is MessagePack in
 //! base64url. A long one is compressed with zlib first, and marked by `COMPRESSED`.
+//! In a stream of events, `steps` can follow that text.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read;
 use std::str::FromStr;
@@ -17,7 +19,8 @@ use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::codec;
 use shoal_protocol::id::PARTITIONS_COUNT;
 
-use super::Stage;
+use super::part::{HandledRows, PartPosition};
+use super::{Stage, steps};
 use crate::error::Error;
 
 /// The position of a watch, from which any client can continue it at any node.
@@ -31,6 +34,9 @@ pub struct WatchPosition {
     pub(super) place: Place,
     /// One for each part.
     pub(super) stages: Vec<Stage>,
+    /// The parts that are in the middle of a response.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) handled: BTreeMap<u16, HandledRows>,
 }
 
 impl WatchPosition {
@@ -38,7 +44,25 @@ impl WatchPosition {
     /// current content first.
     pub(super) fn new(name: KeyspaceName, place: Place, below: bool, wants_rows: bool) -> Self {
         let parts_count = if below { PARTITIONS_COUNT } else { 1 };
-        Self { name, place, stages: vec![Stage::Beginning { wants_rows }; parts_count.into()] }
+        let stages = vec![Stage::Beginning { wants_rows }; parts_count.into()];
+        Self { name, place, stages, handled: BTreeMap::new() }
+    }
+
+    /// Returns the position of one part.
+    pub(super) fn part(&self, part: u16) -> PartPosition {
+        let stage = self.stages[usize::from(part)].clone();
+        PartPosition { part, stage, handled: self.handled.get(&part).cloned().unwrap_or_default() }
+    }
+
+    /// Replaces the position of one part.
+    #[doc(hidden)]
+    pub fn set(&mut self, PartPosition { part, stage, handled }: PartPosition) {
+        self.stages[usize::from(part)] = stage;
+        if handled.is_empty() {
+            self.handled.remove(&part);
+        } else {
+            self.handled.insert(part, handled);
+        }
     }
 
     /// Returns whether both watches have the same address. They can still be of two keyspaces with
@@ -60,11 +84,23 @@ impl FromStr for WatchPosition {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let position = bytes_of(text.trim()).and_then(|bytes| codec::decode(&bytes).ok());
-        position.ok_or_else(|| Error::Config {
+        parse(text.trim()).ok_or_else(|| Error::Config {
             reason: "the position is damaged; start the watch without it".into(),
         })
     }
+}
+
+fn parse(text: &str) -> Option<WatchPosition> {
+    let mut pieces = text.split(steps::SEPARATOR);
+    let mut position: WatchPosition = codec::decode(&bytes_of(pieces.next()?)?).ok()?;
+    // The entries of parts that do not exist would stay for ever.
+    if position.handled.keys().any(|part| usize::from(*part) >= position.stages.len()) {
+        return None;
+    }
+    for step in pieces {
+        steps::apply(&mut position, step)?;
+    }
+    Some(position)
 }
 
 fn text_of(bytes: &[u8]) -> String {

@@ -28,6 +28,7 @@ use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::watch::without_receipt;
 use tokio::time::Instant;
 
+use super::part::{HandledChanges, PartPosition, row_name, skip_changes, skip_listed};
 use super::position::WatchPosition;
 use super::{Stage, WatchEvent, Watching};
 use crate::error::Error;
@@ -63,6 +64,16 @@ pub struct Watcher<S: WatchSender> {
     /// reader can be ahead of it.
     receipts: BTreeMap<u16, Bytes>,
     began: Instant,
+}
+
+/// The events of one response.
+#[derive(Debug, Default)]
+pub struct EventPage {
+    /// The position of the part before these events, if they are of one part.
+    pub before: Option<PartPosition>,
+    /// The events. Each row has the position of its part after it. The position after any other
+    /// event is that of the watcher.
+    pub events: Vec<(WatchEvent, Option<PartPosition>)>,
 }
 
 /// Performs the requests of a `Watcher`.
@@ -157,6 +168,12 @@ impl<S: WatchSender> Watcher<S> {
         &self.position
     }
 
+    /// Returns whether a part has left this position.
+    #[must_use]
+    pub fn has_moved_from(&self, earlier: &PartPosition) -> bool {
+        self.position.part(earlier.part) != *earlier
+    }
+
     /// Takes the cursors of a new watch, so that it has every later change.
     ///
     /// # Errors
@@ -171,7 +188,7 @@ impl<S: WatchSender> Watcher<S> {
 
     /// Polls for the events of the next response; there may be none. The watch can be polled again
     /// after an error.
-    pub fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, S::Error>> {
+    pub fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<EventPage, S::Error>> {
         if std::mem::take(&mut self.must_restart) {
             return Poll::Ready(Ok(self.restart()));
         }
@@ -224,45 +241,100 @@ impl<S: WatchSender> Watcher<S> {
             .push(Box::pin(async move { PartResponse { part, watching, result: result.await } }));
     }
 
-    fn on_response(
-        &mut self,
-        response: PartResponse<S::Error>,
-    ) -> Result<Vec<WatchEvent>, S::Error> {
+    fn on_response(&mut self, response: PartResponse<S::Error>) -> Result<EventPage, S::Error> {
         let PartResponse { part, mut watching, result } = response;
         let was_preparing = self.preparing.remove(&part);
         self.idle.insert(part, Instant::now());
         let reason = "a page of the content is incomplete: a row is too large";
         let incomplete = || S::error_of(RequestError::NotServing { reason: reason.into() });
-        let mut events = match result
+        let events = match result
             .and_then(|response| watching.on_response(response).ok_or_else(incomplete))
         {
             Ok(events) if events.last() == Some(&WatchEvent::Restarted) => {
                 return Ok(self.restart());
             }
             Ok(events) => events,
-            Err(error) => return self.on_error(part, error).map(|()| Vec::new()),
+            Err(error) => return self.on_error(part, error).map(|()| EventPage::default()),
         };
 
         self.failing.remove(&part);
         if events.is_empty() {
             self.idle.insert(part, Instant::now() + REFRESH_EVERY);
         }
-        match (&mut self.position.stages[usize::from(part)], watching.stage) {
-            (Stage::Listing { cursor, .. }, Stage::Following { cursor: newer })
-                if !was_preparing =>
-            {
-                *cursor = without_receipt(&newer)
-            }
-            (Stage::Following { cursor }, Stage::Following { cursor: newer }) => {
-                *cursor = without_receipt(&newer);
-                self.receipts.insert(part, newer);
-            }
-            (stage, next) => *stage = next,
+        let before = self.position.part(part);
+        let events = if was_preparing {
+            self.take_content(&before, watching.stage, events)
+        } else {
+            self.take_changes(&before, &watching.stage, events)
+        };
+        Ok(EventPage { before: Some(before), events })
+    }
+
+    /// Moves a part to the stage `next`, after its cursor or a page of its content.
+    fn take_content(
+        &mut self,
+        before: &PartPosition,
+        next: Stage,
+        mut events: Vec<WatchEvent>,
+    ) -> Vec<(WatchEvent, Option<PartPosition>)> {
+        let mut after = PartPosition { stage: next, ..before.clone() };
+        if let Some(last) = after.handled.listed.take() {
+            skip_listed(&mut events, &last);
         }
-        events.pop_if(|event| {
-            *event == WatchEvent::CaughtUp && !self.position.stages.iter().all(is_listed)
-        });
-        Ok(events)
+        self.position.set(after.clone());
+
+        let ends_listing = events.pop_if(|event| *event == WatchEvent::CaughtUp).is_some();
+        let has_caught_up = ends_listing && self.position.stages.iter().all(is_listed);
+        let mut placed = Vec::with_capacity(events.len() + 1);
+        for event in events {
+            let mut within = before.clone();
+            within.handled.listed = row_name(&event);
+            placed.push((event, Some(within)));
+        }
+
+        // A reader that stops between the last row and `CaughtUp` must still get that event.
+        if has_caught_up {
+            placed.push((WatchEvent::CaughtUp, None));
+        } else if let Some((_, position)) = placed.last_mut() {
+            *position = Some(after);
+        }
+        placed
+    }
+
+    /// Moves the cursor of a part to that of the stage `next`, after a response with changes.
+    fn take_changes(
+        &mut self,
+        before: &PartPosition,
+        next: &Stage,
+        mut events: Vec<WatchEvent>,
+    ) -> Vec<(WatchEvent, Option<PartPosition>)> {
+        let received = next.cursor().cloned().unwrap_or_default();
+        let mut newer = without_receipt(&received);
+        let mut after = before.clone();
+        if let Some(handled) = after.handled.changes.take() {
+            // The receipt is dropped, because it stands for the rows that are left out, too.
+            newer = skip_changes(&mut events, newer, &handled);
+        } else if is_listed(&before.stage) {
+            self.receipts.insert(before.part, received);
+        }
+        if let Stage::Listing { cursor, .. } | Stage::Following { cursor } = &mut after.stage {
+            cursor.clone_from(&newer);
+        }
+        self.position.set(after.clone());
+
+        // In the order of their names, one name says which rows were handled.
+        events.sort_by_cached_key(row_name);
+        let mut placed = Vec::with_capacity(events.len());
+        for event in events {
+            let mut within = before.clone();
+            within.handled.changes =
+                row_name(&event).map(|last| HandledChanges { until: newer.clone(), last });
+            placed.push((event, Some(within)));
+        }
+        if let Some((_, position)) = placed.last_mut() {
+            *position = Some(after);
+        }
+        placed
     }
 
     /// Returns the error if it has lasted too long. One report stands for all parts that fail.
@@ -279,12 +351,13 @@ impl<S: WatchSender> Watcher<S> {
         Err(error)
     }
 
-    fn restart(&mut self) -> Vec<WatchEvent> {
+    fn restart(&mut self) -> EventPage {
+        self.position.handled.clear();
         self.position.place.keyspace = self.keyspace;
         self.position.stages.fill(Stage::Beginning { wants_rows: true });
         (self.in_flight, self.preparing, self.failing, self.receipts) = Default::default();
         self.idle = all_idle(&self.position);
-        vec![WatchEvent::Restarted]
+        EventPage { before: None, events: vec![(WatchEvent::Restarted, None)] }
     }
 }
 
@@ -300,6 +373,9 @@ const fn is_listed(stage: &Stage) -> bool {
     !matches!(stage, Stage::Beginning { .. } | Stage::Listing { .. })
 }
 
+/// Time without an event after which a reader hears that its position has moved. A position grows
+/// old through the writes to other keys.
+pub const PROGRESS_EVERY: Duration = Duration::from_secs(15);
 /// Parts that take their cursors at the same time.
 const BEGINNING_MAX: usize = 32;
 /// Parts that list their content at the same time. Each page reserves memory at a node.
@@ -400,9 +476,10 @@ mod tests {
         let mut cx = Context::from_waker(Waker::noop());
         let polls = (0..polls_max).map(|_| watcher.poll_events(&mut cx));
         polls
-            .flat_map(
-                |poll| if let Poll::Ready(events) = poll { events.unwrap() } else { Vec::new() },
-            )
+            .flat_map(|poll| {
+                if let Poll::Ready(events) = poll { events.unwrap().events } else { Vec::new() }
+            })
+            .map(|(event, _)| event)
             .collect()
     }
 

@@ -206,7 +206,7 @@ impl Tab {
         match end {
             Some(WatchEvent::CaughtUp) => self.caught_up(now, collection, out),
             Some(WatchEvent::Restarted) => self.begin_listing(collection),
-            Some(WatchEvent::Changed(_)) | None => {}
+            Some(WatchEvent::Changed(_) | WatchEvent::Progress) | None => {}
         }
 
         self.continue_subscription(collection.clone(), out);

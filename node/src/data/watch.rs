@@ -237,6 +237,7 @@ fn lines_of(
 ) -> Result<Vec<String>, Failure> {
     let (name, remark) = match event {
         WatchEvent::Changed(row) => return lines_of_row(row, names_collection, is_json),
+        WatchEvent::Progress => return Ok(Vec::new()),
         WatchEvent::CaughtUp => ("caught_up", "note: end of the current content; changes follow"),
         WatchEvent::Restarted => {
             ("restarted", "note: changes may have been missed; the current content follows")

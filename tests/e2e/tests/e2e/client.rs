@@ -389,3 +389,31 @@ async fn a_batch_writes_documents_and_one_that_is_put_back_keeps_later_additions
         cache.find().eq("id", u64::MAX).rows().map(|row| row.unwrap().document::<Value>().unwrap());
     assert_eq!(found.collect::<Vec<_>>().await, [json!({ "id": u64::MAX, "votes": 7 })]);
 }
+
+#[tokio::test]
+async fn a_watch_continues_after_any_of_its_events_with_the_next_one() {
+    let (_cluster, client) = start().await;
+    let collection = app(&client).await.collection("jobs").unwrap();
+    let mut from = WatchFrom::Current;
+    // The first round reads the listing, and the second one a backlog of changes.
+    for round in 0..2 {
+        let keys: BTreeSet<_> = (0..9).map(|number| format!("{round}-{number}")).collect();
+        for key in &keys {
+            collection.counter(key).unwrap().add(1).await.unwrap();
+        }
+
+        // A replica that has a write late reports it again, but that cannot go on.
+        let mut missing = keys;
+        for _run in 0..50 {
+            let mut watch = collection.watch(from).await.unwrap();
+            if let WatchEvent::Changed(row) = watch.next().await.unwrap().unwrap() {
+                missing.remove(&*String::from_utf8_lossy(&row.key));
+            }
+            from = WatchFrom::Position(watch.position().to_string().parse().unwrap());
+            if missing.is_empty() {
+                break;
+            }
+        }
+        assert_eq!(missing, BTreeSet::new());
+    }
+}

@@ -110,6 +110,7 @@ impl Watcher {
                     world.count("watches restarted");
                     self.named = Some(BTreeSet::new());
                 }
+                WatchEvent::Progress => {}
                 WatchEvent::CaughtUp => {
                     if let Some(named) = self.named.take() {
                         self.seen.retain(|key, _| named.contains(key));

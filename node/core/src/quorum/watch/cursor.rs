@@ -1,39 +1,20 @@
 //! The cursor of a watch: a mark for each replica, tied to the place that is watched, and perhaps a
 //! receipt.
 
-use std::collections::BTreeMap;
-
 use bytes::{Buf, BufMut, Bytes};
-use serde::{Deserialize, Serialize};
+
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Lsn, NodeId};
+use shoal_protocol::id::NodeId;
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Day;
-use shoal_protocol::watch::{Mark, RECEIPT_BYTES, RECEIPT_TAG, without_receipt};
+pub(super) use shoal_protocol::watch::ReplicaProgress;
+use shoal_protocol::watch::{CursorContent, RECEIPT_BYTES, RECEIPT_TAG, without_receipt};
 
 use super::shared::SharedPollId;
 
 /// A `BTreeMap` would take the memory of eleven marks.
 pub(super) type Marks = SortedMap<NodeId, ReplicaProgress>;
-
-/// How far a replica has reported its changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ReplicaProgress {
-    pub(super) through: Mark,
-    /// Whether the replica has reported all changes since the watch began, without a gap.
-    pub(super) is_whole: bool,
-}
-
-impl ReplicaProgress {
-    pub(super) fn has_reached(&self, other: &Self) -> bool {
-        self.through.store == other.through.store && self.through.lsn >= other.through.lsn
-    }
-
-    pub(super) fn stop_before(&mut self, lsn: Lsn) {
-        self.through.lsn = self.through.lsn.min(Lsn(lsn.0.saturating_sub(1)));
-    }
-}
 
 /// The client's position: it comes with each response and is sent back with the next request.
 #[derive(Debug, Default)]
@@ -53,19 +34,10 @@ pub(super) struct WatchReceipt {
     pub(super) through: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Cursor {
-    version: u8,
-    place_hash: u64,
-    marks: BTreeMap<NodeId, ReplicaProgress>,
-    #[serde(default, skip_serializing_if = "Day::is_none")]
-    horizon: Day,
-}
-
 impl WatchCursor {
     pub(super) fn encode(self, place_hash: u64) -> Bytes {
         let marks = self.marks.into_iter().collect();
-        let marks = codec::encode(&Cursor {
+        let marks = codec::encode(&CursorContent {
             version: CURSOR_VERSION,
             place_hash,
             marks,
@@ -93,11 +65,15 @@ impl WatchCursor {
                 through: numbers.get_u64(),
             }
         });
-        let reason = match (rest.len() <= CURSOR_BYTES_MAX).then(|| codec::decode::<Cursor>(&rest))
+        let reason = match (rest.len() <= CURSOR_BYTES_MAX)
+            .then(|| codec::decode::<CursorContent>(&rest))
         {
-            Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks, horizon }))
-                if found == place_hash =>
-            {
+            Some(Ok(CursorContent {
+                version: CURSOR_VERSION,
+                place_hash: found,
+                marks,
+                horizon,
+            })) if found == place_hash => {
                 return Ok(Self { marks: marks.into_iter().collect(), receipt, horizon });
             }
             Some(Ok(_)) => "the cursor belongs to another watch or version; start again without it",
@@ -139,7 +115,8 @@ const CURSOR_BYTES_MAX: usize = 4 << 10;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Actor;
+    use shoal_protocol::id::{Actor, Lsn};
+    use shoal_protocol::watch::Mark;
 
     use super::*;
 

@@ -47,6 +47,8 @@ pub(super) struct ChangePoll {
     /// Changed keys to be read, each with the replicas that reported it.
     changed: BTreeMap<Place, Reporters>,
     reading: ChangeReading,
+    /// Whether a replica has more changes than it could report at once.
+    has_backlog: bool,
     stage: PollStage,
     /// Earlier requests were made under another view, or by another poll of the same watch.
     first_request: RequestId,
@@ -98,6 +100,7 @@ impl ChangePoll {
             probed,
             changed,
             reading,
+            has_backlog: false,
             stage: PollStage::Unstarted,
             first_request: RequestId(u64::MAX),
         }
@@ -154,6 +157,7 @@ impl ChangePoll {
                     return Step::Pending;
                 }
 
+                self.has_backlog |= has_more;
                 let mut collections = collections.into_iter();
                 for (position, (key, lsn)) in keys.into_iter().enumerate() {
                     let place =
@@ -371,7 +375,10 @@ impl ChangePoll {
         }
         let has_begun = || self.needs(cx.cluster, |node| self.told.contains_key(node)).is_ok();
         if !self.changed.is_empty() || (self.kind == PollKind::Beginning && has_begun()) {
-            self.gather(cx, GATHER);
+            // A replica whose report comes too late names the same keys again in the next poll. In
+            // a backlog that would repeat every page, so the wait is worth more there.
+            let time = if self.has_backlog { transit(cx) } else { GATHER };
+            self.gather(cx, time);
         }
         Step::Pending
     }

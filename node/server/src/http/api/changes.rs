@@ -1,9 +1,9 @@
 //! Reports the changes of a collection, a subtree or a keyspace as server-sent events.
 //!
 //! Shape: `changed` and `deleted` have a record; `caught_up` follows the existing rows; after
-//! `restarted` all rows follow again. `error` has a problem, and ends the stream. An id is the
-//! position of the watch. That of a keyspace is long, so it is sent at most once in
-//! `POSITION_EVERY` while small keys change. Source: docs/reference/http.md.
+//! `restarted` all rows follow again. `error` has a problem, and ends the stream. Each event has a
+//! position: a whole one as its id, or an edit of the previous one in a line `position`.
+//! Source: docs/reference/http.md.
 //! Invariants: an id follows all events that its position has passed. A stream is never silent for
 //! longer than `HEARTBEAT`.
 
@@ -20,8 +20,10 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt};
 use serde_json::json;
-use shoal_client::watching::watcher::{PartRequest, WatchSender, Watcher};
-use shoal_client::{WatchEvent, WatchFrom};
+use shoal_client::watching::part::PartPosition;
+use shoal_client::watching::steps::{PositionEdit, PositionEditor};
+use shoal_client::watching::watcher::{PROGRESS_EVERY, PartRequest, WatchSender, Watcher};
+use shoal_client::{WatchEvent, WatchFrom, WatchPosition};
 use shoal_core::admission::{Reservation, WatchDemand};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
@@ -47,16 +49,21 @@ struct ChangeStream {
     watcher: Watcher<LocalSender>,
     /// The event that has the first id, if any.
     opening: &'static str,
-    /// The least time between two ids.
-    position_every: Duration,
-    /// When the client got the last id; `None` before the first one.
-    position_sent_at: Option<Instant>,
-    /// Whether events have followed that id.
-    is_ahead: bool,
+    /// `None` before the first id.
+    last_id: Option<SentId>,
     /// See `Site::keyspace_streams`.
     _counted: Option<Arc<()>>,
     /// The memory of the position and of the requests in flight.
     _memory: Reservation,
+}
+
+/// The last whole position that the client has got.
+struct SentId {
+    position: WatchPosition,
+    /// Writes the positions that follow it.
+    editor: PositionEditor,
+    /// When a newer position is sent, even if no event has it as its id.
+    progress_at: Instant,
 }
 
 /// Sends the requests of a stream to this node.
@@ -121,9 +128,7 @@ pub(super) async fn watch(
         spec: info.spec,
         watcher,
         opening,
-        position_every: if is_whole { POSITION_EVERY } else { Duration::ZERO },
-        position_sent_at: None,
-        is_ahead: false,
+        last_id: None,
         _memory: memory,
     };
     let texts = unfold(Some(stream), async |stream| {
@@ -169,49 +174,83 @@ fn with_heartbeats(
 }
 
 impl ChangeStream {
-    /// Waits for events or for the time of the next id, and returns the text for them.
+    /// Waits for events, and returns their text.
     async fn next_text(&mut self) -> Result<String, Problem> {
-        let Some(sent_at) = self.position_sent_at else {
-            self.watcher.begin().await?;
-            return self.with_id(self.opening.to_owned()).await;
-        };
-        let id_at =
-            sent_at + if self.is_ahead { self.position_every } else { QUIET_POSITION_EVERY };
-        let mut events = Vec::new();
-        while events.is_empty() {
+        loop {
+            let Some(last_id) = &mut self.last_id else {
+                self.watcher.begin().await?;
+                let id = self.id_line(None).await?;
+                return Ok(format!("{}{id}\n", self.opening));
+            };
+
+            // A browser's `EventSource` knows only ids, so this also follows events without one.
+            if last_id.progress_at <= Instant::now() {
+                if last_id.position != *self.watcher.position() {
+                    return self.write_page(vec![(WatchEvent::Progress, None)]).await;
+                }
+                last_id.progress_at = Instant::now() + PROGRESS_EVERY;
+            }
+
             // Releases the memory of the responses without events.
             self.caller.held.keep(Bytes::new())?;
-            match timeout_at(id_at, poll_fn(|cx| self.watcher.poll_events(cx))).await {
-                Ok(result) => events = result?,
-                Err(_) => return self.with_id(String::new()).await,
+            let next_page = poll_fn(|cx| self.watcher.poll_events(cx));
+            if let Ok(page) = timeout_at(last_id.progress_at, next_page).await {
+                let events = page?.events;
+                if !events.is_empty() {
+                    return self.write_page(events).await;
+                }
             }
         }
+    }
 
-        let ends_stage = !matches!(events.last(), Some(WatchEvent::Changed(_)));
-        let mut text = self.write_events(events).await?;
-        self.is_ahead = true;
-        if ends_stage || text.len() >= LARGE_TEXT_BYTES || sent_at.elapsed() >= self.position_every
-        {
-            // The id joins the last event.
-            text.pop();
-            return self.with_id(text).await;
+    /// Writes the events of one response, each with its position.
+    async fn write_page(
+        &mut self,
+        page: Vec<(WatchEvent, Option<PartPosition>)>,
+    ) -> Result<String, Problem> {
+        let (events, positions): (Vec<_>, Vec<_>) = page.into_iter().unzip();
+        let count = events.len();
+        let plain = self.write_events(events).await?;
+        // The next events may find no capacity and end the stream. A browser must not get a large
+        // text again then.
+        let needs_id = plain.len() >= LARGE_TEXT_BYTES;
+
+        let mut text = String::with_capacity(plain.len() + count * EDIT_BYTES);
+        for (index, (event, after)) in plain.split_terminator("\n\n").zip(positions).enumerate() {
+            let is_last = index + 1 == count;
+            let edit = match (&mut self.last_id, &after) {
+                (Some(last_id), Some(after)) if !(is_last && needs_id) => {
+                    last_id.editor.edit(after, is_last)
+                }
+                _ => None,
+            };
+            let line = match edit {
+                Some(PositionEdit { kept, added }) => format!("position: {kept} {added}\n"),
+                None => self.id_line(after).await?,
+            };
+            text.extend([event, "\n", &line, "\n"]);
         }
         Ok(text)
     }
 
-    /// Appends the position as an id, and ends the event.
-    async fn with_id(&mut self, text: String) -> Result<String, Problem> {
-        let position = self.watcher.position().clone();
+    /// Returns the line with the whole position. `within` is that of a part in its response.
+    async fn id_line(&mut self, within: Option<PartPosition>) -> Result<String, Problem> {
+        let mut position = self.watcher.position().clone();
+        if let Some(within) = within {
+            position.set(within);
+        }
         let bytes = codec::encode(&position).len();
-        let write = move || format!("id: {position}\n\n");
-        let id = if bytes <= SHORT_POSITION_BYTES {
+        let write = move || (position.to_string(), position);
+        let (id, position) = if bytes <= SHORT_POSITION_BYTES {
             write()
         } else {
             self.caller.beside(bytes, write).await?
         };
-        self.position_sent_at = Some(Instant::now());
-        self.is_ahead = false;
-        Ok(text + &id)
+
+        let editor = PositionEditor::new(position.clone(), id.len());
+        self.last_id =
+            Some(SentId { position, editor, progress_at: Instant::now() + PROGRESS_EVERY });
+        Ok(format!("id: {id}\n"))
     }
 
     /// Writes events as text, piece by piece.
@@ -245,6 +284,7 @@ fn text_of(spec: KeyspaceSpec, now: WallTime, event: &WatchEvent) -> Result<Stri
     let (name, data) = match event {
         WatchEvent::CaughtUp => ("caught_up", "{}".to_owned()),
         WatchEvent::Restarted => ("restarted", "{}".to_owned()),
+        WatchEvent::Progress => ("progress", "{}".to_owned()),
         WatchEvent::Changed(row) => match record_of(spec, Representation::Record, now, row)? {
             Some(record) if !row.object.is_empty() => ("changed", record),
             Some(_) | None => {
@@ -265,9 +305,8 @@ impl WatchSender for LocalSender {
                 sleep(AGAIN_AFTER).await;
             }
             // Only a response lets the stream notice that its token was revoked.
-            let deadline_ms = part
-                .wait
-                .and_then(|wait| wait.min(QUIET_POSITION_EVERY).as_millis().try_into().ok());
+            let deadline_ms =
+                part.wait.and_then(|wait| wait.min(PROGRESS_EVERY).as_millis().try_into().ok());
             caller.request(deadline_ms, ClientRequest::Data(part.request)).await
         })
     }
@@ -300,17 +339,13 @@ const CHECK_MS: u32 = 1_000;
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// How long requests may be refused for their load. A new stream would only add to it.
 const LOAD_PATIENCE: Duration = Duration::from_secs(15);
-/// Longest time from an event of a keyspace to an id. A client that continues gets the events of
-/// this time again.
-const POSITION_EVERY: Duration = Duration::from_secs(1);
-/// Time between ids while nothing changes. A position grows old through the writes to other keys.
-const QUIET_POSITION_EVERY: Duration = Duration::from_secs(15);
-/// An id follows events of this length at once. The next ones may find no capacity and end the
-/// stream, which must not repeat these.
+/// The usual length of the line with a position.
+const EDIT_BYTES: usize = 80;
+/// Events of this length end with an id.
 const LARGE_TEXT_BYTES: usize = 1 << 20;
 /// Writing a position of this length takes less time than waiting for a turn.
 const SHORT_POSITION_BYTES: usize = 512;
 /// Memory of a stream's request in flight, beside what the coordinator counts for it. Guess.
 const REQUEST_BYTES: usize = 1 << 10;
-/// A position is in the stream, in its requests, and in its next id.
-const POSITION_COPIES_COUNT: usize = 3;
+/// A position is in the stream, in its requests, in its last id, and in the editor.
+const POSITION_COPIES_COUNT: usize = 4;

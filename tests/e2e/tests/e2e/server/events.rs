@@ -1,7 +1,9 @@
 //! Watches over HTTP: a stream delivers, or says why it cannot.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use serde_json::{Value, json};
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -38,10 +40,37 @@ impl EventLines {
         }
     }
 
+    /// Returns the name and the data of the next event, and updates `position` as a client does.
+    /// Also returns how many bytes that has taken.
+    async fn next_event(&mut self, position: &mut String) -> (String, Value, usize) {
+        let mut name = String::new();
+        let mut data = Value::Null;
+        let mut position_bytes = 0;
+        loop {
+            let line = self.0.next_line().await.unwrap().unwrap();
+            match line.split_once(": ") {
+                Some(("event", text)) => name = text.to_owned(),
+                Some(("data", text)) => data = serde_json::from_str(text).unwrap(),
+                Some(("id", text)) => {
+                    *position = text.to_owned();
+                    position_bytes = line.len();
+                }
+                Some(("position", edit)) => {
+                    let (kept, added) = edit.split_once(' ').unwrap();
+                    position.truncate(kept.parse().unwrap());
+                    position.push_str(added);
+                    position_bytes = line.len();
+                }
+                _ if line.is_empty() && !name.is_empty() => return (name, data, position_bytes),
+                _ => {}
+            }
+        }
+    }
+
     async fn ends_with_error(&mut self, code: &str) {
         self.after("event: error").await;
         assert_eq!(
-            serde_json::from_str::<serde_json::Value>(&self.after("data: ").await).unwrap()["code"],
+            serde_json::from_str::<Value>(&self.after("data: ").await).unwrap()["code"],
             code
         );
         while let Some(line) = self.0.next_line().await.unwrap() {
@@ -134,4 +163,43 @@ async fn a_new_stream_beyond_the_limit_is_refused_and_an_accepted_one_continues_
     }
     assert!(send_to(address, "PUT /v1/data/app/c/k", &[], "1").await.status < 300);
     events.after("event: changed").await;
+}
+
+#[tokio::test]
+async fn a_job_that_takes_a_few_events_in_each_run_gets_each_change_once() {
+    const KEYS_COUNT: usize = 120;
+    let cluster = Cluster::start(1).await.unwrap();
+    let address = cluster.address(0);
+    create_keyspace(address).await;
+    let write_all = async |value: u32| {
+        let put = |key| json!({"at": format!("app/c/{key}"), "put": {"json": value}});
+        let batch = json!((0..KEYS_COUNT).map(put).collect::<Vec<_>>()).to_string();
+        assert_eq!(send_to(address, "POST /v1/batch", &[], batch).await.status, 200);
+    };
+
+    for path in ["app/c/", "app/"] {
+        let mut position = String::new();
+        // The first round reads the listing, and the second one a backlog of changes.
+        for round in 0..2 {
+            write_all(round).await;
+            let mut keys = BTreeSet::new();
+            let mut positions_bytes = 0;
+            for _run in 0..KEYS_COUNT / 40 {
+                let mut events =
+                    EventLines::open(address, &format!("{path}?position={position}")).await;
+                let goal = keys.len() + 40;
+                while keys.len() < goal {
+                    let (name, record, bytes) = events.next_event(&mut position).await;
+                    if name == "changed" {
+                        assert!(
+                            keys.insert(record["key"].to_string()),
+                            "{path}: {record} came twice"
+                        );
+                        positions_bytes += bytes;
+                    }
+                }
+            }
+            assert!(positions_bytes / KEYS_COUNT <= 100, "{path}: {positions_bytes} bytes");
+        }
+    }
 }
