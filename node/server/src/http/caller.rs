@@ -76,6 +76,11 @@ impl HttpCaller {
         }
     }
 
+    /// Returns the same caller for a response that is sent, and releases its memory, separately.
+    pub(super) fn with_own_memory(&self) -> Self {
+        Self { held: RequestMemory::default(), ..self.clone() }
+    }
+
     /// Returns the caller's identity, once a request has shown it.
     pub(super) fn principal(&self) -> Option<&Principal> {
         self.credentials.principal()

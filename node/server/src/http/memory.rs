@@ -15,6 +15,12 @@ impl RequestMemory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(reservation);
     }
 
+    /// Moves the memory of `other` to this request.
+    pub(super) fn take_over(&self, other: &Self) {
+        let taken = std::mem::take(&mut *other.0.lock().unwrap_or_else(PoisonError::into_inner));
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(taken);
+    }
+
     /// Makes the response count although it is a report, for which the node reserves nothing.
     pub(super) fn add_report(&self, account: &Account) {
         let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -63,23 +69,43 @@ impl RequestMemory {
     /// `Overloaded` if the share has no capacity for `text`, even with an overdraft. JSON can be
     /// several times as long as the data in it.
     pub(super) fn keep(&self, text: Bytes) -> Result<Bytes, RequestError> {
-        let mut reservations =
-            std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        let Some(mut reservation) = reservations.pop() else { return Ok(text) };
-        reservation
-            .set(reservations.iter().map(Reservation::bytes).sum::<usize>() + reservation.bytes());
-        drop(reservations);
+        let Some(mut reservation) = self.take_all() else { return Ok(text) };
         if !reservation.overdraw_to(text.len()) {
             return Err(no_capacity(reservation.account()));
         }
-        reservation.set(text.len());
-        Ok(Bytes::from_owner(Kept { text, _reservation: reservation }))
+        Ok(Kept::bytes(text, reservation))
+    }
+
+    /// Does the same even if there is no capacity, because `text` reports writes that were made.
+    pub(super) fn force_keep(&self, text: Bytes) -> Bytes {
+        match self.take_all() {
+            Some(reservation) => Kept::bytes(text, reservation),
+            None => text,
+        }
+    }
+
+    /// Takes all memory of the request, as one reservation.
+    fn take_all(&self) -> Option<Reservation> {
+        let mut reservations =
+            std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut reservation = reservations.pop()?;
+        reservation
+            .set(reservations.iter().map(Reservation::bytes).sum::<usize>() + reservation.bytes());
+        Some(reservation)
     }
 }
 
 struct Kept {
     text: Bytes,
     _reservation: Reservation,
+}
+
+impl Kept {
+    /// Returns `text`, which holds its length of the reservation until its last part is dropped.
+    fn bytes(text: Bytes, mut reservation: Reservation) -> Bytes {
+        reservation.set(text.len());
+        Bytes::from_owner(Self { text, _reservation: reservation })
+    }
 }
 
 impl AsRef<[u8]> for Kept {

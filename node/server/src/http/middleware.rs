@@ -128,7 +128,7 @@ impl Middleware {
         if is_api_read {
             response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
-        // A stream of events counts each event separately.
+        // A stream counts each of its parts separately.
         if response.body().size_hint().exact().is_some() {
             let text = to_bytes(std::mem::take(response.body_mut()), usize::MAX)
                 .await

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -96,6 +96,8 @@ pub(crate) struct Stepped<S>(pub(crate) S);
 thread_local! {
     /// Steps are taken deep inside of the parsers of libraries, which pass no argument on.
     static CURRENT: Cell<Option<TimedPoll>> = const { Cell::new(None) };
+    /// The shares of this thread, for the handlers of HTTP requests, which cannot hold an `Rc`.
+    static SHARES: RefCell<Weak<TimeShares>> = const { RefCell::new(Weak::new()) };
 }
 
 impl TimeShares {
@@ -104,6 +106,7 @@ impl TimeShares {
         let (shares, sweep_count, due, due_unauthenticated, became_due) = Default::default();
         let shares = Rc::new(Self { shares, sweep_count, due, due_unauthenticated, became_due });
         spawn_local(Rc::clone(&shares).run_round_robin());
+        SHARES.set(Rc::downgrade(&shares));
         shares
     }
 
@@ -239,6 +242,12 @@ pub(crate) fn poll_step() -> Poll<()> {
     poll.steps_count += u32::from(!poll.is_stopped);
     CURRENT.set(Some(poll));
     if poll.is_stopped { Poll::Pending } else { Poll::Ready(()) }
+}
+
+/// Starts a task that is charged to `client`, on a thread that serves connections.
+pub(crate) fn spawn_for(client: ClientKey, task: impl Future<Output = ()> + 'static) {
+    let shares = SHARES.with_borrow(Weak::upgrade).expect("a thread with connections has shares");
+    shares.spawn(Payer::Client(client), task);
 }
 
 /// Charges the current task for work that it causes in the event loop.

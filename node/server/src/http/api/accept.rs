@@ -1,4 +1,4 @@
-//! Decides from the header `Accept` whether a client gets a document, or events as they happen.
+//! Decides from the header `Accept` whether a client gets a document, or a stream.
 //!
 //! Source: RFC 9110 §12.5.1. If several ranges match a type, the most specific one gives its
 //! weight. Ranges that cannot be parsed are ignored.
@@ -11,6 +11,15 @@ use super::Problem;
 
 /// Whether the client prefers events. A client that has no preference gets a document.
 pub(super) fn prefers_events(headers: &HeaderMap) -> bool {
+    prefers(headers, &TEXT_EVENT_STREAM)
+}
+
+/// Whether the client prefers lines of JSON to one document.
+pub(super) fn prefers_lines(headers: &HeaderMap) -> bool {
+    LINES.parse().is_ok_and(|lines| prefers(headers, &lines))
+}
+
+fn prefers(headers: &HeaderMap, stream: &Mime) -> bool {
     let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     // Most clients send one of these, which need no parsing.
     if headers.get_all(ACCEPT).iter().all(|list| list == "*/*" || list == super::JSON) {
@@ -20,7 +29,7 @@ pub(super) fn prefers_events(headers: &HeaderMap) -> bool {
         .flat_map(|list| list.split(','))
         .filter_map(|range| range.trim().parse().ok())
         .collect();
-    weight(&ranges, &TEXT_EVENT_STREAM) > weight(&ranges, &APPLICATION_JSON)
+    weight(&ranges, stream) > weight(&ranges, &APPLICATION_JSON)
 }
 
 /// Refuses a client that prefers events, for a path that has none.
@@ -48,6 +57,9 @@ fn weight(ranges: &[Mime], wanted: &Mime) -> (f32, u8) {
     let quality = range.get_param("q").and_then(|q| q.as_str().parse().ok()).unwrap_or(1.0);
     (quality, exactness(range))
 }
+
+/// The media type of newline-delimited JSON.
+pub(super) const LINES: &str = "application/x-ndjson";
 
 #[cfg(test)]
 mod tests {

@@ -3,32 +3,51 @@
 //!
 //! Shape: `[{"at": "KEYSPACE/COLLECTION/KEY", "counter_add": 1}, {"at": ..., "get": true}]`. The
 //! operations are those of `operation`; `context` and `session` replace the headers of single
-//! requests. The response is a list in the same order, in which each item has a `status`.
+//! requests. The response is a list in the same order, in which each item has a `status`. A client
+//! that accepts `application/x-ndjson` gets each item as a line as soon as it is ready, with its
+//! `index`.
 //! Invariant: the decoded items, the running ones and the responses count in the client's share of
 //! the memory.
 
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum::Json;
-use axum::body::Bytes;
-use axum::http::{StatusCode, Uri};
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
-use futures_util::stream::iter;
+use futures_util::future::select;
+use futures_util::stream::{iter, poll_fn};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
+use shoal_core::admission::{Account, Reservation};
 use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::error::RequestError;
+use tokio::sync::mpsc;
 
 use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
 use super::parameters::{self, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
-use super::target::{AddressedObject, MadeWrite, SentWrite, WriteDocument};
-use super::{HttpCaller, Problem, operation};
-use crate::http::memory::no_capacity;
+use super::target::{AddressedObject, FoundRecord, MadeWrite, SentWrite, WriteDocument};
+use super::{HttpCaller, Problem, accept, context, operation};
+use crate::http::memory::{RequestMemory, no_capacity};
+use crate::http::problem::ProblemDocument;
 use crate::json::minify;
+use crate::limits::time_shares::spawn_for;
+
+/// What the items of a batch have in common.
+struct Batch {
+    caller: HttpCaller,
+    account: Account,
+    writing: WriteParameters,
+    /// The memory of the decoded items and of the running ones.
+    _work: Reservation,
+}
 
 /// One decoded item of a batch.
 struct JsonItem {
@@ -61,6 +80,21 @@ impl ItemResponse {
     }
 }
 
+/// A response that waits for its line in a stream.
+struct ReadyItem {
+    index: usize,
+    response: ItemResponse,
+    held: RequestMemory,
+}
+
+/// The error for an absent key. The next write of the key needs the context.
+#[derive(Serialize)]
+struct AbsentResult<'a> {
+    #[serde(flatten)]
+    problem: ProblemDocument<'a>,
+    context: String,
+}
+
 #[derive(Serialize)]
 struct WriteResult {
     status: u16,
@@ -78,7 +112,12 @@ struct DoneResult {
 
 /// Performs the operations of a batch, up to `AT_ONCE` at the same time. Without a valid token the
 /// whole batch is refused.
-pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Response, Problem> {
+pub(super) async fn run(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
     let account = caller.authorize(None).await?;
     let writing: WriteParameters = parameters::read(&uri)?;
     // An item takes two bytes of the body at least.
@@ -89,22 +128,109 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
         return Err(no_capacity(&account).into());
     }
 
-    caller.held.add(Some(account.reservation()));
-    let read_bytes = AtomicUsize::new(0);
-    let text_bytes = AtomicUsize::new("[]".len());
-    let responses = items.into_iter().map(async |item| {
-        let item = item.and_then(|item| {
-            if account.has_capacity(1) { Ok(item) } else { Err(no_capacity(&account).into()) }
+    let batch = Batch { caller, account, writing, _work: work };
+    if accept::prefers_lines(&headers) { Ok(batch.stream(items)) } else { batch.list(items).await }
+}
+
+impl Batch {
+    /// Responds when all items are ready, in their order.
+    async fn list(self, items: Vec<Result<JsonItem, Problem>>) -> Result<Response, Problem> {
+        let caller = &self.caller;
+        caller.held.add(Some(self.account.reservation()));
+        let read_bytes = AtomicUsize::new(0);
+        let text_bytes = AtomicUsize::new("[]".len());
+        let responses = items.into_iter().map(async |item| {
+            let response = self.respond(caller, item, &read_bytes).await;
+            let bytes = response.text_bytes() + ",".len();
+            caller.held.force_text(text_bytes.fetch_add(bytes, Relaxed) + bytes);
+            response
         });
-        let response = one(&caller, &writing, item, &read_bytes)
-            .await
-            .unwrap_or_else(|problem| raw(&problem.document()));
-        let bytes = response.text_bytes() + ",".len();
-        caller.held.force_text(text_bytes.fetch_add(bytes, Relaxed) + bytes);
-        response
-    });
-    let responses: Vec<ItemResponse> = iter(responses).buffered(AT_ONCE).collect().await;
-    caller.beside(text_bytes.into_inner(), move || Json(responses).into_response()).await
+        let responses: Vec<ItemResponse> = iter(responses).buffered(AT_ONCE).collect().await;
+        caller.beside(text_bytes.into_inner(), move || Json(responses).into_response()).await
+    }
+
+    /// Responds to each item as soon as it is ready. Items that are ready together share a chunk.
+    fn stream(self, items: Vec<Result<JsonItem, Problem>>) -> Response {
+        let batch = Arc::new(self);
+        let (sender, mut receiver) = mpsc::channel(AT_ONCE);
+        // The body is not polled while its client does not read. An item that stopped with it could
+        // keep a slot from all other clients, so the items have a task of their own.
+        spawn_for(batch.caller.client(), Arc::clone(&batch).run_all(items, sender));
+
+        let ready = poll_fn(move |cx| receiver.poll_recv(cx));
+        let chunks = ready.ready_chunks(AT_ONCE).then(move |ready| Arc::clone(&batch).chunk(ready));
+        (STREAM_HEADERS, Body::from_stream(chunks)).into_response()
+    }
+
+    /// Runs the items of a stream, until its client disconnects.
+    async fn run_all(
+        self: Arc<Self>,
+        items: Vec<Result<JsonItem, Problem>>,
+        sender: mpsc::Sender<ReadyItem>,
+    ) {
+        let run = async |(index, item)| {
+            let ready = self.run_alone(index, item).await;
+            let _disconnected = sender.send(ready).await;
+        };
+        let all = iter(items).enumerate().for_each_concurrent(AT_ONCE, &run);
+        select(pin!(all), pin!(sender.closed())).await;
+    }
+
+    /// Runs an item of a stream. Its memory and its limits are those of a single request.
+    async fn run_alone(&self, index: usize, item: Result<JsonItem, Problem>) -> ReadyItem {
+        // The headers of the response have left, so the middleware no longer delays a stop.
+        let _running = self.caller.site.web.lame_duck.track_write();
+        let caller = self.caller.with_own_memory();
+        let response = self.respond(&caller, item, &AtomicUsize::new(0)).await;
+        ReadyItem { index, response, held: caller.held }
+    }
+
+    /// Writes the lines of some items. They count in the client's share until they are sent.
+    async fn chunk(self: Arc<Self>, ready: Vec<ReadyItem>) -> io::Result<Bytes> {
+        let held = RequestMemory::default();
+        held.add(Some(self.account.reservation()));
+        for item in &ready {
+            held.take_over(&item.held);
+        }
+
+        let bytes = ready.iter().map(|item| item.response.text_bytes() + INDEX_BYTES).sum();
+        let text = self.caller.beside(bytes, move || lines(&ready, bytes)).await;
+        // The client sees a broken response, and repeats the items without a line.
+        let text = text.map_err(|_| io::Error::other("cannot write the results of a batch"))?;
+        Ok(held.force_keep(text.into()))
+    }
+
+    /// Runs an item. `read_bytes` is the size of the records that share its response.
+    async fn respond(
+        &self,
+        caller: &HttpCaller,
+        item: Result<JsonItem, Problem>,
+        read_bytes: &AtomicUsize,
+    ) -> ItemResponse {
+        let response = match item {
+            Ok(item) if self.account.has_capacity(1) => {
+                one(caller, &self.writing, item, read_bytes).await
+            }
+            Ok(_) => Err(no_capacity(&self.account).into()),
+            Err(problem) => Err(problem),
+        };
+        response.unwrap_or_else(|problem| raw(&problem.document()))
+    }
+}
+
+/// Writes each response as a line, with `index` as its first member.
+fn lines(ready: &[ReadyItem], capacity: usize) -> Vec<u8> {
+    let mut text = Vec::with_capacity(capacity);
+    for ReadyItem { index, response, .. } in ready {
+        text.extend_from_slice(format!(r#"{{"index":{index}"#).as_bytes());
+        // serde cannot add a member to an object that is text already. So a comma replaces the
+        // response's opening brace.
+        let brace = text.len();
+        serde_json::to_writer(&mut text, response).expect("a response is JSON already");
+        text[brace] = b',';
+        text.push(b'\n');
+    }
+    text
 }
 
 /// Reads the body. An invalid item gets an error of its own.
@@ -150,10 +276,10 @@ fn read_item(item: &RawValue) -> Result<JsonItem, Problem> {
 async fn one(
     caller: &HttpCaller,
     writing: &WriteParameters,
-    item: Result<JsonItem, Problem>,
+    item: JsonItem,
     bytes_count: &AtomicUsize,
 ) -> Result<ItemResponse, Problem> {
-    let JsonItem { at, seen, numbered, lifetime, write } = item?;
+    let JsonItem { at, seen, numbered, lifetime, write } = item;
     let target = AddressedObject::find(caller, &at).await?;
 
     let Some((terms, change)) = write else {
@@ -164,7 +290,16 @@ async fn one(
             timeout_ms: writing.timeout_ms,
             r#as: writing.r#as,
         };
-        let record = target.read(caller, &reading, seen.into()).await?.record?;
+        let FoundRecord { record, context, .. } =
+            target.read(caller, &reading, seen.into()).await?;
+        let record = match record {
+            Ok(record) => record,
+            Err(problem) if target.info.spec.kind.has_versions() => return Err(problem),
+            Err(problem) => {
+                let context = context::text(&context);
+                return Ok(raw(&AbsentResult { problem: problem.document(), context }));
+            }
+        };
         let response = ItemResponse::Read { status: OK, record };
         // Other items may have been read at the same time, so the size is checked again.
         let before = bytes_count.fetch_add(response.text_bytes(), Relaxed);
@@ -203,6 +338,11 @@ fn raw(response: &impl Serialize) -> ItemResponse {
     ItemResponse::Other(to_raw_value(response).expect("responses have nothing that JSON has not"))
 }
 
+/// The second header turns off the buffering of nginx.
+const STREAM_HEADERS: [(&str, &str); 2] =
+    [("content-type", accept::LINES), ("x-accel-buffering", "no")];
+/// What a line has beside its response.
+const INDEX_BYTES: usize = r#""index":999,"#.len() + 1;
 const OK: u16 = StatusCode::OK.as_u16();
 /// Most operations of a batch at the same time. Guess: enough to hide their round trips.
 const AT_ONCE: usize = 64;
@@ -210,7 +350,7 @@ const AT_ONCE: usize = 64;
 const ITEM_BYTES: usize = size_of::<Result<JsonItem, Problem>>() + 256;
 /// Memory of an item while it runs: its future, and its messages to the node.
 const RUNNING_BYTES: usize = 10 << 10;
-/// After this many bytes of responses, the remaining reads are refused, and the client must repeat
+/// After this many bytes of a list, the remaining reads are refused, and the client must repeat
 /// them.
 const BYTES_MAX: usize = 16 << 20;
 

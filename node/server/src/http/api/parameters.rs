@@ -117,6 +117,10 @@ impl WriteParameters {
                 Err(Problem::request("a write takes either `expires_in` or `expires_at`"))
             }
             (Some(seconds), None) => Ok(Some(WallTime(now.0 + u64::from(seconds.get()) * 1_000))),
+            // A record has no such limit, because each stored expiry must survive an export.
+            (None, Some(at)) if at > now.0.saturating_add(AHEAD_MS_MAX) => Err(Problem::request(
+                "`expires_at` is in milliseconds since 1970, and at most 1,000 years ahead",
+            )),
             (None, at) => record::expiry(at).map_err(Problem::request),
         }
     }
@@ -217,6 +221,9 @@ impl QuorumParameter {
 pub(super) fn read<T: DeserializeOwned>(uri: &Uri) -> Result<T, Problem> {
     Query::try_from_uri(uri).map(|Query(parameters)| parameters).map_err(Problem::request)
 }
+
+/// 1,000 years. A later `expires_at` is probably in microseconds by mistake.
+const AHEAD_MS_MAX: u64 = 1_000 * 365 * 86_400_000;
 
 #[cfg(test)]
 mod tests {
