@@ -17,6 +17,7 @@ mod document;
 mod engine;
 mod entry;
 mod filter;
+mod first_attempt;
 mod groups;
 mod key;
 mod keyspace;
@@ -30,6 +31,7 @@ mod routing;
 mod scan;
 mod shared_session;
 pub mod signing;
+mod sticky_keys;
 #[cfg(test)]
 mod tests;
 mod typed;

@@ -2,8 +2,8 @@
 //!
 //! Shape: `Attempts` manages the attempts of one request: `step` returns the next action, `ended`
 //! reports the result of an attempt. `RetryBudget` limits the load from retries, `Breaker` avoids
-//! failing nodes, `backoff` draws pauses. The caller has the sockets and timers, so the same code
-//! runs natively and in a browser.
+//! failing nodes, `UsualLatency` times hedges, `backoff` draws pauses. The caller has the sockets
+//! and timers, so the same code runs natively and in a browser.
 //! Source: docs/design/requests.md#retries; Brooker, "Exponential Backoff And Jitter" (2015);
 //! Finagle's `RetryBudget`.
 //! Invariant: a request is never reported as refused if an attempt may have been stored.
@@ -11,6 +11,7 @@
 mod attempts;
 mod breaker;
 mod budget;
+mod latency;
 
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use rand_core::Rng;
 pub use attempts::{Attempts, End, GiveUp, Repeat, Step};
 pub use breaker::Breaker;
 pub use budget::RetryBudget;
+pub use latency::UsualLatency;
 
 /// Returns the pause after the `failures`-th failure in a row (from 1). Half of it is fixed, the
 /// rest random.

@@ -538,7 +538,7 @@ impl Engine {
     ) -> Result<ClientResponse, Error> {
         let deadline = self.deadline(None);
         let session = self.session(deadline).await?;
-        let call = Call { request, repeat, partition: None, deadline, again: false };
+        let call = Call::new(request, repeat, None, deadline);
         self.send_request(session.grant(), call).await.map_err(|failure| failure.into_error(None))
     }
 }

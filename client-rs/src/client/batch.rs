@@ -442,9 +442,11 @@ impl Batch {
         repeat: Repeat,
         deadline: Instant,
     ) -> Reply<Vec<Result<ClientResponse, Error>>> {
+        self.client.engine.revive_lost();
         let count = items.len();
         let request = ClientRequest::Batch(items);
-        let call = Call { request, repeat, partition: None, deadline, again: false };
+        let is_shown = self.items.iter().any(|item| item.operation.is_none());
+        let call = Call { is_shown, ..Call::new(request, repeat, None, deadline) };
         // The read before a weak or sloppy write goes on with one replica instead.
         let falls_back = |item: &Item| {
             repeat == Repeat::Reads && item.operation.is_some() && item.key.is_relaxed()
@@ -454,15 +456,13 @@ impl Batch {
         let judge = move |result: Result<ClientResponse, End>| {
             if may_move { result.and_then(served) } else { result }
         };
-        let is_shown = self.items.iter().any(|item| item.operation.is_none());
-        let error =
-            match self.client.engine.reply_judged(session.grant(), call, is_shown, judge).await {
-                Ok(Reply { response, has_rival }) => match responses(response, count) {
-                    Ok(response) => return Reply { response, has_rival },
-                    Err(error) => error,
-                },
-                Err(failure) => failure.into_error(None),
-            };
+        let error = match self.client.engine.reply_judged(session.grant(), call, judge).await {
+            Ok(Reply { response, has_rival }) => match responses(response, count) {
+                Ok(response) => return Reply { response, has_rival },
+                Err(error) => error,
+            },
+            Err(failure) => failure.into_error(None),
+        };
         Reply { response: vec![Err(error); count], has_rival: false }
     }
 }

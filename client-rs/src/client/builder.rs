@@ -14,6 +14,7 @@ use super::own_writes::OwnWrites;
 use super::proposing::SequenceSlots;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
+use super::sticky_keys::StickyKeys;
 use crate::error::Error;
 use crate::quic::QuicDial;
 use crate::retry::RetryBudget;
@@ -195,6 +196,9 @@ impl Builder {
             slots: SequenceSlots::new(rng.next_u64()),
             rng: Mutex::new(rng),
             budget: Mutex::new(RetryBudget::default()),
+            read_latency: Mutex::default(),
+            write_latency: Mutex::default(),
+            sticky_keys: StickyKeys::default(),
             routes: RouteTable::new(&addresses),
             own_writes: OwnWrites::default(),
             keyspaces: Mutex::default(),

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::future::Either;
 use rand_chacha::ChaCha8Rng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
@@ -23,12 +24,14 @@ use shoal_protocol::region::Level;
 use shoal_protocol::time::Instant;
 use tokio::time::{sleep_until, timeout_at};
 
+use super::first_attempt::FirstAttempt;
 use super::own_writes::OwnWrites;
 use super::proposing::SequenceSlots;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
+use super::sticky_keys::StickyKeys;
 use crate::error::Error;
-use crate::retry::{Attempts, End, GiveUp, Repeat, RetryBudget, Step};
+use crate::retry::{Attempts, End, GiveUp, Repeat, RetryBudget, Step, UsualLatency};
 use crate::session::{BoundOperation, Session, StoredSession};
 use crate::transport::{Candidates, Clock, DialError, Pool, RouteTable, Target, locked};
 
@@ -39,6 +42,10 @@ pub(crate) struct Engine {
     pub(super) clock: Clock,
     pub(super) rng: Mutex<ChaCha8Rng>,
     pub(super) budget: Mutex<RetryBudget>,
+    /// The latencies of the calls that can be hedged.
+    pub(super) read_latency: Mutex<UsualLatency>,
+    pub(super) write_latency: Mutex<UsualLatency>,
+    pub(super) sticky_keys: StickyKeys,
     pub(super) routes: RouteTable,
     pub(super) keyspaces: Mutex<BTreeMap<KeyspaceName, Arc<KeyspaceInfo>>>,
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
@@ -81,6 +88,44 @@ pub(super) struct Call {
     pub(super) deadline: Instant,
     /// Whether an earlier call of the same operation had an unknown outcome.
     pub(super) again: bool,
+    /// Whether a second node gets the request after a few usual latencies.
+    pub(super) is_hedged_early: bool,
+    /// False for a read that only prepares a write.
+    pub(super) is_shown: bool,
+}
+
+impl Call {
+    /// Creates the first call of an operation, which is not hedged early.
+    pub(super) const fn new(
+        request: ClientRequest,
+        repeat: Repeat,
+        partition: Option<Partition>,
+        deadline: Instant,
+    ) -> Self {
+        Self {
+            request,
+            repeat,
+            partition,
+            deadline,
+            again: false,
+            is_hedged_early: false,
+            is_shown: true,
+        }
+    }
+}
+
+/// An attempt that waits for its response.
+struct OpenAttempt {
+    /// Its number within the request, from 1.
+    number: u32,
+    target: Arc<Target>,
+    left: Left,
+}
+
+impl OpenAttempt {
+    fn has_left(&self) -> bool {
+        self.left.load(Ordering::Relaxed)
+    }
 }
 
 /// Set once an attempt may have reached its node.
@@ -96,6 +141,8 @@ pub(super) struct Reply<T> {
 /// A failed request.
 pub(super) struct Failure {
     pub(super) give_up: GiveUp,
+    /// Whether two attempts were in flight at the same time.
+    pub(super) was_hedged: bool,
     connect: Option<DialError>,
 }
 
@@ -204,20 +251,24 @@ impl Engine {
         grant: SessionGrant,
         call: Call,
     ) -> Result<ClientResponse, Failure> {
-        self.reply_judged(grant, call, true, |result| result).await.map(|reply| reply.response)
+        self.reply_judged(grant, call, |result| result).await.map(|reply| reply.response)
     }
 
-    /// Does the same, but `judge` decides which results of an attempt count as the response, and so
-    /// end the request. `is_shown` is false for a read that only prepares a write.
-    pub(super) async fn reply_judged<T>(
+    /// Makes the attempts of a request, or those after the `first`. See `reply_judged`.
+    pub(super) async fn reply_retried<T: Send>(
         &self,
         grant: SessionGrant,
-        call: Call,
-        is_shown: bool,
-        judge: impl Fn(Result<ClientResponse, End>) -> Result<T, End> + Copy,
+        call: &Call,
+        judge: impl Fn(Result<ClientResponse, End>) -> Result<T, End> + Copy + Send + Sync,
+        first: Option<FirstAttempt<'_, T>>,
     ) -> Result<Reply<T>, Failure> {
-        let (candidates, home_count) = self.nodes_for(&call, grant.actor);
-        let mut attempts = self.attempts(call.repeat, call.deadline, &candidates);
+        let (candidates, home_count) = self.nodes_for(call, grant.actor);
+        let began = first.as_ref().map_or_else(|| self.clock.instant(), |first| first.began);
+        let nodes_count = u32::try_from(candidates.targets.len()).unwrap_or(u32::MAX);
+        let mut attempts = Attempts::new(call.repeat, began, call.deadline, nodes_count);
+        if self.may_hedge_early(call, &candidates.targets) {
+            attempts = attempts.hedged_early(self.hedge_delay(call));
+        }
         if let Some(home_count) = home_count {
             attempts = attempts.hedged_past(u32::try_from(home_count).unwrap_or(u32::MAX));
         }
@@ -232,9 +283,9 @@ impl Engine {
             attempts =
                 if watch.cursor.is_some() { attempts.one_by_one() } else { attempts.once_each() };
         }
-        let call = &call;
+
         let has_regions = self.own_writes.is_enabled();
-        let is_guarded = has_regions && is_shown && matches!(call.repeat, Repeat::Reads);
+        let is_guarded = has_regions && call.is_shown && matches!(call.repeat, Repeat::Reads);
         let stale_read = &Mutex::new(None);
         let send = |target: Arc<Target>, left: Left| async move {
             // An address does not tell the region, because DNS or a load balancer can move it.
@@ -251,11 +302,13 @@ impl Engine {
                 // Boxed, because every request would otherwise copy the size of this future.
                 Box::pin(self.carry_own_writes(&target, grant, call, &left)).await?;
             }
-            let call = || ClientCall {
+            let sent = || ClientCall {
                 deadline_ms: self.deadline_ms(call.deadline),
                 request: sent.clone(),
             };
-            let mut result = self.pool.call(&target, grant, call, &left).await;
+            let began = self.clock.instant();
+            let mut result = self.pool.call(&target, grant, sent, &left).await;
+            self.note_result(call, &target, &result, began);
             if let Some(read) = raised {
                 result = self.own_writes.conclude(&read, result);
                 if matches!(result, Err(End::Responded(RequestError::Stale { .. }))) {
@@ -276,7 +329,7 @@ impl Engine {
             }
             result
         };
-        let reply = self.drive(attempts, targets, send).await;
+        let reply = self.drive_after(first, attempts, targets, send).await;
         if let Err(failure) = &reply
             && matches!(failure.give_up.response, Some(RequestError::Stale { .. }))
             && let Some(read) = locked(stale_read).take()
@@ -284,6 +337,31 @@ impl Engine {
             self.own_writes.waive(&read);
         }
         reply
+    }
+
+    /// Returns the time after which a call is hedged early, if it can be.
+    pub(super) fn hedge_delay(&self, call: &Call) -> Duration {
+        locked(self.latency_of(call)).hedge_delay()
+    }
+
+    const fn latency_of(&self, call: &Call) -> &Mutex<UsualLatency> {
+        if matches!(call.repeat, Repeat::Reads) { &self.read_latency } else { &self.write_latency }
+    }
+
+    /// Learns from the response to an attempt, for the later requests.
+    pub(super) fn note_result(
+        &self,
+        call: &Call,
+        target: &Arc<Target>,
+        result: &Result<ClientResponse, End>,
+        began: Instant,
+    ) {
+        let Ok(response) = result else { return };
+        let now = self.clock.instant();
+        if call.is_hedged_early {
+            locked(self.latency_of(call)).record(now.since(began));
+        }
+        self.sticky_keys.note(&call.request, response, target, now);
     }
 
     /// Reconnects to lost nodes in the background. Otherwise a request would have to wait to find
@@ -336,61 +414,97 @@ impl Engine {
     /// can help.
     pub(super) async fn drive<T, F: Future<Output = Result<T, End>>>(
         &self,
+        attempts: Attempts,
+        targets: &[Arc<Target>],
+        start: impl Fn(Arc<Target>, Left) -> F,
+    ) -> Result<Reply<T>, Failure> {
+        self.drive_after(None, attempts, targets, start).await
+    }
+
+    /// Does the same for a request whose `first` attempt may have begun already.
+    async fn drive_after<T, F: Future<Output = Result<T, End>>>(
+        &self,
+        first: Option<FirstAttempt<'_, T>>,
         mut attempts: Attempts,
         targets: &[Arc<Target>],
         start: impl Fn(Arc<Target>, Left) -> F,
     ) -> Result<Reply<T>, Failure> {
         let mut tried = Vec::new();
-        let mut open = Vec::<(Arc<Target>, Left)>::new();
+        let mut open = Vec::new();
         let mut running = Vec::new();
+        let mut started_count = 0;
+        let mut was_hedged = false;
+        if let Some(FirstAttempt { target, left, began, result }) = first {
+            let step = attempts.step(began, &mut locked(&self.budget));
+            debug_assert_eq!(step, Step::Start);
+            started_count = 1;
+            tried.extend(targets.iter().position(|other| *other == target));
+            open.push(OpenAttempt { number: 1, target, left });
+            running.push((1, Box::pin(Either::Left(result))));
+        }
 
         loop {
             let now = self.clock.instant();
-            attempts.note_left(
-                open.iter().map(|(_, left)| u32::from(left.load(Ordering::Relaxed))).sum(),
-            );
+            attempts.note_left(open.iter().map(|attempt| u32::from(attempt.has_left())).sum());
             let step = attempts.step(now, &mut locked(&self.budget));
 
             match step {
                 Step::Start => {
-                    self.note_silence(&open, now);
+                    // When all nodes are slow, an early hedge says nothing against the first one.
+                    if !attempts.is_early_hedge() {
+                        self.note_silence(&open, now);
+                    }
+                    was_hedged |= !open.is_empty();
+                    started_count += 1;
                     let target = self.pool.pick(targets, &mut tried, now, &mut locked(&self.rng));
                     let target = target.unwrap_or_default();
                     let left = Left::default();
-                    open.push((Arc::clone(&target), Arc::clone(&left)));
-                    let attempt = start(Arc::clone(&target), left);
-                    running.push(Box::pin(async move { (target, attempt.await) }));
+                    let attempt = start(Arc::clone(&target), Arc::clone(&left));
+                    open.push(OpenAttempt { number: started_count, target, left });
+                    running.push((started_count, Box::pin(Either::Right(attempt))));
                 }
                 Step::Wait(until) if running.is_empty() => {
                     sleep_until(self.clock.host(until)).await
                 }
                 Step::Wait(until) => {
-                    let Ok((target, result)) =
+                    let Ok((number, result)) =
                         timeout_at(self.clock.host(until), first_of(&mut running)).await
                     else {
                         attempts.note_avoided(
-                            open.iter().all(|(target, _)| self.pool.is_avoided(target)),
+                            open.iter().all(|attempt| self.pool.is_avoided(&attempt.target)),
                         );
                         continue;
                     };
-                    open.retain(|(other, _)| *other != target);
+                    let at = open.iter().position(|attempt| attempt.number == number);
+                    let ended = open.remove(at.expect("a running attempt is open"));
                     match result {
                         Ok(response) => {
-                            self.pool.on_response(&target);
-                            let is_open = open.iter().any(|(_, left)| left.load(Ordering::Relaxed));
+                            self.pool.on_response(&ended.target);
+                            if attempts.is_early_hedge() && number == started_count {
+                                self.note_overtaken(&open);
+                            }
+                            let is_open = open.iter().any(OpenAttempt::has_left);
                             return Ok(Reply {
                                 response,
                                 has_rival: is_open || attempts.may_have_happened(),
                             });
                         }
-                        Err(end) => self.note_end(&mut attempts, &target, end),
+                        Err(end) => self.note_end(&mut attempts, &ended.target, end),
                     }
                 }
                 Step::GiveUp(give_up) => {
                     self.note_silence(&open, now);
-                    return Err(Failure { give_up, connect: self.pool.failure() });
+                    return Err(Failure { give_up, was_hedged, connect: self.pool.failure() });
                 }
             }
+        }
+    }
+
+    /// Notes that an early hedge has got its response before these attempts.
+    fn note_overtaken(&self, open: &[OpenAttempt]) {
+        let now = self.clock.instant();
+        for attempt in open {
+            self.pool.silent(&attempt.target, now, &mut locked(&self.rng));
         }
     }
 
@@ -410,13 +524,13 @@ impl Engine {
     }
 
     /// Notes that the nodes of all open attempts have not responded yet.
-    fn note_silence(&self, open: &[(Arc<Target>, Left)], now: Instant) {
-        for (target, left) in open {
+    fn note_silence(&self, open: &[OpenAttempt], now: Instant) {
+        for attempt in open {
             let mut rng = locked(&self.rng);
-            if left.load(Ordering::Relaxed) {
-                self.pool.silent(target, now, &mut rng);
+            if attempt.has_left() {
+                self.pool.silent(&attempt.target, now, &mut rng);
             } else {
-                self.pool.ended(target, &End::NotSent, now, &mut rng);
+                self.pool.ended(&attempt.target, &End::NotSent, now, &mut rng);
             }
         }
     }
@@ -440,15 +554,15 @@ impl Engine {
     }
 }
 
-/// Waits until one of the futures ends, and removes it. A `FuturesUnordered` would wake its task
-/// after each poll of a single future. A caller that polls many requests would then yield after
-/// every second one, and each would need a packet.
-async fn first_of<F: Future>(futures: &mut Vec<Pin<Box<F>>>) -> F::Output {
+/// Waits until one of the numbered futures ends, and removes it. A `FuturesUnordered` would wake
+/// its task after each poll of a single future. A caller that polls many requests would then yield
+/// after every second one, and each would need a packet.
+async fn first_of<F: Future>(futures: &mut Vec<(u32, Pin<Box<F>>)>) -> (u32, F::Output) {
     poll_fn(|cx| {
         for at in 0..futures.len() {
-            if let Poll::Ready(output) = futures[at].as_mut().poll(cx) {
-                futures.swap_remove(at);
-                return Poll::Ready(output);
+            if let Poll::Ready(output) = futures[at].1.as_mut().poll(cx) {
+                let (number, _) = futures.swap_remove(at);
+                return Poll::Ready((number, output));
             }
         }
         Poll::Pending

@@ -78,11 +78,9 @@ impl Engine {
         }));
         let session = self.session(deadline).await?;
         let call = Call {
-            request,
-            repeat: Repeat::Reads,
-            partition: key.partition(),
-            deadline,
-            again: false,
+            is_hedged_early: true,
+            is_shown: !options.is_for_write,
+            ..Call::new(request, Repeat::Reads, key.partition(), deadline)
         };
         let can_fall_back = options.can_fall_back;
         let judge = move |result: Result<ClientResponse, End>| match result {
@@ -91,7 +89,7 @@ impl Engine {
             }
             result => result.map(Ok),
         };
-        let reply = self.reply_judged(session.grant(), call, !options.is_for_write, judge).await;
+        let reply = self.reply_judged(session.grant(), call, judge).await;
         let reply =
             reply.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))?;
         if let ClientResponse::Got(got) = reply.response.map_err(Error::Request)? {
@@ -145,7 +143,7 @@ impl Engine {
         let partition = class.map(|class| operation.place.partition(class));
         let write = Write { level: operation.level.or(self.settings.level), ..operation.request() };
         let request = ClientRequest::Data(DataRequest::Write(self.marked(write)));
-        let call = Call { request, repeat: Repeat::CountsOnce, partition, deadline, again };
+        let call = Call { again, ..Call::new(request, Repeat::CountsOnce, partition, deadline) };
         let response = self.send_request(operation.grant, call).await;
         response.map_err(|failure| failure.into_error(Some(operation))).and_then(written)
     }
@@ -227,15 +225,12 @@ impl Engine {
             };
 
         open.sending();
-        let request = ClientRequest::Data(DataRequest::Write(
-            self.marked(open.operation.request_with_fallback(must_win)),
-        ));
+        let write = self.marked(open.operation.request_with_fallback(must_win));
+        let is_hedged_early = may_hedge(key, &write);
+        let request = ClientRequest::Data(DataRequest::Write(write));
         let call = Call {
-            request,
-            repeat: Repeat::CountsOnce,
-            partition: key.partition(),
-            deadline,
-            again: false,
+            is_hedged_early,
+            ..Call::new(request, Repeat::CountsOnce, key.partition(), deadline)
         };
 
         match self.send_request(open.operation.grant, call).await {
@@ -250,6 +245,7 @@ impl Engine {
                 open.decide(if unknown { Verdict::Unknown } else { Verdict::Refused });
                 let date_after = |hlc| must_win && session.date_after(&self.clock, &key.place, hlc);
                 let next = next_form(intent, &failure.give_up, date_after);
+                let may_count_twice = unknown && failure.was_hedged;
                 let error =
                     self.noticed(&key.info, &session, failure.into_error(Some(&open.operation)));
                 let second = match next {
@@ -262,6 +258,8 @@ impl Engine {
                     Some(NextForm::Rebound) => {
                         Box::pin(self.apply_once(key, intent, deadline, false)).await
                     }
+                    // The application has not asked for a second attempt, and must not pay for it.
+                    Some(NextForm::WithoutSession(_)) if may_count_twice => return Err(error),
                     Some(NextForm::WithoutSession(operate)) => {
                         let operate = with_totals(*operate, intent.observed);
                         Box::pin(self.let_a_node_mint(key, operate, deadline)).await
@@ -286,13 +284,7 @@ impl Engine {
     ) -> Result<Written, Error> {
         let request = ClientRequest::Data(DataRequest::Operate(operate));
         let session = self.session(deadline).await?;
-        let call = Call {
-            request,
-            repeat: Repeat::CountsAgain,
-            partition: key.partition(),
-            deadline,
-            again: false,
-        };
+        let call = Call::new(request, Repeat::CountsAgain, key.partition(), deadline);
         let response = self.send_request(session.grant(), call).await;
         response
             .map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))
@@ -315,6 +307,15 @@ impl Engine {
         }
         error
     }
+}
+
+/// Returns whether a bound write may go to a second node after a few usual latencies.
+fn may_hedge(key: &Key, write: &Write) -> bool {
+    // An expiring keyspace has no tombstones, so a late attempt could bring a deleted value back.
+    let is_expiring = key.info.spec.ttl_max_s().is_some();
+    let is_small = write.delta.len() <= HEDGED_BYTES_MAX;
+    // A key stays at the node that took its weak or sloppy write.
+    is_small && !is_expiring && !key.is_relaxed()
 }
 
 /// Lets a write without a session reset exactly the additions that its read has shown.
@@ -368,5 +369,7 @@ pub(super) fn minted(response: ClientResponse) -> Result<Written, Error> {
     written(response).map(Written::without_session)
 }
 
+/// A larger write takes longer than the usual latency at any node.
+const HEDGED_BYTES_MAX: usize = 64 << 10;
 /// Sessions tried for one operation.
 const ROUNDS_MAX: u32 = 2;

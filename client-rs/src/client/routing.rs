@@ -2,16 +2,19 @@
 //!
 //! Source: docs/design/requests.md#nearest-replicas, docs/design/regions.md#clients.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use rand_core::Rng as _;
 use shoal_protocol::client::{ClientRequest, ClusterRequest, DataRequest, KeyspaceInfo};
 use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
+use shoal_protocol::time::Instant;
 use tokio::time::timeout;
 
 use super::engine::{Call, Engine};
 use crate::error::Error;
-use crate::transport::{Candidates, locked};
+use crate::transport::{Candidates, Target, locked};
 
 impl Engine {
     /// Returns the nodes for a request that concerns no data.
@@ -23,10 +26,76 @@ impl Engine {
         candidates
     }
 
+    /// Returns the replica that `nodes_for` would put first, without a list of all nodes. `None` if
+    /// the choice needs more than that: with regions, for a watch, or to probe a node.
+    pub(super) fn best_replica(
+        &self,
+        call: &Call,
+        actor: Actor,
+        now: Instant,
+    ) -> Option<Arc<Target>> {
+        let is_watch = matches!(call.request, ClientRequest::Data(DataRequest::Watch(_)));
+        let is_sticky = self.sticky_keys.node_of(&call.request, now).is_some();
+        if is_watch || is_sticky || self.own_writes.is_enabled() || now >= call.deadline {
+            return None;
+        }
+        self.routes
+            .choose_replica(call.partition?, |replicas| self.pool.cheapest(replicas, actor, now))
+    }
+
+    /// Returns whether a call has a second node for an early hedge. That stays in the region: a few
+    /// late responses are no reason to fail over.
+    pub(super) fn may_hedge_early(&self, call: &Call, targets: &[Arc<Target>]) -> bool {
+        if !call.is_hedged_early
+            || self.sticky_keys.node_of(&call.request, self.clock.instant()).is_some()
+        {
+            return false;
+        }
+        let next = targets.iter().filter(|target| !self.pool.is_avoided(target)).take(2);
+        next.filter(|target| target.region == targets[0].region).count() == 2
+    }
+
     /// Returns the nodes for a request. If it can fail over to another region, also returns how
     /// many nodes come before that.
     pub(super) fn nodes_for(&self, call: &Call, actor: Actor) -> (Candidates, Option<usize>) {
         let Some(keyspace) = keyspace_of(&call.request) else { return (self.any_nodes(), None) };
+        let (mut candidates, home_count) = self.nodes_with(keyspace, call, actor);
+        let targets = &mut candidates.targets;
+        let home_region = targets.first().map(|target| target.region.clone()).unwrap_or_default();
+
+        // Every member is as good as another for a request that concerns many partitions.
+        if call.partition.is_none() {
+            let is_home = |target: &&Arc<Target>| {
+                target.region == home_region && self.routes.is_member(target)
+            };
+            let count = targets.iter().take_while(is_home).count();
+            self.spread(&mut targets[..count], actor);
+        }
+
+        // A key does not keep a client in a region that it has left.
+        if let Some(sticky) = self.sticky_keys.node_of(&call.request, self.clock.instant())
+            && sticky.region == home_region
+            && let Some(at) = targets.iter().position(|target| target.name() == sticky.name())
+        {
+            targets[..=at].rotate_right(1);
+        }
+        (candidates, home_count)
+    }
+
+    /// Puts the nearest nodes first, and of those the one with the fewest open requests. Chance
+    /// decides between equals.
+    fn spread(&self, targets: &mut [Arc<Target>], actor: Actor) {
+        let mut rng = locked(&self.rng);
+        targets.sort_by_cached_key(|target| (self.pool.cost(target, actor), rng.next_u32()));
+    }
+
+    /// Returns the nodes for a request to a keyspace, its replicas and the home region first.
+    fn nodes_with(
+        &self,
+        keyspace: KeyspaceId,
+        call: &Call,
+        actor: Actor,
+    ) -> (Candidates, Option<usize>) {
         let class = call
             .partition
             .map(|partition| partition.class)

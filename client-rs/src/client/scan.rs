@@ -437,10 +437,11 @@ impl Scan {
         };
 
         engine.refresh_routes(class);
+        engine.revive_lost();
         let request = ClientRequest::Data(request);
         let deadline = engine.deadline(self.deadline);
         let session = engine.session(deadline).await?;
-        let call = Call { request, repeat: Repeat::Reads, partition, deadline, again: false };
+        let call = Call::new(request, Repeat::Reads, partition, deadline);
         let response = engine.send_request(session.grant(), call).await;
         response.map_err(|failure| engine.noticed(&self.info, &session, failure.into_error(None)))
     }

@@ -6,6 +6,7 @@ mod batches;
 mod fake;
 mod gathering;
 mod handles;
+mod hedging;
 mod locks;
 mod nearest;
 mod patches;
@@ -199,7 +200,7 @@ async fn a_request_to_a_silent_node_is_also_sent_to_another() {
     cluster.script("a", &[Act::ApplyThenSilence]);
     let start = Instant::now();
     counter.add(5).await.unwrap();
-    assert_eq!(start.elapsed(), Duration::from_secs(1));
+    assert_eq!(start.elapsed(), Duration::from_millis(100));
     assert_eq!(counter.read().await.unwrap(), 5);
 }
 

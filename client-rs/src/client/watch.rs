@@ -140,8 +140,8 @@ impl Watch {
         })
     }
 
-    /// Returns the position after the last event. Store it when the work for that event is done, and
-    /// continue with [`WatchFrom::Position`].
+    /// Returns the position after the last event. Store it when the work for that event is done,
+    /// and continue with [`WatchFrom::Position`].
     #[must_use]
     pub fn position(&self) -> WatchPosition {
         let mut position = self.watcher.position().clone();

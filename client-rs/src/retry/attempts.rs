@@ -2,8 +2,8 @@
 //!
 //! Shape: the caller calls `step`, starts the attempt that it asks for, reports the result with
 //! `ended`, and calls `step` again. If an attempt gets no response and the request can safely be
-//! sent twice, a second attempt runs beside it (a hedge). Every node is tried once before the first
-//! pause.
+//! sent twice, a second attempt runs beside it (a hedge): after a share of the time limit, or
+//! *early*, after a few usual latencies. Every node is tried once before the first pause.
 //! Invariants: no attempt starts after the deadline. A refusal is returned only if no other attempt
 //! can have been stored; otherwise the result is "may have happened". A request that could count
 //! twice is not repeated once it may have been stored.
@@ -66,6 +66,10 @@ pub struct Attempts {
     repeat: Repeat,
     deadline: Instant,
     hedge_after: Duration,
+    /// The next time for an early hedge, and the delay until the one after it, if that is refused.
+    early_hedge: Option<(Instant, Duration)>,
+    /// Whether the latest attempt is an early hedge.
+    is_early_hedge: bool,
     nodes_count: u32,
     /// Number of unsuccessful attempts after which no further one starts.
     failures_max: u32,
@@ -103,6 +107,8 @@ impl Attempts {
             repeat,
             deadline,
             hedge_after,
+            early_hedge: None,
+            is_early_hedge: false,
             nodes_count,
             failures_max: u32::MAX,
             started: 0,
@@ -146,6 +152,20 @@ impl Attempts {
     #[must_use]
     pub fn hedged_after(self, time: Duration) -> Self {
         Self { hedge_after: self.hedge_after.min(time), ..self }
+    }
+
+    /// Lets the first attempt be hedged after `delay`, as far as the budget for early hedges
+    /// allows.
+    #[must_use]
+    pub fn hedged_early(self, delay: Duration) -> Self {
+        Self { early_hedge: Some((self.silent_since + delay, delay)), ..self }
+    }
+
+    /// Returns whether the latest attempt is an early hedge. The first one may then be only a
+    /// little late.
+    #[must_use]
+    pub const fn is_early_hedge(&self) -> bool {
+        self.is_early_hedge
     }
 
     /// Lets an attempt that was sent run alone for at least this time.
@@ -293,10 +313,26 @@ impl Attempts {
             }
             self.silent_since = now;
         }
-        Step::Wait((self.silent_since + after).min(self.deadline))
+        let until = (self.silent_since + after).min(self.deadline);
+
+        let Some((at, delay)) = self.early_hedge.filter(|_| self.started == 1) else {
+            return Step::Wait(until);
+        };
+        if now < at {
+            return Step::Wait(at.min(until));
+        }
+        if self.is_avoided || budget.spend_on_hedge() {
+            let step = self.start(now);
+            self.is_early_hedge = true;
+            return step;
+        }
+        // The hedges of other requests may soon show that the node hangs.
+        self.early_hedge = Some((now + delay, delay));
+        Step::Wait((now + delay).min(until))
     }
 
     fn start(&mut self, now: Instant) -> Step {
+        self.is_early_hedge = false;
         self.started += 1;
         self.running += 1;
         self.silent_since = now;

@@ -2,33 +2,45 @@
 //!
 //! Units: thousandths of a retry. Repeating work that a live node refused or did not respond to
 //! costs one retry. Trying another node after a lost connection, or after a node that could not
-//! serve, costs nothing, because the first node does no work any more.
+//! serve, costs nothing, because the first node does no work any more. Early hedges have a budget
+//! of the same size, so that they cannot use up the retries of requests that have failed.
 
 /// Tokens for retries, earned by requests.
 #[derive(Clone, Debug)]
 pub struct RetryBudget {
     tokens: u32,
+    hedge_tokens: u32,
 }
 
 impl RetryBudget {
     /// Adds a tenth of a retry, for the first attempt of a request.
     pub fn earn(&mut self) {
         self.tokens = (self.tokens + EARNED).min(TOKENS_MAX);
+        self.hedge_tokens = (self.hedge_tokens + EARNED).min(TOKENS_MAX);
     }
 
     /// Takes one retry from the budget. Returns false if there is none.
     pub fn spend(&mut self) -> bool {
-        let enough = self.tokens >= COST;
-        if enough {
-            self.tokens -= COST;
-        }
-        enough
+        take(&mut self.tokens)
     }
+
+    /// Takes one early hedge from the budget. Returns false if there is none.
+    pub fn spend_on_hedge(&mut self) -> bool {
+        take(&mut self.hedge_tokens)
+    }
+}
+
+const fn take(tokens: &mut u32) -> bool {
+    let enough = *tokens >= COST;
+    if enough {
+        *tokens -= COST;
+    }
+    enough
 }
 
 impl Default for RetryBudget {
     fn default() -> Self {
-        Self { tokens: TOKENS_MAX }
+        Self { tokens: TOKENS_MAX, hedge_tokens: TOKENS_MAX }
     }
 }
 

@@ -80,6 +80,20 @@ struct Slot {
     dialing: tokio::sync::Mutex<()>,
 }
 
+impl Node {
+    /// See `Pool::cost`.
+    fn cost(&mut self, actor: Actor) -> (Distance, usize) {
+        let Some(connection) = self.slots.get(&actor).and_then(|slot| slot.live()) else {
+            return (self.distance, 0);
+        };
+        // The shortest round trip of a connection can only fall.
+        if self.distance != Distance::NEAR {
+            self.distance = connection.distance();
+        }
+        (self.distance, connection.in_flight_count())
+    }
+}
+
 impl Slot {
     fn live(&self) -> Option<Arc<Connection>> {
         locked(&self.current)
@@ -194,15 +208,29 @@ impl Pool {
     /// of `actor`.
     pub(crate) fn cost(&self, target: &Target, actor: Actor) -> (Distance, usize) {
         let mut nodes = locked(&self.nodes);
-        let Some(node) = nodes.get_mut(target.name()) else { return (Distance::NEAR, 0) };
-        let Some(connection) = node.slots.get(&actor).and_then(|slot| slot.live()) else {
-            return (node.distance, 0);
-        };
-        // The shortest round trip of a connection can only fall.
-        if node.distance != Distance::NEAR {
-            node.distance = connection.distance();
-        }
-        (node.distance, connection.in_flight_count())
+        nodes.get_mut(target.name()).map_or((Distance::NEAR, 0), |node| node.cost(actor))
+    }
+
+    /// Returns the first of the targets with the least `cost` that is not avoided. `None` if there
+    /// is none, or if that node is new or needs a probe; `pick` decides then.
+    pub(crate) fn cheapest<'a>(
+        &self,
+        targets: impl Iterator<Item = &'a Arc<Target>>,
+        actor: Actor,
+        now: Instant,
+    ) -> Option<&'a Arc<Target>> {
+        let mut nodes = locked(&self.nodes);
+        let usable = targets.filter_map(|target| {
+            let Some(node) = nodes.get_mut(target.name()) else {
+                return Some((target, (Distance::NEAR, 0), false));
+            };
+            match node.breaker.open_until() {
+                Some(until) if now < until => None,
+                open_until => Some((target, node.cost(actor), open_until.is_none())),
+            }
+        });
+        let (target, _, is_ready) = usable.min_by_key(|(_, cost, _)| *cost)?;
+        is_ready.then_some(target)
     }
 
     /// Returns whether the node has lately responded to no request at all.

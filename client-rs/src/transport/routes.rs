@@ -124,6 +124,30 @@ impl RouteTable {
         }
     }
 
+    /// Lets `choose` select one of the replicas of `partition`. `None` without routes, and with
+    /// regions.
+    pub(crate) fn choose_replica(
+        &self,
+        partition: Partition,
+        choose: impl for<'a> FnOnce(
+            &mut dyn Iterator<Item = &'a Arc<Target>>,
+        ) -> Option<&'a Arc<Target>>,
+    ) -> Option<Arc<Target>> {
+        let classes = locked(&self.classes);
+        let known = classes.get(&partition.class).filter(|known| known.area.is_empty())?;
+        let preference = known.routes.preference.get(usize::from(partition.index))?;
+        let mut replicas = preference
+            .iter()
+            .filter_map(|index| known.nodes.get(usize::from(*index)))
+            .filter(|node| !node.addresses.is_empty());
+        choose(&mut replicas).cloned()
+    }
+
+    /// Returns whether a candidate comes from the routes. A configured address may be anything.
+    pub(crate) fn is_member(&self, target: &Arc<Target>) -> bool {
+        !self.seeds.iter().any(|seed| Arc::ptr_eq(seed, target))
+    }
+
     /// Returns the nodes for a request to `partition`: its replicas in order, then all other nodes,
     /// then the configured addresses.
     pub(crate) fn candidates(&self, partition: Option<Partition>) -> Candidates {

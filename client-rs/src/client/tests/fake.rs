@@ -332,11 +332,11 @@ impl FakeCluster {
                 }
                 delta.authored_by(session, &presented, Day::NONE).unwrap();
                 world.objects.entry(write.place.clone()).or_default().merge_into(&delta);
-                Ok(written(&write.place, &delta))
+                Ok(written(&write.place, &delta, write.w))
             }
             // Nodes would mint the operation; the tests only count the request.
             ClientRequest::Data(DataRequest::Operate(operate)) => {
-                Ok(written(&operate.place, &Object::default()))
+                Ok(written(&operate.place, &Object::default(), operate.w))
             }
             ClientRequest::Data(DataRequest::Scan(scan)) => {
                 Ok(ClientResponse::Page(world.page(&scan)))
@@ -495,13 +495,13 @@ const fn is_data(request: &ClientRequest) -> bool {
     )
 }
 
-fn written(place: &Place, delta: &Object) -> ClientResponse {
+fn written(place: &Place, delta: &Object, w: Option<u8>) -> ClientResponse {
     let context = seal(place, delta.context());
     ClientResponse::Written(Written {
         acks: 2,
         fallbacks: 0,
         context,
-        weak: false,
+        weak: w == Some(1),
         hlc: delta.hlc_max(),
         delta: bytes::Bytes::new(),
         at_least_once: false,
