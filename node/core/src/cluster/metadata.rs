@@ -299,6 +299,14 @@ impl ClusterMetadata {
         self.met.get(&peer).is_some_and(|version| *version <= self.copies.durable_version)
     }
 
+    /// Returns whether this node has heard and stored the peer's state since the peer last seemed
+    /// down.
+    #[must_use]
+    pub fn is_in_touch(&self, peer: NodeId) -> bool {
+        let heard_at = self.peers.by_id.get(&peer).and_then(|peer| peer.heard_at);
+        heard_at.is_some_and(|version| version <= self.copies.durable_version)
+    }
+
     /// Returns the number of peers for which `has_met` holds.
     #[must_use]
     pub fn met_count(&self) -> usize {

@@ -199,9 +199,21 @@ impl Node {
     /// # Errors
     /// `not_serving`: the client can try again, here or at another node.
     pub fn knows_credentials(&self) -> Result<(), RequestError> {
+        self.check_majority(|node| self.cluster.metadata.has_met(node))
+    }
+
+    /// Checks also that this node was not cut off since. It would miss the tokens of that time.
+    ///
+    /// # Errors
+    /// As for `knows_credentials`.
+    pub fn knows_new_credentials(&self) -> Result<(), RequestError> {
+        let metadata = &self.cluster.metadata;
+        self.check_majority(|node| metadata.has_met(node) && metadata.is_in_touch(node))
+    }
+
+    fn check_majority(&self, has_heard: impl Fn(NodeId) -> bool) -> Result<(), RequestError> {
         let Some(target) = self.cluster.metadata.target() else { return Err(self.not_serving()) };
-        let is_heard =
-            |node: &&NodeId| **node == self.config.node || self.cluster.metadata.has_met(**node);
+        let is_heard = |node: &&NodeId| **node == self.config.node || has_heard(**node);
         if target.members().iter().filter(is_heard).count() >= target.majority() {
             return Ok(());
         }

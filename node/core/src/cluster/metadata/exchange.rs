@@ -82,6 +82,9 @@ impl ClusterMetadata {
             // avoid sending the state again. It must not do that while a change waits for acks, nor
             // before the peer's state was read.
             MetadataResponse::Same => {
+                if peer.in_flight.is_some() {
+                    peer.heard_at.get_or_insert(self.copies.version);
+                }
                 if let Some(request) = peer.in_flight.take()
                     && peer.has_responded
                     && self.changes.is_idle()
@@ -128,6 +131,7 @@ impl ClusterMetadata {
 
         if let Some(peer) = self.peers.by_id.get_mut(&from) {
             peer.has_responded = true;
+            peer.heard_at.get_or_insert(self.copies.version);
             // While a change waits for responses of a new round, only such a response may mark the
             // peer as up to date. Otherwise the peer would not be asked.
             if !self.intents.is_hearing() || requested_in == Some(self.intents.round()) {

@@ -17,6 +17,8 @@ pub(super) struct MetadataPeer {
     pub(super) incarnation: Actor,
     pub(super) is_up: bool,
     pub(super) has_responded: bool,
+    /// This node's version after it first heard the peer's state, since the peer was last down.
+    pub(super) heard_at: Option<u64>,
     /// Fingerprint of the state that the peer was last known to hold.
     pub(super) known: Option<MetadataId>,
     /// The open request.
@@ -44,6 +46,7 @@ impl MetadataPeers {
             incarnation,
             is_up: true,
             has_responded: false,
+            heard_at: None,
             known: None,
             in_flight: None,
         };
@@ -59,6 +62,7 @@ impl MetadataPeers {
     pub(super) fn down(&mut self, node: NodeId) {
         if let Some(peer) = self.by_id.get_mut(&node) {
             peer.is_up = false;
+            peer.heard_at = None;
             peer.in_flight = None;
         }
     }

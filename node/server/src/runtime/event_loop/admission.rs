@@ -108,15 +108,19 @@ impl EventLoop<'_> {
             &mut issuers,
             now.wall,
         );
-        is_unknown |= issuers.has_used_policy && found.is_err();
+        let may_lack_policy = issuers.has_used_policy && found.is_err();
         if let Some(url) = issuers.to_fetch {
             self.node.handle(Input::IssuerKeyMissing { url });
         }
         if is_new {
             self.common.web.cache.keep_principal(credentials);
         }
-        if is_unknown && let Err(not_serving) = self.node.read().knows_credentials() {
-            return Err(not_serving);
+        if is_unknown {
+            self.node.read().knows_new_credentials()?;
+        } else if may_lack_policy {
+            // A node that is cut off must still say that a login has expired, so that it is
+            // renewed.
+            self.node.read().knows_credentials()?;
         }
         // The result may have been cached before the token expired.
         let found = found.and_then(|principal| {

@@ -495,3 +495,111 @@ async fn a_keyspace_that_is_created_again_is_used_with_its_new_settings_at_once(
     assert_eq!(api.send("PUT /v1/keyspaces/kv", &[], r#"{"conflict": "lww"}"#).await.status, 201);
     assert_eq!(api.send("PUT /v1/data/kv/users/a", &[], "1").await.status, 200);
 }
+
+#[tokio::test]
+async fn a_streamed_batch_has_a_line_for_each_item_and_no_limit_for_all() {
+    let api = Api::start().await;
+    let large = json!("x".repeat(900_000)).to_string();
+    assert_eq!(api.send("PUT /v1/data/kv/large", &[], large).await.status, 200);
+    let mut items = vec![
+        json!({"at": "kv/absent", "get": true}),
+        json!({"at": "kv/hits", "counter_add": 1}),
+        json!({"at": "unknown/key", "get": true}),
+    ];
+    // A list ends with errors after 16 MiB.
+    items.extend(vec![json!({"at": "kv/large", "get": true}); 20]);
+
+    let accept = [("accept", "application/x-ndjson")];
+    let response = api.send("POST /v1/batch", &accept, json!(items).to_string()).await;
+    // The other lines are the lengths of the chunks.
+    let text = String::from_utf8(response.body).unwrap();
+    let lines = text.lines().filter(|line| line.starts_with('{'));
+    let mut results: Vec<Value> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();
+    results.sort_by_key(|result| result["index"].as_u64());
+
+    let statuses: Vec<_> =
+        results.iter().map(|result| result["status"].as_u64().unwrap()).collect();
+    assert_eq!(statuses, [&[404, 200, 404][..], &[200; 20]].concat());
+    assert_eq!(results[22]["index"], 22);
+    assert!(results[0]["context"].is_string(), "the next write of an absent key needs its context");
+}
+
+#[tokio::test]
+async fn an_edit_of_a_document_keeps_the_additions_that_were_made_since_its_read() {
+    let api = Api::start().await;
+    let granted = document(&api.send("POST /v1/sessions", &[], "").await);
+    let add_view = async |number: u32| {
+        let session = format!("{}:{number}", granted["session"].as_str().unwrap());
+        let patch = json!({"patch": [{"path": ["views"], "counter_add": 1}]}).to_string();
+        let added = api.send("POST /v1/data/kv/page", &[("shoal-session", &session)], patch).await;
+        assert_eq!(added.status, 200);
+    };
+    api.send("PUT /v1/data/kv/page?as=document", &[], r#"{"title": "Draft", "views": 0}"#).await;
+    add_view(1).await;
+    let mut seen = api.read("kv/page?as=document").await;
+    add_view(2).await;
+
+    seen["value"]["title"] = json!("Final");
+    let context = [("shoal-context", seen["context"].as_str().unwrap())];
+    let put =
+        api.send("PUT /v1/data/kv/page?as=document", &context, seen["value"].to_string()).await;
+    assert_eq!(put.status, 200, "{}", document(&put));
+    assert_eq!(
+        api.read("kv/page?as=document").await["value"],
+        json!({"title": "Final", "views": 2})
+    );
+}
+
+#[tokio::test]
+async fn an_expiry_in_another_unit_is_refused() {
+    let api = Api::start().await;
+    for expires_at in [4_000_000_000_u64, 4_000_000_000_000_000] {
+        let response =
+            api.send(&format!("PUT /v1/data/kv/k?expires_at={expires_at}"), &[], "1").await;
+        assert_eq!(refusal(&response, "milliseconds"), (400, true));
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_was_cut_off_does_not_refuse_a_token_of_that_time() {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    let address = cluster.address(0);
+    for peer in [1, 2] {
+        cluster.cut(0, peer).await;
+    }
+    while send_to(address, "GET /readyz", &[], "").await.status != 503 {}
+    let operator = cluster.client_of(1).await.unwrap();
+    let token = operator.create_token("ada", vec!["read:*".parse().unwrap()], None).await.unwrap();
+    let bearer = format!("Bearer {token}");
+    let status =
+        async || send_to(address, "GET /v1/me", &[("authorization", &bearer)], "").await.status;
+    assert_eq!(status().await, 503);
+
+    for peer in [1, 2] {
+        cluster.heal(0, peer).await;
+    }
+    while status().await == 503 {}
+    assert_eq!(status().await, 200);
+}
+
+#[tokio::test]
+async fn a_streamed_batch_that_is_not_read_holds_up_no_other_client() {
+    let api = Api::start().await;
+    // Each of these documents takes the node's one slot for short work, and long enough to yield.
+    let fields: serde_json::Map<_, _> =
+        (0..100).map(|at| (format!("{at:020}"), json!(at))).collect();
+    let put = api.send("PUT /v1/data/kv/page?as=document", &[], json!(fields).to_string()).await;
+    assert_eq!(put.status, 200);
+    let batch = json!(vec![json!({"at": "kv/page", "get": true}); 1_000]).to_string();
+
+    let mut unread = TcpStream::connect(api.0.address()).await.unwrap();
+    let head = format!(
+        "POST /v1/batch HTTP/1.1\r\nhost: localhost\r\naccept: application/x-ndjson\r\ncontent-length: {}\r\n\r\n",
+        batch.len()
+    );
+    unread.write_all([head, batch].concat().as_bytes()).await.unwrap();
+    unread.read_exact(&mut [0]).await.unwrap();
+    for _ in 0..100 {
+        assert_eq!(api.read("kv/page?as=document").await["value"], json!(fields));
+    }
+}
