@@ -40,8 +40,8 @@ pub(crate) struct Args {
     set_remove: Vec<(String, Element)>,
     /// Let the written values, and the fields that additions create, expire after this many
     /// seconds.
-    #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
-    expires_in: Option<u64>,
+    #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    expires_in: Option<u32>,
     /// Keep the lifetimes of the written fields; new fields expire with the document.
     #[arg(long, conflicts_with = "expires_in")]
     keep_expiry: bool,
@@ -62,7 +62,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
             let key = args.acks.of(client.key(&args.address).await?);
             let key = args
                 .expires_in
-                .map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
+                .map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds.into())));
             let written = if args.keep_expiry {
                 let operation = args.patch(&merge).into_operation()?;
                 read_lifetimes(&key).await?.operate(operation).await
@@ -80,7 +80,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         }
         let key = args
             .expires_in
-            .map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
+            .map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds.into())));
         print_version(
             &key,
             key.patch_when(&merge, &filter, args.conditions.condition(false)).await?,

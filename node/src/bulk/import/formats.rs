@@ -59,7 +59,8 @@ enum InputFormat {
     Tsv,
     /// DynamoDB's typed JSON: the output of a scan, or the lines of an export.
     Dynamodb,
-    /// CouchDB's documents: the output of `_all_docs?include_docs=true`, or of couchbackup.
+    /// CouchDB's documents: the output of `_all_docs?include_docs=true`, couchbackup or
+    /// pouchdb-dump.
     Couchdb,
     /// MongoDB's Extended JSON, canonical or relaxed: the output of mongoexport.
     Mongodb,
@@ -156,7 +157,12 @@ fn json_lines(
     options: &FormatOptions,
 ) -> io::Result<(Box<dyn Read>, LineForm)> {
     let columns = options.columns.clone();
-    let (dump, path) = recognize_dump(head, options);
+    let is_pouchdb = couchdb::is_dump_header(&json_rows::first_names(head));
+    let (dump, path) = if is_pouchdb {
+        (Some(InputFormat::Couchdb), path_steps(couchdb::DUMP_ROWS))
+    } else {
+        recognize_dump(head, options)
+    };
     let format = dump.unwrap_or(format);
 
     let is_by_line = format == InputFormat::Ndjson && path.is_empty();
@@ -164,8 +170,13 @@ fn json_lines(
         check_is_record(&first_row(head, &path).unwrap_or_default())?;
         return Ok((Box::new(text), LineForm::RECORDS));
     }
-    let mut rows =
-        if is_by_line { objects_by_line(text) } else { JsonRows::new(text, path).into_source() };
+    let mut rows = if is_by_line {
+        objects_by_line(text)
+    } else if is_pouchdb {
+        JsonRows::new(text, path).skipping_others().into_source()
+    } else {
+        JsonRows::new(text, path).into_source()
+    };
     if format == InputFormat::Couchdb {
         rows = couchdb::documents(rows);
     }

@@ -1,4 +1,5 @@
-//! Finds the live documents in CouchDB's `_all_docs` and in the files of couchbackup.
+//! Finds the live documents in CouchDB's `_all_docs`, and in the files of couchbackup and
+//! pouchdb-dump.
 //!
 //! Shape: a backup has all leaf revisions of a document, one after the other. As in CouchDB, the
 //! winner is the one that is not deleted and has the highest number, then the highest hash. The
@@ -16,6 +17,15 @@ pub(super) fn rows_member(names: &[String]) -> Option<&'static str> {
         |name: &String| ["total_rows", "offset", "update_seq", "rows"].contains(&name.as_str());
     (names.iter().all(is_known) && names.iter().any(|name| name == "rows")).then_some("rows")
 }
+
+/// Returns whether these are the members of the first line of pouchdb-dump. Its other lines have
+/// `DUMP_ROWS`, or only a sequence number.
+pub(super) fn is_dump_header(names: &[String]) -> bool {
+    ["db_type", "db_info"].iter().all(|wanted| names.iter().any(|name| name == wanted))
+}
+
+/// The member that has the documents in a line of pouchdb-dump.
+pub(super) const DUMP_ROWS: &str = "docs";
 
 /// Returns whether the first row of an input is one of CouchDB.
 pub(super) fn recognizes(row: &str) -> bool {

@@ -3,8 +3,8 @@
 //! Shape: the rows are the objects at the end of a path of member names. An array on the way stands
 //! for each of its items, and several documents can follow each other. serde reads whole values
 //! only, so the brackets around the rows are read here.
-//! Invariant: an object on the path that lacks the next member is reported as a row, never passed
-//! over.
+//! Invariant: an object on the path that lacks the next member is reported as a row, and passed
+//! over only in a dump whose format has such objects.
 
 use std::io::{self, BufRead, Read};
 
@@ -22,6 +22,7 @@ pub(super) struct JsonRows<R> {
     /// What the reader is inside of, from the outermost.
     open: Vec<Container>,
     count: u64,
+    skips_others: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,7 +36,12 @@ enum Container {
 
 impl<R: BufRead> JsonRows<R> {
     pub(super) const fn new(text: R, path: Vec<String>) -> Self {
-        Self { text: TrackedText::new(text), path, open: Vec::new(), count: 0 }
+        Self { text: TrackedText::new(text), path, open: Vec::new(), count: 0, skips_others: false }
+    }
+
+    /// Passes over the objects that lack the next member of the path.
+    pub(super) fn skipping_others(self) -> Self {
+        Self { skips_others: true, ..self }
     }
 
     pub(super) fn into_source(mut self) -> RowSource
@@ -82,13 +88,14 @@ impl<R: BufRead> JsonRows<R> {
                         ));
                     };
                     self.text.advance()?;
-                    if !self.text.find_member(|name| name == step)? {
+                    if self.text.find_member(|name| name == step)? {
+                        self.open.push(Container::Member);
+                    } else if !self.skips_others {
                         break Err(format!(
                             "no `{step}` for --rows in the object that ends in line {}",
                             self.text.line
                         ));
                     }
-                    self.open.push(Container::Member);
                 }
                 (_, Some(_)) => {
                     self.text.advance()?;

@@ -192,6 +192,19 @@ fn only_the_winning_revisions_of_live_documents_are_read_from_couchdb() {
 }
 
 #[test]
+fn deleted_documents_of_a_pouchdb_dump_stay_deleted() {
+    let live = r#"{"_id":"a","_rev":"1-a"}"#;
+    let dump = r#"{"version":"0.1.0","db_type":"http","start_time":"2014","db_info":{"doc_count":1}}
+        {"docs":[{"_id":"b","_rev":"2-b","_deleted":true},LIVE]}
+        {"seq":2}
+        {"docs":[{"_id":"c","_rev":"2-c","_deleted":true}]}
+        {"seq":3}"#;
+    for options in ["--key _id", "--key _id --rows docs"] {
+        assert_eq!(values(&dump.replace("LIVE", live), options), format!("-{live}-"));
+    }
+}
+
+#[test]
 fn a_deletion_wins_over_its_ancestor() {
     let revisions = r#"[{"_id":"a","_rev":"1-x"},{"_id":"a","_rev":"2-y","_deleted":true,"_revisions":{"ids":["y","x"]}}]"#;
     assert_eq!(values(revisions, "--key _id"), "--");
