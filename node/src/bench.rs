@@ -93,6 +93,9 @@ pub(crate) struct Args {
     /// Duration of a phase.
     #[arg(long, default_value = "5", value_name = "SECONDS", value_parser = seconds)]
     seconds: Duration,
+    /// First run each mix for so long without measuring, which opens the connections to all nodes.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    warm_up: Option<Duration>,
     /// Number of rounds; each runs one phase of every mix.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -127,6 +130,14 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
 
     let registers_count = Rc::new(Cell::new(u64::from(args.keys)));
+    if let Some(duration) = args.warm_up {
+        for Workload { mix, keys, .. } in &subjects {
+            let title = format!("warming up, {}", mix.name());
+            let phase = Phase::warm_up(*mix, &args, &registers_count, duration);
+            phase.run(keys, &bar, &title).await;
+        }
+    }
+
     for round in 0..args.rounds {
         for Workload { mix, keys, measured } in &mut subjects {
             let title = format!("round {} of {}, {}", round + 1, args.rounds, mix.name());

@@ -35,6 +35,8 @@ pub(super) struct Phase {
     start: Instant,
     /// Number of operations started.
     begun: Cell<u64>,
+    /// Chooses the keys and the values, together with the number of a client.
+    seed: u64,
 }
 
 impl Phase {
@@ -45,6 +47,7 @@ impl Phase {
         mut measured: Measured,
     ) -> Self {
         let start = measured.begin_round();
+        let seed = measured.rounds.len() as u64;
         let measured = RefCell::new(measured);
         Self {
             mix,
@@ -53,7 +56,19 @@ impl Phase {
             measured,
             start,
             begun: Cell::new(0),
+            seed,
         }
+    }
+
+    /// Returns a phase that runs before the rounds, and is not reported.
+    pub(super) fn warm_up(
+        mix: Mix,
+        args: &Args,
+        registers_count: &Rc<Cell<u64>>,
+        duration: Duration,
+    ) -> Self {
+        let args = Args { seconds: duration, count: None, ..args.clone() };
+        Self { seed: WARM_UP_SEED, ..Self::new(mix, &args, registers_count, Measured::new()) }
     }
 
     /// Runs the phase, with one element of `keys` per connection, and returns the measurements and
@@ -93,8 +108,7 @@ impl Phase {
     }
 
     async fn client(&self, number: u32, keys: &Keys) {
-        let round = self.measured.borrow().rounds.len() as u64;
-        let mut rng = ChaCha8Rng::seed_from_u64(round << 32 | u64::from(number));
+        let mut rng = ChaCha8Rng::seed_from_u64(self.seed << 32 | u64::from(number));
         let mut bytes = vec![0; self.args.value_bytes as usize];
         rng.fill_bytes(&mut bytes);
         while let Some(begin) = self.next_start().await {
@@ -210,6 +224,8 @@ impl Phase {
     }
 }
 
+/// No round has this seed. Otherwise the warm-up would cache exactly the keys of that round.
+const WARM_UP_SEED: u64 = 0xffff_ffff;
 /// The limit of YCSB's workload E.
 const SCAN_ROWS_MAX: u64 = 100;
 /// Timers have a resolution of 1 ms; the rest is an estimate of the scheduler's delay.
