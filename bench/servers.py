@@ -92,6 +92,19 @@ def connect_info(binary):
     return [*command, "--offline"] if b"--offline" in usage else command
 
 
+@functools.cache
+def bench_usage(binary):
+    return subprocess.check_output([binary, "bench", "--help"], text=True)
+
+
+def warm_up_arguments(binary, first_mix, seconds):
+    """Returns the arguments with which `shoal bench` warms up. They must precede its mixes."""
+    if "--warm-up" in bench_usage(binary):
+        return ["--warm-up", seconds]
+    # An earlier program runs its first mix twice instead. The later result of a mix counts.
+    return ["--mix", first_mix]
+
+
 class Servers:
     """A cluster of `count` nodes in a directory. The first nodes are the seeds."""
 

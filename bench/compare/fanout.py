@@ -99,6 +99,8 @@ def measure(streams, round_number, options):
             connection.sendall(streams.request.encode())
             selector.register(connection, selectors.EVENT_READ)
         receive(selector, streams.opened)
+        # The first write warms up, and is not measured.
+        receive(selector, streams.write(f"warm-up {round_number}").encode())
 
         events, delays = 0, []
         before = sum(cpu_seconds(process.pid) for process in processes)

@@ -12,10 +12,12 @@ import urllib.request
 
 import servers
 from peers import START_SECONDS, PostgresServers, find, stop, wait_until
-from servers import ROOT, fail, free_ports
+from servers import ROOT, bench_usage, fail, free_ports, warm_up_arguments
 
 #: The number of keys between which all clients make transfers.
 CONTENDED_KEYS = 10
+#: Each mix first runs so long without being measured. That opens all connections.
+WARM_UP_SECONDS = 1
 
 
 class Peer:
@@ -37,6 +39,7 @@ class Peer:
             "--seconds",
             str(options.seconds),
         ]
+        arguments += ["--warm-up", str(WARM_UP_SECONDS)]
         arguments += [word for op in mix for word in ("--mix", op)]
         arguments += [
             "--seed",
@@ -331,10 +334,14 @@ class Shoal(Peer):
         if options.http:
             return super().run_once(clients, options, number, mix, keys)
         # An earlier program may lack a workload.
-        usage = subprocess.check_output([self.program, "bench", "--help"], text=True)
+        usage = bench_usage(self.program)
         if not (mix := [op for op in mix if f"- {op}:" in usage]):
             return {}
         arguments = ["bench", "--clients", clients, "--rounds", 1, "--seconds", options.seconds]
+        # If an earlier program ran a conditional mix twice, the second phase would lack the
+        # versions of the keys. That program has connected while it wrote them.
+        if "--warm-up" in usage or not options.consistent:
+            arguments += warm_up_arguments(self.program, mix[0], WARM_UP_SECONDS)
         arguments += [
             "--keys",
             keys,

@@ -1,7 +1,7 @@
 //! `compare-load`: the workloads of `shoal bench` for other systems and for HTTP, in a closed loop.
 //!
-//! Shape: every key is written once, which is not measured. Then there is a phase for each
-//! operation. Each client is a task, and sends its next request when the last one was served. Each
+//! Shape: every key is written once, which is not measured. Then each operation has a warm-up and
+//! a phase. Each client is a task, and sends its next request when the last one was served. Each
 //! phase prints a line of JSON with the fields of `shoal bench`.
 //! Units: latencies in us. CPU time (us) and bytes written to disks are sums of the given processes
 //! and their children, per operation.
@@ -68,6 +68,9 @@ struct Options {
     /// Duration of a phase.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
+    /// Seconds for which a mix runs before its phase, without being measured.
+    #[arg(long, default_value_t = 1.0)]
+    warm_up: f64,
     /// Seed for the choice of keys and values.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -143,8 +146,25 @@ async fn run(options: Options) -> Outcome<()> {
     }
     let keys_count = Rc::new(Cell::new(options.keys));
     for &mix in &options.mixes {
-        phase(mix, &connections, &keys_count, &options).await?;
+        warm_up(mix, &connections, &keys_count, &options).await?;
+        let report = phase(mix, &connections, &keys_count, &options).await?;
+        println!("{report}");
     }
+    Ok(())
+}
+
+/// Runs a short phase, and drops its report.
+async fn warm_up(
+    mix: Mix,
+    connections: &[Connection],
+    keys_count: &Rc<Cell<u32>>,
+    options: &Options,
+) -> Outcome<()> {
+    // These mixes first read the revisions of all keys, which takes long.
+    let mix = if matches!(mix, Mix::Replace | Mix::Pair) { Mix::Get } else { mix };
+    // With the same seed, the warm-up would cache exactly the keys of the measured phase.
+    let options = Options { seconds: options.warm_up, seed: !options.seed, ..options.clone() };
+    phase(mix, connections, keys_count, &options).await?;
     Ok(())
 }
 
@@ -167,12 +187,13 @@ async fn write_all(connections: &[Connection], options: &Options) -> Outcome<()>
     Ok(())
 }
 
+/// Runs a mix, and returns its report as a line of JSON.
 async fn phase(
     mix: Mix,
     connections: &[Connection],
     keys_count: &Rc<Cell<u32>>,
     options: &Options,
-) -> Outcome<()> {
+) -> Outcome<String> {
     let mut revisions = vec![0; options.keys as usize];
     if let (Mix::Replace | Mix::Pair, Connection::Etcd(member)) = (mix, &mut connections[0].clone())
     {
@@ -208,7 +229,7 @@ async fn phase(
     let used = Usage::now(&options.pids)?.since(before);
     let count = latency.len();
     let per_operation = |amount: u64| amount as f64 / count.max(1) as f64;
-    println!(
+    let report = format!(
         r#"{{"op":"{}","clients":{},"count":{count},"errors":{},"ops_per_s":{:.1},"latency_us":{{"p50":{},"p99":{},"max":{}}},"client_cpu_us_per_op":{:.2},"nodes_cpu_us_per_op":{:.2},"nodes_written_bytes_per_op":{:.1}}}"#,
         format!("{mix:?}").to_lowercase(),
         options.clients,
@@ -221,7 +242,7 @@ async fn phase(
         per_operation(used.servers_ns) / 1e3,
         per_operation(used.written),
     );
-    Ok(())
+    Ok(report)
 }
 
 async fn closed_loop(mix: Mix, client: Client, options: &Options, end: Instant) -> Done {
