@@ -28,9 +28,9 @@ Response = collections.namedtuple("Response", "status body began ended")
 
 
 @contextlib.contextmanager
-def world(binary, regions=REGIONS, in_memory=()):
-    """Starts three nodes in each region; without regions, three nodes. The regions `in_memory`
-    leave the disk to the others.
+def world(binary, regions=REGIONS, in_memory=(), nodes_count=3):
+    """Starts three nodes in each region; without regions, `nodes_count` nodes. The regions
+    `in_memory` leave the disk to the others.
     """
     with contextlib.ExitStack() as stack:
         temporary = lambda parent=None: stack.enter_context(
@@ -58,7 +58,7 @@ def world(binary, regions=REGIONS, in_memory=()):
         ]
         # A node with one event loop sends everything from the port on which it listens.
         command += ["--processors", "1"]
-        command += ["--regions", ",".join(regions)] if regions else []
+        command += ["--regions", ",".join(regions)] if regions else ["--nodes", str(nodes_count)]
         with subprocess.Popen(
             command, cwd=directory, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE
         ) as process:
