@@ -28,6 +28,7 @@ from typing import Any
 import httpx
 import orders
 from cluster import ROOT, TIMEOUT, start
+from scripted import start_at_node, through
 
 from shoal_client import (
     Address,
@@ -116,9 +117,19 @@ class ClusterUrl(unittest.IsolatedAsyncioTestCase):
         url = servers.url(0).replace("//", "//127.0.0.1:1,")
         with Client(url, token=token, timeout=TIMEOUT) as blocking:
             async with AsyncClient(url, token=token, timeout=TIMEOUT) as awaiting:
-                blocking._cluster.node = awaiting._cluster.node = 0
+                start_at_node(blocking, 0)
+                start_at_node(awaiting, 0)
                 blocking.put("app/pinned/key", 1)
                 self.assertEqual((await awaiting.get("app/pinned/key")).value, 1)
+
+    def test_the_url_of_one_node_leads_to_all(self) -> None:
+        url = re.sub("//[^/]+", f"//localhost:{servers.ports[0]}", servers.url(0))
+        deadline = time.monotonic() + TIMEOUT
+        with Client(url, token=token, timeout=TIMEOUT) as shoal:
+            while len(nodes := shoal._cluster.balancer.nodes) < servers.count:
+                self.assertLess(time.monotonic(), deadline)
+                shoal.get("app/pinned/key")
+        self.assertCountEqual([node.origin.port for node in nodes], servers.ports)
 
     def test_a_node_with_another_ca_is_untrusted(self) -> None:
         with Client(servers.url(0)[:-64] + "0" * 64, token=token, timeout=TIMEOUT) as shoal:
@@ -143,8 +154,10 @@ class Blocking(unittest.TestCase):
         self.collection = f"app/{self._testMethodName}"
         self.key = f"{self.collection}/key"
 
-    def connect(self, **options: Any) -> Client:
+    def connect(self, transport: httpx.BaseTransport | None = None, **options: Any) -> Client:
         client = Client(urls, **{"token": token, "timeout": TIMEOUT, **options})
+        if transport:
+            through(transport, client)
         self.addCleanup(client.close)
         return client
 
@@ -230,6 +243,11 @@ class Blocking(unittest.TestCase):
             printed.getvalue().splitlines(),
             [*expected, "History of Ada:", thursday, tuesday, "Next page:", monday],
         )
+
+    def latest_node(self) -> int:
+        """Returns the number of the node that has got the latest request."""
+        turns = [node.last_turn for node in self.shoal._cluster.balancer.nodes]
+        return turns.index(max(turns))
 
     def document(self, key: str) -> Any:
         read = self.shoal.get_document(key)
@@ -418,7 +436,9 @@ class Blocking(unittest.TestCase):
 
     def test_a_program_that_is_interrupted_while_it_acquires_releases_before_it_exits(self) -> None:
         program = f"""if True:
-            import httpx, shoal_client, signal, threading
+            import sys
+            sys.path[:] = {sys.path}
+            import httpx, scripted, shoal_client, signal, threading
             class Interrupting(httpx.HTTPTransport):
                 def handle_request(self, request):
                     response = super().handle_request(request)
@@ -427,7 +447,8 @@ class Blocking(unittest.TestCase):
                         threading.main_thread().join({TIMEOUT})
                     return response
             signal.signal(signal.SIGINT, signal.default_int_handler)
-            with shoal_client.Client({urls}, token={token!r}, timeout={TIMEOUT}, transport=Interrupting()).lock("core/exits/a", seconds=86400):
+            shoal = shoal_client.Client({urls}, token={token!r}, timeout={TIMEOUT})
+            with scripted.through(Interrupting(), shoal).lock("core/exits/a", seconds=86400):
                 pass"""
         self.assertIn(
             "KeyboardInterrupt",
@@ -525,7 +546,7 @@ class Blocking(unittest.TestCase):
 
         shoal = self.connect(transport=Hanging())
         for value in (1, 2):
-            shoal._cluster.node = 0
+            start_at_node(shoal, 0)
             shoal.put("brief/hanging/key", value)
         self.assertEqual((shoal.get("brief/hanging/key").value, set(swallowed)), (2, {"GET"}))
 
@@ -702,7 +723,7 @@ class Blocking(unittest.TestCase):
 
     def test_errors_have_codes_and_a_refusal_uses_up_no_number(self) -> None:
         self.shoal.apply(self.key, Operation.counter_add(1))
-        session = self.shoal._cluster.session
+        session = self.shoal._cluster.writer.session
         for code, call in [
             ("wrong_type", lambda: self.shoal.apply(self.key, Operation.flag(True))),
             ("value", lambda: self.shoal.put(self.key, float("nan"))),
@@ -736,7 +757,7 @@ class Blocking(unittest.TestCase):
                 call()  # type: ignore[no-untyped-call]
         self.shoal.apply(self.key, Operation.counter_add(1))
         self.assertEqual(self.shoal.get(self.key).value, 2)
-        self.assertIs(self.shoal._cluster.session, session)
+        self.assertIs(self.shoal._cluster.writer.session, session)
 
     def test_keyspaces_are_created_listed_and_dropped(self) -> None:
         self.shoal.create_keyspace("cache", conflict="lww", layout="key", ttl_max=3600)
@@ -807,9 +828,9 @@ class Blocking(unittest.TestCase):
         with Client(
             [urls[0].replace("http", "https"), urls[1]], token=token, timeout=TIMEOUT
         ) as shoal:
-            shoal._cluster.node = 0
+            start_at_node(shoal, 0)
             self.assertTrue(shoal.get(self.key).is_absent)
-            shoal._cluster.node = 0
+            start_at_node(shoal, 0)
             self.assertEqual(next(shoal.watch(self.collection)).kind, "caught_up")
 
     def test_a_watch_of_a_keyspace_continues_at_another_node_from_its_last_id(self) -> None:
@@ -820,22 +841,21 @@ class Blocking(unittest.TestCase):
         changes = self.shoal.watch("watched")
         listed = itertools.takewhile(lambda change: change.kind != "caught_up", changes)
         self.assertEqual({(change.entry.collection, change.entry.key) for change in listed}, keys)
+        node = self.latest_node()
         # The id of `caught_up` arrives before this change.
         self.shoal.put("watched/late/key", 1)
         next(change for change in changes if change.entry.collection == "late")
 
-        node = self.shoal._cluster.node
         servers.end(node, signal.SIGKILL)
         self.addCleanup(start_again, node)
         self.shoal.delete("watched/c7/key")
-        self.assertEqual(
-            next(change.entry.collection for change in changes if change.kind != "changed"), "c7"
-        )
+        others = (change for change in changes if change.kind not in ("changed", "progress"))
+        self.assertEqual(next(others).entry.collection, "c7")
 
     def test_writes_and_a_watch_go_on_when_their_node_is_killed(self) -> None:
         changes = self.shoal.watch(self.collection)
         self.assertEqual(next(changes).kind, "caught_up")
-        node = self.shoal._cluster.node
+        node = self.latest_node()
         servers.end(node, signal.SIGKILL)
         self.addCleanup(start_again, node)
 
@@ -899,8 +919,8 @@ class Awaiting(WithLoop):
                 async with shoal.lock(f"core/cancelled/{point}-{cancels_all}", seconds=86400):
                     await pass_point()
 
-            async with AsyncClient(
-                urls, token=token, timeout=TIMEOUT, transport=Cancelling()
+            async with through(
+                Cancelling(), AsyncClient(urls, token=token, timeout=TIMEOUT)
             ) as shoal:
                 before, holder = asyncio.all_tasks(), asyncio.create_task(hold())
                 await asyncio.wait([holder])
@@ -928,11 +948,40 @@ class Awaiting(WithLoop):
                 *[shoal.apply(f"app/tasks/{n % 2}", Operation.counter_add(1)) for n in range(40)]
             )
             self.assertEqual([entry.value async for entry in shoal.scan("app/tasks")], [20, 20])
-            assert shoal._cluster.session
-            self.assertEqual(list(shoal._cluster.session.numbers.values()), [20, 20])
+            assert shoal._cluster.writer.session
+            self.assertEqual(list(shoal._cluster.writer.session.numbers.values()), [20, 20])
             async for change in shoal.watch("app/tasks"):
                 if change.entry.value == 20:
                     break
+
+    def test_threads_with_an_event_loop_for_each_call_count_exactly_in_one_session(self) -> None:
+        shoal = AsyncClient(urls, token=token, timeout=TIMEOUT)
+
+        def add(_: int) -> Written:
+            return asyncio.run(shoal.apply("app/loops/key", Operation.counter_add(1)))
+
+        with ThreadPoolExecutor(8) as threads:
+            list(threads.map(add, range(24)))
+        assert shoal._cluster.writer.session
+        self.assertEqual(shoal._cluster.writer.session.numbers, {"data/app/loops/key": 24})
+        with Client(urls, token=token, timeout=TIMEOUT) as reader:
+            self.assertEqual(reader.get("app/loops/key").value, 24)
+
+    async def test_calls_that_share_a_request_get_the_results_of_single_ones(self) -> None:
+        keys = ["app/shared/a b", "app/shared/absent", "core/shared/absent", "docs/shared/a"]
+        async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
+            await shoal.put(keys[0], {"n": 2**63 + 1}, w=3)
+            await shoal.put_document(keys[3], {"title": "\u2028"}, w=3)
+            for read in shoal.get, shoal.get_document:
+                alone = [await read(key) for key in keys]
+                self.assertEqual(await asyncio.gather(*map(read, keys)), alone)
+
+            results: list[Any] = await asyncio.gather(
+                shoal.apply(keys[0], Operation.counter_add(1)),
+                shoal.apply(keys[1], Operation.counter_add(1)),
+                return_exceptions=True,
+            )
+            self.assertEqual((results[0].code, results[1].weak), ("wrong_type", False))
 
     async def test_many_tasks_fetch_the_settings_and_a_session_once(self) -> None:
         paths = []
@@ -943,7 +992,7 @@ class Awaiting(WithLoop):
                 paths.extend([request.url.path] * response.is_success)
                 return response
 
-        async with AsyncClient(urls, token=token, timeout=TIMEOUT, transport=Noting()) as shoal:
+        async with through(Noting(), AsyncClient(urls[:1], token=token, timeout=TIMEOUT)) as shoal:
             await asyncio.gather(*[shoal.put(f"app/many/{n}", n) for n in range(200)])
         self.assertEqual(
             [path for path in paths if "/data/" not in path], ["/v1/keyspaces/app", "/v1/sessions"]
@@ -954,11 +1003,10 @@ class Awaiting(WithLoop):
             async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
                 response = await super().handle_async_request(request)
                 if response.is_success and "cancelled" in request.url.path and not first.done():
-                    await response.aclose()
-                    raise asyncio.CancelledError
+                    first.cancel()
                 return response
 
-        async with AsyncClient(urls, token=token, timeout=TIMEOUT, transport=Cancelling()) as shoal:
+        async with through(Cancelling(), AsyncClient(urls, token=token, timeout=TIMEOUT)) as shoal:
             first = asyncio.create_task(shoal.apply("app/cancelled/key", Operation.counter_add(1)))
             await asyncio.wait([first])
             await shoal.apply("app/cancelled/key", Operation.counter_add(1))
@@ -1126,10 +1174,11 @@ class EveryMethod(WithLoop):
 
         clients: list[Any] = [Client, AsyncClient]
         for client, (method, given) in itertools.product(clients, self.ACCESS.items()):
-            shoal = client(
-                "http://proxy,http://node", timeout=TIMEOUT, transport=httpx.MockTransport(respond)
+            shoal = through(
+                httpx.MockTransport(respond), client("http://proxy,http://node", timeout=TIMEOUT)
             )
-            shoal._cluster.node, shoal._cluster.regions.are_named = 0, False
+            start_at_node(shoal, 0)
+            shoal._cluster.regions.are_named = False
             with (
                 self.subTest(method, client=client),
                 self.assertRaisesRegex(ShoalError, "forbidden|unknown"),
@@ -1182,8 +1231,8 @@ class EveryMethod(WithLoop):
         )
         for setting, value in (("conflict", "siblings"), ("consistent", True)):
             # With so many URLs the client does not pause.
-            shoal = Client(
-                [urls[0]] * 20, token=token, timeout=TIMEOUT, transport=httpx.MockTransport(respond)
+            shoal = through(
+                httpx.MockTransport(respond), Client([urls[0]] * 20, token=token, timeout=TIMEOUT)
             )
             failures = await self.failures(shoal, f"foreign-{setting}", {setting: value})
             # A refusal says nothing about the earlier attempts, unless it is that of a condition.

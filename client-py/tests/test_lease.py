@@ -8,15 +8,16 @@ from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
-import httpx
-
 from shoal_client import Lease
-from shoal_client._calls import Await, Call, Cluster, Lock, Sleep, Start
+from shoal_client._calls import Await, Call, Lock, Sleep, Start
+from shoal_client._cluster.attempt import Attempt
+from shoal_client._cluster.cluster import Cluster
+from shoal_client._http.messages import HttpResponse
+
+RENEWED = HttpResponse(200, {"content-type": "application/json"}, b'{"version": 1, "fence": 1}')
 
 
-def time_of_loss(
-    seconds: float, timeout: float, delay: Callable[[httpx.Request], float]
-) -> float | None:
+def time_of_loss(seconds: float, timeout: float, delay: Callable[[Attempt], float]) -> float | None:
     """Holds a lock for five leases. Once it is acquired, each response takes `delay` seconds, and
     other calls hold all they can.
     """
@@ -24,7 +25,6 @@ def time_of_loss(
     losses: list[float] = []
     cluster = Cluster("http://a,http://b,http://c", None, timeout)
     cluster.regions.are_named = False
-    cluster.node = 0
     lease = Lease(cluster, "core/locks/key", seconds, lambda: losses.append(now))
     due: list[tuple[float, int, Call[None], Any]] = []
 
@@ -47,16 +47,12 @@ def time_of_loss(
                 resume(call, step.seconds)
             elif isinstance(step, Lock):
                 resume(call, math.inf if lease.fence else 0, lambda: None)
-            elif (after := delay(step.request) if lease.fence else 0) < (
-                limit := step.request.extensions["timeout"]["read"]
-            ):
-                resume(
-                    call,
-                    after,
-                    httpx.Response(200, json={"version": 1, "fence": 1}, request=step.request),
-                )
             else:
-                resume(call, limit, httpx.ReadTimeout("silence", request=step.request))
+                [attempt] = step.attempts
+                after = delay(attempt) if lease.fence else 0
+                if now + after < step.until:
+                    attempt.finish(RENEWED)
+                resume(call, min(after, step.until - now))
         assert lease.is_held != bool(losses)
     return losses[0] if losses else None
 
@@ -65,12 +61,9 @@ class Timing(unittest.TestCase):
     def test_a_lease_outlasts_a_hanging_node_and_dropped_connections_whatever_the_timeout(
         self,
     ) -> None:
-        def delay(request: httpx.Request) -> float:
-            return (
-                0.01
-                if request.url.host != hanging and request.headers.get("Connection") == "close"
-                else math.inf
-            )
+        def delay(attempt: Attempt) -> float:
+            responds = attempt.node.origin.host != hanging and attempt.request.needs_new_connection
+            return 0.01 if responds else math.inf
 
         for seconds, timeout, hanging in itertools.product([1, 10, 600], [1, 10, 300], "abc"):
             self.assertIsNone(time_of_loss(seconds, timeout, delay), (seconds, timeout, hanging))

@@ -7,6 +7,7 @@ import unittest
 from typing import Any
 
 import httpx
+from scripted import through
 
 from shoal_client import Aggregates, Client, Operation, ShoalError
 from shoal_client._data import decode_json, encode_json
@@ -37,7 +38,7 @@ class Paging(unittest.TestCase):
                 headers={"Content-Type": "application/json"},
             )
 
-        client = Client("http://n1,http://n2", timeout=300, transport=httpx.MockTransport(respond))
+        client = through(httpx.MockTransport(respond), Client("http://n1,http://n2", timeout=300))
         client._cluster.regions.are_named = False
         return client
 

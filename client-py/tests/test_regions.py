@@ -2,14 +2,15 @@
 
 import json
 import unittest
-from contextlib import ExitStack
 from typing import Any
 from unittest import mock
 
 import httpx
+from scripted import start_at_node, through
 
 from shoal_client import Client, Operation, PendingWrite, ShoalError, UnknownOutcome, Written
 from shoal_client._calls import Sleep, Start, Step
+from shoal_client._cluster.cluster import NODE_PART
 
 
 class Regions(unittest.TestCase):
@@ -21,10 +22,11 @@ class Regions(unittest.TestCase):
         self.settings: dict[str, object] = {"regions": ["us", "eu"]}
         self.refusals: list[str] = []
         self.sent: list[httpx.Request] = []
-        client = Client(urls, transport=httpx.MockTransport(self.respond), **options)
-        client._cluster.node, usual = 0, client._perform
+        client = through(httpx.MockTransport(self.respond), Client(urls, **options))
+        start_at_node(client, 0)
+        usual = client._perform
 
-        def perform(step: Step, held: ExitStack) -> Any:
+        def perform(step: Step, held: Any) -> Any:
             if isinstance(step, Sleep):
                 self.now += step.seconds
                 return None
@@ -41,7 +43,8 @@ class Regions(unittest.TestCase):
     def respond(self, request: httpx.Request) -> httpx.Response:
         region = self.balanced if request.url.host == "balancer" else request.url.host[:2]
         self.now += 0.08 if region == "us" else 0.001
-        seconds, limit = self.delays.get(region, 0), request.extensions["timeout"]["read"]
+        seconds = self.delays.get(region, 0)
+        limit = int(request.url.params.get("timeout_ms", 1000)) / 1000 / NODE_PART
         self.now += min(seconds, limit)
         if seconds > limit:
             raise httpx.ReadTimeout("silent")
@@ -240,7 +243,7 @@ class Regions(unittest.TestCase):
 
     def test_the_first_request_and_each_item_of_a_batch_stay_in_their_area(self) -> None:
         self.connect().get("eu/k")
-        self.assertEqual([request.url.host for request in self.sent], ["eu1"])
+        self.assertEqual([request.url.host[:2] for request in self.sent], ["eu"])
         results = self.connect().apply_many(
             [(at, Operation.counter_add(1)) for at in ("eu/a", "us/b", "ap/c", "eu/d")]
         )
@@ -248,10 +251,10 @@ class Regions(unittest.TestCase):
             [getattr(one, "code", None) for one in results], [None, None, "wrong_region", None]
         )
         sent = {
-            request.url.host: [item["at"] for item in json.loads(request.content)]
+            request.url.host[:2]: [item["at"] for item in json.loads(request.content)]
             for request in self.sent
         }
-        self.assertEqual(sent, {"eu1": ["eu/a", "eu/d"], "us1": ["us/b"]})
+        self.assertEqual(sent, {"eu": ["eu/a", "eu/d"], "us": ["us/b"]})
 
     def test_a_batch_of_which_a_region_serves_nothing_moves_to_the_next(self) -> None:
         client = self.connect()

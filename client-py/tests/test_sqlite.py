@@ -17,6 +17,7 @@ from typing import Any
 import httpx
 from cluster import TIMEOUT, start
 from random_queries import Dataset, Json, Oracle, datasets, flights, selected, sql_of
+from scripted import start_at_node
 
 from shoal_client import Address, Client, Operation, ShoalError
 
@@ -220,7 +221,7 @@ class Comparison(unittest.TestCase):
 
     def restore_without(self, node: int, tables: list[Table]) -> None:
         self.servers.end(node, signal.SIGTERM)
-        self.shoal._cluster.node = (node + 1) % 3
+        start_at_node(self.shoal, (node + 1) % 3)
         for table in tables:
             table.restore()
         self.servers.start(node)
@@ -270,7 +271,7 @@ class Comparison(unittest.TestCase):
             options.pop("select", None),
             options.pop("reverse"),
         )
-        self.shoal._cluster.node = node % 3
+        start_at_node(self.shoal, node % 3)
         if case.totals:
             self.assertEqual(
                 asdict(self.shoal.aggregate(case.address, **options, **case.aggregates)),
@@ -287,13 +288,12 @@ class Comparison(unittest.TestCase):
             limit if case.pages_count == 1 else min(limit, len(case.rows)) // case.pages_count + 1
         )
         found: list[Any] = []
+        # The nodes take turns, so each page comes from another one.
         while options.get("cursor", True) and len(found) < limit:
             page = ask(
                 case.address, limit=min(page_rows, limit - len(found)), reverse=reverse, **options
             )
             found, options["cursor"] = found + page.rows, page.cursor
-            # Each page comes from another node.
-            self.shoal._cluster.node = (self.shoal._cluster.node + 1) % 3
 
         index: str | None = page.index
         about += f"\nin pages of {page_rows} by index {index}"

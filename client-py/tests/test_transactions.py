@@ -14,6 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 import httpx
+from scripted import through
 
 from shoal_client import (
     ActionResult,
@@ -54,7 +55,7 @@ class Node(httpx.MockTransport):
         return self.respond(request)
 
     def client(self) -> Client:
-        return Client("http://a,http://b", transport=self, timeout=300)
+        return through(self, Client("http://a,http://b", timeout=300))
 
 
 def play(tx: Transaction, calls: list[Any]) -> list[Any]:
@@ -104,7 +105,7 @@ class Transactions(unittest.TestCase):
         exchanges = CASES[0]["exchanges"][:2]
         node = Node(*(response for _, response in exchanges))
         self.assertEqual(
-            asyncio.run(AsyncClient("http://a", transport=node, timeout=300).transaction(read)),
+            asyncio.run(through(node, AsyncClient("http://a", timeout=300)).transaction(read)),
             [5, None],
         )
         self.assertEqual(

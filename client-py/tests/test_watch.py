@@ -1,9 +1,11 @@
 """Tests of watches against scripted streams."""
 
+import itertools
 import unittest
 from collections.abc import Iterator
 
 import httpx
+from scripted import through
 
 from shoal_client import Change, Client, ShoalError
 
@@ -27,7 +29,7 @@ class Watching(unittest.TestCase):
                 text=streams[len(self.requests) - 1],
             )
 
-        client = Client("http://a,http://b", timeout=1e-9, transport=httpx.MockTransport(respond))
+        client = through(httpx.MockTransport(respond), Client("http://a,http://b", timeout=1e-09))
         client._cluster.regions.are_named = False
         return client.watch("app/c", position=position)
 
@@ -38,15 +40,23 @@ class Watching(unittest.TestCase):
         self.assertEqual([next(changes).position, next(changes).position], ["1", "2"])
         self.assertEqual(self.requests[0].headers["Last-Event-ID"], "1")
 
-    def test_a_watch_leaves_a_node_that_reports_an_error_or_is_silent_for_seconds(self) -> None:
+    def test_a_watch_leaves_a_node_that_reports_an_error(self) -> None:
         self.assertEqual(
             next(self.watch("id: 1\n\n" + error("unavailable"), f"{CHANGE}\n")).kind, "deleted"
         )
         first, second = self.requests
         self.assertNotEqual(first.url.host, second.url.host)
+        self.assertEqual(second.headers["Last-Event-ID"], "1")
+
+    def test_each_event_has_a_position_of_its_own_from_which_the_next_stream_begins(self) -> None:
+        first = f"id: abcd\n\n{CHANGE}position: 2 xyz\n\n{CHANGE}position: 3 \n\n"
+        cut_short = f"{CHANGE}position: 0 lost\n"
+        changes = self.watch(first + cut_short, "event: progress\ndata: {}\nid: later\n\n")
         self.assertEqual(
-            (second.headers["Last-Event-ID"], second.extensions["timeout"]["read"]), ("1", 10)
+            [(change.kind, change.position) for change in itertools.islice(changes, 3)],
+            [("deleted", "abxyz"), ("deleted", "abx"), ("progress", "later")],
         )
+        self.assertEqual(self.requests[1].headers["Last-Event-ID"], "abx")
 
     def test_an_error_is_raised_if_it_is_final_or_every_node_has_it(self) -> None:
         for code, attempts_count in ("keyspace_gone", 1), ("limit", 2), ("unavailable", 3):
@@ -60,6 +70,10 @@ class Watching(unittest.TestCase):
         self.assertEqual(self.requests[0].url, self.requests[1].url)
 
     def test_streams_that_are_always_cut_short_or_malformed_are_an_error(self) -> None:
-        for code, stream in ("connect", "id: 1\n\n"), ("protocol", "event: changed\ndata: {\n\n"):
+        for code, stream in [
+            ("connect", "id: 1\n\n"),
+            ("protocol", "event: changed\ndata: {\n\n"),
+            ("protocol", f"id: 1\n\n{CHANGE}position: 2 x\n\n"),
+        ]:
             with self.assertRaisesRegex(ShoalError, code):
                 next(self.watch(*[stream] * 9))

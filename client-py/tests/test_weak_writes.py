@@ -3,6 +3,7 @@
 import unittest
 
 import httpx
+from scripted import through
 
 from shoal_client import Client, Operation, ShoalError
 
@@ -51,7 +52,7 @@ class WeakWrites(unittest.TestCase):
         )
 
     def test_only_a_weak_put_replaces_what_one_replica_has(self) -> None:
-        client = Client("http://a", transport=httpx.MockTransport(self.respond))
+        client = through(httpx.MockTransport(self.respond), Client("http://a"))
         self.assertTrue(client.put("app/k", 2, w=1).weak)
         # The delay is beyond the deadline, so the client does not wait.
         self.delay_ms = 10**9
@@ -62,13 +63,13 @@ class WeakWrites(unittest.TestCase):
     def test_a_relaxed_write_asks_for_a_quorum_once(self) -> None:
         for settings, w in ({}, 1), ({"w": 1}, None), ({"w": 1}, 1), ({"quorum": "sloppy"}, None):
             self.settings, self.sent = {**settings}, []
-            client = Client("http://a", transport=httpx.MockTransport(self.respond))
+            client = through(httpx.MockTransport(self.respond), Client("http://a"))
             client.put("app/k", 2, w=w)
             client.update("app/k", sum, w=w)
             self.assertEqual(self.sent, ["GET", "GET r=1", "POST w=1" if w else "POST"] * 2)
 
     def test_deletes_and_batches_take_w(self) -> None:
-        client = Client("http://a", transport=httpx.MockTransport(self.respond))
+        client = through(httpx.MockTransport(self.respond), Client("http://a"))
         client.delete("app/k", w=1)
         client.apply_many([("app/k", Operation.delete())], w=1)
         self.assertEqual(self.sent, ["POST w=1"] * 2)

@@ -1,7 +1,8 @@
 """The Python client of Shoal. `Client` blocks, and `AsyncClient` has the same methods for asyncio."""
 
 from ._aggregates import Aggregates
-from ._client import AsyncClient, Client
+from ._async_client import AsyncClient
+from ._client import Client
 from ._data import Address, Change, CollectionSize, Content, Entry, Keyspace, Operation, Written
 from ._documents import Document, Index, Projection
 from ._errors import PendingWrite, ShoalError, UnknownOutcome

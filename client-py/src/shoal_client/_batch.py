@@ -9,7 +9,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Literal, TypeVar
 
-from ._calls import UNSERVED, Call, Cluster, Request, error_of
+from ._calls import Call
+from ._cluster.cluster import Cluster
+from ._cluster.failure import UNSERVED, error_of
+from ._cluster.request import Request
 from ._data import Json, encode_json
 from ._errors import ShoalError
 
@@ -73,9 +76,9 @@ def send_batch(
 def _area_of(cluster: Cluster, keyspace: str, deadline: float) -> Call[str | ShoalError]:
     """Returns the name of a keyspace's area, or the error of its items."""
     try:
-        yield from cluster.locate(keyspace, deadline)
+        yield from cluster.locator.locate(keyspace, deadline)
     except ShoalError as error:
         if error.code not in ("unknown_keyspace", "forbidden", "bad_request"):
             raise
         return error
-    return str(cluster.settings.get(keyspace, (0, {}))[1].get("area", ""))
+    return str(cluster.known_settings(keyspace).get("area", ""))

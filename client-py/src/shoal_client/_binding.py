@@ -11,7 +11,8 @@ from ._calls import Call
 from ._pages import Pages
 
 if TYPE_CHECKING:
-    from ._client import AsyncClient, Client
+    from ._async_client import AsyncClient
+    from ._client import Client
     from ._files import AsyncFiles, Files, Items
 
 P = ParamSpec("P")

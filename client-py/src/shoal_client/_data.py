@@ -6,7 +6,7 @@ import base64
 import json
 import re
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
@@ -24,6 +24,8 @@ Json = dict[str, Any]
 #: Begins a text that stands for a number while `json` handles it. It is random, so no value can
 #: imitate it.
 _MARK = secrets.token_hex(16)
+#: An address that needs no percent-encoding.
+_PLAIN_ADDRESS = re.compile(r"[A-Za-z0-9_~-]+(/[A-Za-z0-9_~-]+)*")
 
 
 @dataclass(frozen=True, init=False)
@@ -53,7 +55,15 @@ class Address:
     @staticmethod
     def path_of(address: Address | str) -> str:
         """Returns the address as a part of a URL."""
-        return (Address(*address.split("/")) if isinstance(address, str) else address)._path
+        if isinstance(address, Address):
+            return address._path
+        if not isinstance(address, str):
+            raise ShoalError(
+                "config", f"invalid address {address!r}: it must be text or an Address"
+            )
+        if _PLAIN_ADDRESS.fullmatch(address):
+            return address
+        return Address(*address.split("/"))._path
 
 
 @dataclass(frozen=True)
@@ -305,10 +315,10 @@ class Written:
 @dataclass(frozen=True)
 class Change:
     """An event of a watch. After `restarted`, changes may have been missed, and all current content
-    follows.
+    follows. `progress` only brings a newer `position`.
     """
 
-    kind: Literal["changed", "deleted", "caught_up", "restarted"]
+    kind: Literal["changed", "deleted", "caught_up", "restarted", "progress"]
     #: Absent, except after `changed`. It names the key after `deleted`, too.
     entry: Entry
     #: Where `watch` can continue once the work for this event and all earlier ones is done. That of
@@ -360,6 +370,18 @@ def check_after(read: object) -> None:
         )
 
 
+def check_integer(name: str, value: object) -> None:
+    """Raises `bad_request` unless a version, a fencing token or a bound is an integer."""
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise ShoalError("bad_request", f"invalid {name} {value!r}: it must be an integer")
+
+
+def check_addresses(addresses: object) -> None:
+    """Raises `bad_request` for one address in the place of a list, whose letters would be read."""
+    if isinstance(addresses, (str, bytes, Address)) or not isinstance(addresses, Iterable):
+        raise ShoalError("bad_request", f"expected a list of addresses, found {addresses!r}")
+
+
 def each(documents: object, read: Callable[[Json], T]) -> list[T]:
     """Reads a list in a response."""
     if not isinstance(documents, list):
@@ -402,11 +424,11 @@ def decode_name(name: Any) -> Any:
     return base64.b64decode(name["base64"]) if isinstance(name, dict) else name
 
 
-def decode_json(text: str | bytes) -> Any:
+def decode_json(text: str | bytes | bytearray) -> Any:
     """Parses a response that contains values. An integer that is too large for Python's `int`
     becomes a `Decimal`.
     """
-    return json.loads(text, parse_int=_integer, parse_float=_fraction)
+    return _DECODER.decode(text if isinstance(text, str) else text.decode())
 
 
 class _Rounded(float):
@@ -432,3 +454,6 @@ def _integer(digits: str) -> int | Decimal:
         return int(digits)
     except ValueError:
         return Decimal(digits)
+
+
+_DECODER = json.JSONDecoder(parse_int=_integer, parse_float=_fraction)

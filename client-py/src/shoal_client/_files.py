@@ -19,7 +19,10 @@ from hashlib import sha256
 from typing import IO, Any, Generic, TypeVar
 
 from ._binding import generator, method
-from ._calls import MALFORMED, Call, Cluster, Request, Step
+from ._calls import Call, Step
+from ._cluster.cluster import Cluster
+from ._cluster.failure import MALFORMED
+from ._cluster.request import Request
 from ._data import Address, Json, encode_json
 from ._errors import ShoalError
 from ._pages import Page, Pages
@@ -361,7 +364,9 @@ class FileKeys:
 
     def _send(self, verb: str, key: str, parameters: Json, **content: Any) -> Call[Json]:
         # These writes are idempotent, so they are repeated as freely as reads.
-        request = Request(verb, f"data/{self._address(key)}", parameters, **content)
+        request = Request(
+            verb, f"data/{self._address(key)}", parameters, may_hedge=verb == "GET", **content
+        )
         return self.cluster.request(request, self.cluster.deadline(), dict)
 
 

@@ -12,9 +12,13 @@ import time
 from dataclasses import replace
 
 from ._binding import generator, method
-from ._calls import Call, Cluster, Request, error_of
+from ._calls import Call
+from ._cluster.cluster import Cluster
+from ._cluster.failure import error_of
+from ._cluster.request import Request
 from ._data import Address, Json, each, encode_json
 from ._errors import ShoalError
+from ._expiry import Duration, whole_seconds
 from ._pages import Page, Pages
 
 
@@ -62,7 +66,7 @@ class Groups:
 
     @method
     def invite(
-        self, group: str, role: str, *, email: str | None = None, expires_in: int | None = None
+        self, group: str, role: str, *, email: str | None = None, expires_in: Duration | None = None
     ) -> Call[Json]:
         """Returns the `id` and the `code` of an invitation for one person, valid for `expires_in`
         seconds (default and limit: 7 days).
@@ -74,7 +78,7 @@ class Groups:
             "invitations",
             role=role,
             email=email,
-            expires_in=expires_in,
+            expires_in=None if expires_in is None else whole_seconds(expires_in),
             secret=secret,
         )
         return {"id": invited["id"], "code": f"{group}.{secret}"}

@@ -19,7 +19,12 @@ from collections.abc import Callable, Iterator
 from operator import itemgetter
 from typing import Any
 
-from ._calls import Call, Cluster, Failure, Request, Sleep, Start, is_retryable
+from ._calls import Call, Sleep, Start
+from ._cluster.cluster import Cluster
+from ._cluster.failure import Failure, is_retryable
+from ._cluster.node import Node
+from ._cluster.request import Request
+from ._cluster.retries import backoff
 from ._data import Address, Json, encode_json
 from ._errors import ShoalError
 
@@ -103,7 +108,7 @@ class Lease:
         while not self._is_left:
             try:
                 self._since = time.monotonic()
-                self.fence = yield from self._cluster.decide(
+                self.fence = yield from self._cluster.writer.decide(
                     request, self._cluster.deadline(), itemgetter("fence")
                 )
                 # A slow response has used up much of the lease.
@@ -129,7 +134,8 @@ class Lease:
             if (pause := self._seconds_until(RENEWAL_PART)) > 0:
                 yield Sleep(pause)
                 continue
-            since, attempts = self._since, enumerate(itertools.count(self._cluster.node))
+            since = self._since
+            attempts = enumerate(itertools.cycle(self._nodes_in_order()))
             self._obstacle = "no node has responded"
             while self.is_held and self._since == since:
                 yield Start(self._renew(since, attempts))
@@ -137,7 +143,19 @@ class Lease:
         if not self._is_left or self._seconds_until(HELD_PART) <= 0:
             self._lose(self._obstacle or "this process was paused or too busy to renew it in time")
 
-    def _renew(self, since: float, attempts: Iterator[tuple[int, int]]) -> Call[None]:
+    def _nodes_in_order(self) -> list[Node]:
+        """Returns all nodes, beginning with the one that the balancer would choose."""
+        balancer = self._cluster.balancer
+        others = sorted(balancer.nodes, key=lambda node: (node.breaker.is_open, node.last_turn))
+        try:
+            best = balancer.choose(
+                self._cluster.known_settings(self._path.removeprefix("data/")), []
+            )
+        except ShoalError:
+            return others
+        return [best, *(node for node in others if node is not best)]
+
+    def _renew(self, since: float, attempts: Iterator[tuple[int, Node]]) -> Call[None]:
         """Tries nodes until the lease that began at `since` is renewed. Concurrent renewals share
         the numbers and nodes of `attempts`.
         """
@@ -148,23 +166,21 @@ class Lease:
             and self._since == since
         ):
             number, node = next(attempts)
-            node, requested_at = node % len(self._cluster.urls), time.monotonic()
+            requested_at = time.monotonic()
             result = yield from self._cluster.attempt(
                 request.again() if number else request, node, seconds, itemgetter("version")
             )
             if not self.is_held:
                 return
             if not isinstance(result, Failure):
-                self._since, self._obstacle, self._cluster.node = (
-                    max(self._since, requested_at),
-                    "",
-                    node,
-                )
+                self._since = max(self._since, requested_at)
+                self._obstacle = ""
             elif result.error.code == "not_held":
                 self._lose(result.error.detail)
             elif self._since == since:
                 self._obstacle = str(result.error)
-                yield Sleep(max(self._cluster.pause_after(node, number + 1), result.pause_seconds))
+                pause = backoff(number + 1, len(self._cluster.balancer.nodes))
+                yield Sleep(max(pause, result.pause_seconds))
 
     def _release(self) -> Call[None]:
         """Frees the lock. If no node responds, it is free when the lease ends."""
@@ -194,7 +210,7 @@ class Lease:
         request = Request(
             "POST", self._path, body=encode_json(operation), lease_seconds=self._seconds
         )
-        return self._cluster.decide(
+        return self._cluster.writer.decide(
             request,
             min(self._cluster.deadline(), time.monotonic() + self._seconds),
             itemgetter("version"),

@@ -8,11 +8,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from operator import itemgetter
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from ._batch import send_batch
 from ._binding import method
-from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Request, Sleep, hold, is_retryable
+from ._calls import Call, Sleep, hold
+from ._cluster.failure import CHANGED, is_retryable
+from ._cluster.request import Request
+from ._cluster.retries import PAUSE_MAX_SECONDS
 from ._data import (
     Address,
     CollectionSize,
@@ -21,12 +24,15 @@ from ._data import (
     Keyspace,
     Operation,
     Written,
+    check_addresses,
     check_after,
+    check_integer,
     each,
     encode_json,
 )
 from ._documents import Document, encode_patch
 from ._errors import PendingWrite, ShoalError
+from ._expiry import Duration, Instant, expiry
 from ._groups import Groups
 from ._pages import Pages, key_range, scanning
 from ._queries import Queries
@@ -35,16 +41,20 @@ from ._transaction import ActionResult, entry_of, gets_of, perform
 
 Conflict = Literal["siblings", "lww", "delete_wins"]
 Quorum = Literal["strict", "sloppy"]
+Read = TypeVar("Read", bound=Entry | Document)
 
 #: Longest pause before `update` reads a consistent key again.
 UPDATE_PAUSE_SECONDS = 0.05
 #: Most keys that `clear` deletes with one request.
 CLEAR_KEYS_MAX = 500
+#: The default of `after`. It differs from `None`, which `get_document` returns for an absent key.
+_NOT_GIVEN: Any = object()
 
 
 class Methods(Queries, Groups):
-    """Each method raises `ShoalError`. `r`, `w` and `level` replace the settings of the keyspace,
-    and `expires_in` is in seconds.
+    """Each method raises `ShoalError`. `r`, `w` and `level` replace the settings of the keyspace.
+    `expires_in` is a `timedelta` or in seconds, and `expires_at` is a `datetime` with a time zone
+    or in seconds since 1970.
 
     A write gets the lifetime that it names by `expires_in` or `expires_at`, or else that of the
     read `after`, or else the keyspace's `ttl`.
@@ -70,9 +80,9 @@ class Methods(Queries, Groups):
         address: Address | str,
         value: Json,
         *,
-        after: Document | None = None,
-        expires_in: int | None = None,
-        expires_at: float | None = None,
+        after: Document | None = _NOT_GIVEN,
+        expires_in: Duration | None = None,
+        expires_at: Instant | None = None,
         w: int | None = None,
         fence: int | None = None,
         level: Level | None = None,
@@ -89,7 +99,7 @@ class Methods(Queries, Groups):
             address,
             operation,
             after,
-            {**_expiry(expires_in, expires_at), "w": w, "level": level},
+            {**expiry(expires_in, expires_at), "w": w, "level": level},
             fence,
         )
 
@@ -100,9 +110,9 @@ class Methods(Queries, Groups):
         changes: Json,
         *,
         where: Json | None = None,
-        after: Document | None = None,
-        expires_in: int | None = None,
-        expires_at: float | None = None,
+        after: Document | None = _NOT_GIVEN,
+        expires_in: Duration | None = None,
+        expires_at: Instant | None = None,
         w: int | None = None,
         fence: int | None = None,
         level: Level | None = None,
@@ -125,7 +135,7 @@ class Methods(Queries, Groups):
             address,
             operation,
             after,
-            {**_expiry(expires_in, expires_at), "w": w, "level": level},
+            {**expiry(expires_in, expires_at), "w": w, "level": level},
             fence,
         )
 
@@ -142,10 +152,10 @@ class Methods(Queries, Groups):
         address: Address | str,
         value: Any,
         *,
-        after: Entry | None = None,
+        after: Entry | None = _NOT_GIVEN,
         content_type: str = "application/octet-stream",
-        expires_in: int | None = None,
-        expires_at: float | None = None,
+        expires_in: Duration | None = None,
+        expires_at: Instant | None = None,
         w: int | None = None,
         fence: int | None = None,
         level: Level | None = None,
@@ -157,8 +167,8 @@ class Methods(Queries, Groups):
         as `after` has seen it. With a lock's `fence`, it raises `fenced` if the key was written
         with a greater one.
         """
-        check_after(after)
         deadline = yield from self._wait_for_key(address)
+        after = yield from self._checked_after(address, after, deadline)
         conflict = yield from self._conflict_at(address, deadline)
         seen = Entry([])
         if conflict is not None:
@@ -174,10 +184,10 @@ class Methods(Queries, Groups):
             value,
             seen,
             content_type,
-            {**_expiry(expires_in, expires_at), "w": w, "level": level},
+            {**expiry(expires_in, expires_at), "w": w, "level": level},
         )
         return (
-            yield from self._cluster.write(
+            yield from self._cluster.writer.write(
                 _with_terms(request, after if conflict is None else None, fence), deadline
             )
         )
@@ -188,7 +198,7 @@ class Methods(Queries, Groups):
         address: Address | str,
         merge: Callable[[list[Any]], Any],
         *,
-        expires_in: int | None = None,
+        expires_in: Duration | None = None,
         w: int | None = None,
         level: Level | None = None,
     ) -> Call[Written]:
@@ -213,7 +223,7 @@ class Methods(Queries, Groups):
             )
             replaced = Entry([]) if is_consistent else seen
             parameters = {
-                **_expiry(expires_in, seen.expires_at if expires_in is None else None),
+                **expiry(expires_in, seen.expires_at if expires_in is None else None),
                 "w": w,
                 "level": level,
             }
@@ -232,7 +242,7 @@ class Methods(Queries, Groups):
             )
             try:
                 return (
-                    yield from self._cluster.write(
+                    yield from self._cluster.writer.write(
                         _with_terms(request, seen if is_consistent else None), deadline
                     )
                 )
@@ -246,7 +256,7 @@ class Methods(Queries, Groups):
         self,
         address: Address | str,
         *,
-        after: Entry | Document | None = None,
+        after: Entry | Document | None = _NOT_GIVEN,
         w: int | None = None,
         fence: int | None = None,
         level: Level | None = None,
@@ -264,14 +274,14 @@ class Methods(Queries, Groups):
         address: Address | str,
         value: Any,
         *,
-        expires_in: int | None = None,
-        expires_at: float | None = None,
+        expires_in: Duration | None = None,
+        expires_at: Instant | None = None,
     ) -> Call[int]:
         """Writes a JSON value into an absent key of a consistent keyspace, or raises `exists`.
         Returns its version.
         """
         return self._decide(
-            address, {"put": value}, "version", _expiry(expires_in, expires_at), if_absent=True
+            address, {"put": value}, "version", expiry(expires_in, expires_at), if_absent=True
         )
 
     @method
@@ -281,18 +291,19 @@ class Methods(Queries, Groups):
         version: int,
         value: Any,
         *,
-        expires_in: int | None = None,
-        expires_at: float | None = None,
+        expires_in: Duration | None = None,
+        expires_at: Instant | None = None,
         fence: int | None = None,
     ) -> Call[int]:
         """Writes a JSON value if the key still has `version`, or raises `changed` or `absent`.
         Returns the new version.
         """
+        check_integer("version", version)
         return self._decide(
             address,
             {"put": value, "if_version": version},
             "version",
-            _expiry(expires_in, expires_at),
+            expiry(expires_in, expires_at),
             fence=fence,
         )
 
@@ -325,7 +336,7 @@ class Methods(Queries, Groups):
         their results in order.
 
         An action is a dict such as `{"at": "core/stock/lamp", "add": -1, "least": 0}`
-        (docs/guides/transactions.md). Its `expires_at` is in seconds. Raises `refused` if
+        (docs/guides/transactions.md). Its lifetime is given as for `put`. Raises `refused` if
         conditions do not hold, which the error's `unmet` lists, and `conflict` if the keys stay
         busy. After an `UnknownOutcome`, pass the same actions and its `problem["idempotency_key"]`
         within a minute to learn the outcome.
@@ -343,7 +354,7 @@ class Methods(Queries, Groups):
         address: Address | str,
         operation: Operation,
         *,
-        expires_in: int | None = None,
+        expires_in: Duration | None = None,
         w: int | None = None,
         quorum: Quorum | None = None,
         level: Level | None = None,
@@ -351,22 +362,22 @@ class Methods(Queries, Groups):
         """Applies an operation. It counts once, however often the client has to send it, unless the
         result says `at_least_once`.
         """
-        request = _post(
-            address, operation, {"expires_in": expires_in, "w": w, "level": level, "quorum": quorum}
-        )
+        parameters = {**expiry(expires_in, None), "w": w, "level": level, "quorum": quorum}
+        request = _post(address, operation, parameters)
         deadline = yield from self._wait_for_key(address)
-        return (yield from self._cluster.write(request, deadline))
+        return (yield from self._cluster.writer.write(request, deadline))
 
     @method
     def repeat(self, write: PendingWrite) -> Call[Written]:
         """Sends the write of an `UnknownOutcome` again."""
-        return self._cluster.send(write, self._cluster.deadline(), may_be_stored=True)
+        return self._cluster.writer.repeat(write, self._cluster.deadline())
 
     @method
     def get_many(
         self, addresses: Sequence[Address | str], *, level: Level | None = None
     ) -> Call[list[Entry | ShoalError]]:
         """Reads up to 1,000 keys with one request. Returns an entry or an error for each."""
+        check_addresses(addresses)
         items = [
             {"at": at, "get": True, **self._cluster.regions.own_write(at, "context")}
             for at in map(Address.path_of, addresses)
@@ -566,22 +577,37 @@ class Methods(Queries, Groups):
         """Applies an operation after a read: with its context, or in a consistent keyspace with its
         version.
         """
-        check_after(after)
         deadline = yield from self._wait_for_key(address)
+        after = yield from self._checked_after(address, after, deadline)
         if after and (yield from self._conflict_at(address, deadline)) is not None:
             operation, after = operation.after(after), None
         elif (
             after
             and "document" in operation.document
-            and parameters["expires_in"] is None
-            and parameters["expires_at"] is None
+            and not parameters.keys() & {"expires_in", "expires_at"}
         ):
-            parameters |= _expiry(None, after.expires_at)
+            parameters |= expiry(None, after.expires_at)
         return (
-            yield from self._cluster.write(
+            yield from self._cluster.writer.write(
                 _with_terms(_post(address, operation, parameters), after, fence), deadline
             )
         )
+
+    def _checked_after(
+        self, address: Address | str, after: Read | None, deadline: float
+    ) -> Call[Read | None]:
+        """Returns the read that a write follows, if there is one."""
+        if after is _NOT_GIVEN:
+            return None
+        check_after(after)
+        # The caller has meant a condition, and would silently get a write without one.
+        if after is None and (yield from self._conflict_at(address, deadline)) is None:
+            raise ShoalError(
+                "bad_request",
+                "`after` is None; use `create` for a key that was absent, "
+                "or leave `after` out to write without a condition",
+            )
+        return after
 
     def _conflict_at(self, address: Address | str, deadline: float) -> Call[Conflict | None]:
         """Returns the conflict mode; `None` in a consistent keyspace."""
@@ -602,8 +628,9 @@ class Methods(Queries, Groups):
             **operation,
             **{name: value for name, value in optional.items() if value is not None},
         }
-        return self._cluster.decide(
-            _post(address, Operation(operation), parameters or {}),
+        request = _post(address, Operation(operation), parameters or {})
+        return self._cluster.writer.decide(
+            replace(request, may_hedge=True),
             self._cluster.deadline(),
             itemgetter(wanted),
         )
@@ -647,7 +674,11 @@ class Methods(Queries, Groups):
             ):
                 raise
         request = Request(
-            "GET", request.path, {"r": 1 if is_relaxed else None, "level": level}, is_for_write=True
+            "GET",
+            request.path,
+            {"r": 1 if is_relaxed else None, "level": level},
+            is_for_write=True,
+            may_hedge=True,
         )
         return (yield from self._cluster.request(request, deadline, Entry.of_response))
 
@@ -659,6 +690,7 @@ class Methods(Queries, Groups):
             f"data/{path}",
             parameters,
             self._cluster.regions.own_write(path, "Shoal-Context"),
+            may_hedge=True,
         )
 
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:
@@ -679,13 +711,6 @@ def _written(response: Json) -> Written:
     )
 
 
-def _expiry(expires_in: int | None, expires_at: float | None) -> Json:
-    return {
-        "expires_in": expires_in,
-        "expires_at": None if expires_at is None else f"{expires_at * 1000:.0f}",
-    }
-
-
 def _post(address: Address | str, operation: Operation, parameters: Json) -> Request:
     return Request(
         "POST",
@@ -701,7 +726,13 @@ def _with_terms(
     """Adds the conditions that a key is still as it was read, and has seen no greater fencing
     token.
     """
-    headers = {"Shoal-Fence": str(fence)} if fence is not None else {}
+    if fence is None and not unchanged:
+        return request
+
+    headers = {}
+    if fence is not None:
+        check_integer("fence", fence)
+        headers["Shoal-Fence"] = str(fence)
     if unchanged:
         headers |= (
             {"If-None-Match": "*"}

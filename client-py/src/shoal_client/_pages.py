@@ -11,7 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from ._calls import Call, Cluster, Request
+from ._calls import Call
+from ._cluster.cluster import Cluster
+from ._cluster.request import Request
 from ._data import Address, Json, each, encode_json
 from ._errors import ShoalError
 

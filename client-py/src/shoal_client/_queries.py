@@ -9,7 +9,9 @@ from urllib.parse import unquote
 
 from ._aggregates import Aggregates, with_page
 from ._binding import generator, method
-from ._calls import Call, Cluster, Request, Sleep
+from ._calls import Call, Sleep
+from ._cluster.cluster import Cluster
+from ._cluster.request import Request
 from ._data import Address, Entry, Json, each, encode_json
 from ._documents import Document, Index, Projection
 from ._errors import ShoalError

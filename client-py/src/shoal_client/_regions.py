@@ -1,9 +1,9 @@
 """The order in which a client uses the regions of its URLs, and the writes that it must still read
 after a move. This module does no I/O.
 
-Shape: nodes are indexes into the URLs. The named region comes first, and then the others by their
-round trips. A region that has failed a request which another one then served is *left*: it comes
-last until it has been healthy for a minute.
+Shape: the named region comes first, and then the others by their round trips. A region that has
+failed a request which another one then served is *left*: it comes last until it has been healthy
+for a minute.
 Source: docs/design/regions.md#clients.
 """
 
@@ -16,6 +16,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
+from ._cluster.node import Node
 from ._data import Json
 from ._errors import ShoalError
 
@@ -54,9 +55,9 @@ class Regions:
         #: Whether the application or a node has named a region; `None` until a node has responded.
         self.are_named = True if preferred else None
         #: By node: its region and its round trip in seconds.
-        self.measured: dict[int, tuple[str, float]] = {}
+        self.measured: dict[Node, tuple[str, float]] = {}
         #: By node: the region of its latest response.
-        self.responded: dict[int, str] = {}
+        self.responded: dict[Node, str] = {}
         self.ranking: dict[str, None] = {preferred: None} if preferred else {}
         self.left_until: dict[str, float] = {}
         self.written: OrderedDict[str, OwnWrite] = OrderedDict()
@@ -67,11 +68,11 @@ class Regions:
         self.forgotten: dict[tuple[str, frozenset[str]], float] = {}
         self.lock = threading.Lock()
 
-    def of(self, node: int) -> str:
+    def of(self, node: Node) -> str:
         """Returns the region of a node; empty if it is unknown."""
         return self.measured.get(node, ("", 0))[0]
 
-    def serving(self, node: int) -> str:
+    def serving(self, node: Node) -> str:
         """Returns the region that serves a node's URL now. A load balancer can change it."""
         return self.responded.get(node) or self.of(node)
 
@@ -84,34 +85,30 @@ class Regions:
         measured = self.measured.copy()
         least = min((seconds for _, seconds in measured.values()), default=0)
         nodes = sorted(
-            measured, key=lambda node: (max(measured[node][1], least + MARGIN_SECONDS), node)
+            measured, key=lambda node: (max(measured[node][1], least + MARGIN_SECONDS), node.number)
         )
         kept = [region for region in self.ranking if region == self.preferred or not self.failover]
         self.ranking = dict.fromkeys(filter(None, [*kept, *map(self.of, nodes)]))
 
-    def choose(self, nodes: Sequence[int], settings: Json, failed: Sequence[int]) -> int:
+    def choose(self, nodes: Sequence[Node], settings: Json, failed: Sequence[Node]) -> Node:
         """Returns the best node for a keyspace with these settings, after attempts at `failed`.
-        Raises if none is allowed.
+        Among equals it is the first of `nodes`. Raises if none is allowed.
         """
         area, ranking = settings.get("regions", []), [*self.ranking]
         allowed = area if settings.get("confined") else []
         if not self.failover and not settings.get("consistent"):
-            if (
-                self.preferred
-                and len(self.measured) == len(nodes)
-                and not self.reaches([self.preferred])
-            ):
+            if self.preferred and self._knows_all(nodes) and not self.reaches([self.preferred]):
                 raise ShoalError(
                     "config", f"none of the client's URLs leads to the region {self.preferred}"
                 )
             allowed = [region for region in ranking if region in area][:1] or allowed
         if not (usable := [node for node in nodes if not allowed or self.of(node) in allowed]):
-            code = "wrong_region" if len(self.measured) == len(nodes) else "connect"
+            code = "wrong_region" if self._knows_all(nodes) else "connect"
             raise ShoalError(
                 code, f"none of the client's URLs leads to a node in {' or '.join(allowed)}"
             )
 
-        def cost(node: int) -> tuple[float, ...]:
+        def cost(node: Node) -> tuple[float, ...]:
             region = self.of(node)
             rounds = sum(self.of(other) == region for other in failed) // FAILURES_MAX
             rank = ranking.index(region) if region in ranking else math.inf
@@ -119,13 +116,16 @@ class Regions:
 
         return min(usable, key=cost)
 
+    def _knows_all(self, nodes: Sequence[Node]) -> bool:
+        return all(node in self.measured for node in nodes)
+
     def is_left(self, region: str) -> bool:
         return time.monotonic() < self.left_until.get(region, -math.inf)
 
     def leave(self, region: str) -> None:
         self.left_until[region] = time.monotonic() + RETURN_SECONDS
 
-    def served(self, node: int, failed: Sequence[int]) -> None:
+    def served(self, node: Node, failed: Sequence[Node]) -> None:
         """Stays in the region of a node that has served a request after other regions have failed
         it.
         """

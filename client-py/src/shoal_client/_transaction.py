@@ -17,14 +17,31 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
 
-from ._calls import Await, Call, Cluster, Request, Sleep, hold
-from ._data import Address, Entry, Json, decode_json, each, encode_json
+from ._calls import Await, Call, Sleep, hold
+from ._cluster.cluster import Cluster
+from ._cluster.request import Request
+from ._data import (
+    Address,
+    Entry,
+    Json,
+    check_addresses,
+    check_integer,
+    decode_json,
+    each,
+    encode_json,
+)
 from ._errors import ShoalError, UnknownOutcome
+from ._expiry import Duration, Instant, expiry
 
 #: The longest pause before a function runs again doubles from the first to the second.
 RERUN_FIRST_SECONDS = 0.01
 RERUN_MAX_SECONDS = 0.5
 INTEGERS = range(-(2**63), 2**63)
+
+#: The members of an action (docs/reference/http.md#transactions), beside `at`.
+KINDS = {"put", "document", "patch", "add", "delete", "check", "get"}
+CONDITIONS = {"if_version", "if_absent", "if_present"}
+OPTIONS = {"where", "least", "most", "fence", "expires_in", "expires_at", "lifetime"}
 
 
 @dataclass(frozen=True)
@@ -70,8 +87,8 @@ class Run:
         address: Address | str,
         value: Any,
         *,
-        expires_in: int | None = None,
-        expires_at: float | None = None,
+        expires_in: Duration | None = None,
+        expires_at: Instant | None = None,
         new_lifetime: bool = False,
         fence: int | None = None,
     ) -> None:
@@ -95,8 +112,8 @@ class Run:
         changes: Json,
         *,
         where: Json | None = None,
-        expires_in: int | None = None,
-        expires_at: float | None = None,
+        expires_in: Duration | None = None,
+        expires_at: Instant | None = None,
         fence: int | None = None,
     ) -> None:
         """Applies a JSON merge patch. The transaction is `refused` unless the value matches
@@ -329,8 +346,7 @@ def perform(
 
 def gets_of(addresses: Sequence[Address | str]) -> list[Json]:
     """Returns the actions that read these keys."""
-    if isinstance(addresses, (str, Address)):
-        raise ShoalError("bad_request", "a snapshot takes a list of addresses")
+    check_addresses(addresses)
     return [{"at": address, "get": True} for address in addresses]
 
 
@@ -340,24 +356,39 @@ def entry_of(result: Json) -> Entry:
 
 
 def _encode(action: Json) -> Json:
+    """Returns an action in the form of the JSON API, or raises `bad_request`."""
     if not isinstance(action, dict) or not isinstance(action.get("at"), (str, Address)):
         raise ShoalError(
             "bad_request", "a commit takes a list of dicts, each with an address in `at`"
         )
-    encoded = {name: value for name, value in action.items() if value is not None or name == "put"}
-    if action.get("if_version", 0) is None:
+    for name in action.keys() - {"at", *KINDS, *CONDITIONS, *OPTIONS}:
+        raise ShoalError("bad_request", f"an action has no option {name!r}")
+    for name in action.keys() & {"if_absent", "if_present"}:
+        if action[name] is not True:
+            raise ShoalError("bad_request", f"invalid {name} {action[name]!r}: it must be True")
+
+    # An option that is `None` is not given, as in a method.
+    encoded = {
+        name: value for name, value in action.items() if value is not None or name not in OPTIONS
+    }
+    encoded["at"] = Address.path_of(action["at"])
+    encoded |= expiry(encoded.pop("expires_in", None), encoded.pop("expires_at", None))
+
+    # `None` is the version of an absent key, so this stays a condition.
+    if encoded.get("if_version", 0) is None:
+        del encoded["if_version"]
         encoded["if_absent"] = True
-    if isinstance(encoded.get("expires_at"), (int, float)):
-        encoded["expires_at"] = round(encoded["expires_at"] * 1000)
-    return {**encoded, "at": Address.path_of(action["at"])}
+    for name in encoded.keys() & {"if_version", "fence"}:
+        check_integer(name, encoded[name])
+    return encoded
 
 
 def _most_confined(cluster: Cluster, keyspaces: list[str], deadline: float) -> Call[str]:
     """Returns a keyspace whose regions may get the data of all the others."""
     areas: dict[str, set[str]] = {}
     for name in dict.fromkeys(keyspaces):
-        yield from cluster.locate(name, deadline)
-        if (settings := cluster.settings.get(name, (0, {}))[1]).get("confined"):
+        yield from cluster.locator.locate(name, deadline)
+        if (settings := cluster.known_settings(name)).get("confined"):
             areas[name] = set(settings["regions"])
     smallest = min(areas, key=lambda name: len(areas[name]), default=keyspaces[0])
     if not all(areas[smallest] <= area for area in areas.values()):

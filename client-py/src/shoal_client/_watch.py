@@ -4,12 +4,18 @@ import re
 import time
 from typing import Any
 
-import httpx
-
-from ._calls import MALFORMED, Cluster, Failure, Request, error_of
+from ._cluster.attempt import Attempt
+from ._cluster.cluster import Cluster
+from ._cluster.failure import MALFORMED, Failure
+from ._cluster.node import Node
+from ._cluster.request import Request
+from ._cluster.retries import backoff, may_go_on
 from ._data import Change, Entry, decode_json
 from ._errors import ShoalError
+from ._http.exchange import Exchange
+from ._http.messages import HttpResponse, TransportError
 
+CONTENT_TYPE = "text/event-stream"
 #: A node sends something every three seconds, so a longer silence means that the node is lost.
 SILENCE_SECONDS = 10
 #: A node that cannot serve a stream says so within this time. So an older stream has worked.
@@ -26,11 +32,14 @@ class Watch:
             isinstance(position, str) and re.fullmatch(r"[!-~]*", position.strip())
         ):
             raise ShoalError("config", "invalid position: it must be the `position` of a change")
-        self.cluster, self.path, self.node = cluster, path, cluster.node
+        self.cluster = cluster
+        self.path = path
+        #: The node of the current stream. The watch stays there while that works.
+        self.node: Node | None = None
         self.parameters = {"below": below or None, "initial": None if initial else False}
         self.address = path.removeprefix("data/")
         #: The nodes whose streams have failed since one has worked.
-        self.failed: list[int] = []
+        self.failed: list[Node] = []
         self.position = (position or "").strip()
         #: When the first bytes of the current stream arrived, and the error that it has reported.
         self.opened_at: float | None = None
@@ -38,26 +47,23 @@ class Watch:
         self.has_delivered = False
         self.event: dict[str, Any] = {}
         self.rest = bytearray()
-        self.failures_count = 0
         self.failing_since = 0.0
 
-    def request(self) -> httpx.Request:
-        """Returns the request for the next stream."""
-        self.node, self.event, self.rest = (
-            self.cluster.choose(self.address, self.failed),
-            {},
-            bytearray(),
-        )
-        self.opened_at = self.reported = None
+    def next_exchange(self) -> Exchange:
+        """Returns the exchange for the next stream."""
+        settings = self.cluster.known_settings(self.address)
+        self.node = self.cluster.balancer.choose(settings, self.failed, preferred=self.node)
+        self.node.take_turn()
+        self.event = {}
+        self.rest = bytearray()
+        self.opened_at = None
+        self.reported = None
         self.has_delivered = False
-        headers = {"Accept": "text/event-stream", "Last-Event-ID": self.position}
-        request = self.cluster.prepare(
-            Request("GET", self.path, self.parameters, headers=headers),
-            self.node,
-            self.cluster.timeout,
-        )
-        request.extensions["timeout"]["read"] = SILENCE_SECONDS
-        return request
+
+        headers = {"Accept": CONTENT_TYPE, "Last-Event-ID": self.position}
+        request = Request("GET", self.path, self.parameters, headers, needs_new_connection=True)
+        attempt = Attempt(request, self.node, SILENCE_SECONDS)
+        return Exchange(self.cluster.http_request(attempt), CONTENT_TYPE)
 
     def read(self, chunk: bytes) -> list[Change]:
         """Returns the changes that end in these bytes. Only a line feed ends a line; other line
@@ -68,72 +74,93 @@ class Watch:
         except MALFORMED as error:
             raise ShoalError("protocol", f"the stream has a malformed event: {error}") from error
 
-    def _changes(self, chunk: bytes) -> list[Change]:
-        self.opened_at = self.opened_at or time.monotonic()
-        self.rest += chunk
-        if b"\n" not in chunk:
-            return []
-        *lines, self.rest = self.rest.split(b"\n")
-        changes = []
-        for line in lines:
-            name, _, value = line.decode().partition(": ")
-            self.event[name] = value
-            if not line:
-                event, self.event = self.event, {}
-                self.position = event.get("id", self.position)
-                if event.get("event") == "error":
-                    problem = decode_json(event["data"])
-                    self.reported = Failure(
-                        error_of(problem), pause_seconds=problem.get("retry_after_ms", 0) / 1000
-                    )
-                elif "event" in event:
-                    changes.append(
-                        Change(event["event"], Entry.of(decode_json(event["data"])), self.position)
-                    )
-        self.has_delivered |= bool(changes)
-        return changes
-
-    def pause_after(self, response: httpx.Response | httpx.RequestError) -> float:
-        """Returns how long to wait before the next stream.
+    def pause_after(self, exchange: Exchange) -> float:
+        """Returns how long to wait before the next stream. An exchange without an outcome was
+        silent for too long.
 
         Raises the error if it is final, or if every node has failed and the client's timeout has
         passed.
         """
+        assert self.node, "a stream was opened"
         now = time.monotonic()
-        if not self.reported and (
-            self.has_delivered or now - (self.opened_at or now) > SILENCE_SECONDS
-        ):
+        nodes_count = len(self.cluster.balancer.nodes)
+        stream_seconds = now - (self.opened_at or now)
+        is_broken = not isinstance(exchange.outcome, HttpResponse)
+        if is_broken:
+            self.node.breaker.note_failure(now)
+
+        if not self.reported and (self.has_delivered or stream_seconds > SILENCE_SECONDS):
             # Every stream ends after a while, so this is no failure yet.
             self.cluster.regions.served(self.node, self.failed)
-            self.failures_count, self.failed = 0, []
-            return (
-                0
-                if isinstance(response, httpx.Response)
-                else self.cluster.pause_after(self.node, 1)
-            )
-        if self.failures_count == 0 or now - (self.opened_at or now) > PROVEN_SECONDS:
-            self.failures_count, self.failing_since, self.failed = 0, now, []
-        self.failures_count += 1
+            self.failed = []
+            return backoff(1, nodes_count) if is_broken else 0
+
+        if not self.failed or stream_seconds > PROVEN_SECONDS:
+            self.failing_since = now
+            self.failed = []
         self.failed.append(self.node)
+        failures_count = len(self.failed)
 
-        if isinstance(response, httpx.Response) and is_stream(response):
-            ended = Failure(ShoalError("connect", "the stream has ended"))
-        else:
-            ended = Failure.of(response) or Failure(
-                ShoalError("bad_request", f"{self.path} is neither a collection nor a keyspace")
-            )
-        failure, nodes_count = self.reported or ended, len(self.cluster.urls)
-        may_fit_elsewhere = failure.error.code == "limit" and self.failures_count < nodes_count
-        has_lasted = (
-            self.failures_count > nodes_count and now - self.failing_since > self.cluster.timeout
-        )
-        if has_lasted or not (
-            may_fit_elsewhere or self.cluster.may_go_on(failure.error, self.failures_count)
-        ):
+        failure = self.reported or self._failure_of(exchange)
+        may_fit_elsewhere = failure.error.code == "limit" and failures_count < nodes_count
+        if not (may_fit_elsewhere or may_go_on(failure.error, failures_count, nodes_count)):
             raise failure.error
-        return max(self.cluster.pause_after(self.node, self.failures_count), failure.pause_seconds)
+        if failures_count > nodes_count and now - self.failing_since > self.cluster.timeout:
+            raise failure.error
+        return max(backoff(failures_count, nodes_count), failure.pause_seconds)
+
+    def _changes(self, chunk: bytes) -> list[Change]:
+        if not chunk:
+            return []
+        self.opened_at = self.opened_at or time.monotonic()
+        self.rest += chunk
+        if b"\n" not in chunk:
+            return []
+
+        *lines, self.rest = self.rest.split(b"\n")
+        changes = []
+        for line in lines:
+            if line:
+                name, _, value = line.decode().partition(": ")
+                self.event[name] = value
+            elif change := self._end_event():
+                changes.append(change)
+                self.has_delivered = True
+        return changes
+
+    def _end_event(self) -> Change | None:
+        event = self.event
+        self.event = {}
+        if "id" in event:
+            self.position = event["id"]
+        elif "position" in event:
+            self.position = _moved(self.position, event["position"])
+
+        if event.get("event") == "error":
+            self.reported = Failure.of_problem(decode_json(event["data"]))
+        elif "event" in event:
+            return Change(event["event"], Entry.of(decode_json(event["data"])), self.position)
+        return None
+
+    def _failure_of(self, exchange: Exchange) -> Failure:
+        outcome = exchange.outcome or TransportError("timeout", "the stream is silent")
+        origin = exchange.request.origin
+        if isinstance(outcome, TransportError):
+            return Failure.of_transport(outcome, origin)
+        if outcome.has_type(CONTENT_TYPE):
+            return Failure(ShoalError("connect", "the stream has ended"))
+
+        failure = Failure.of_response(outcome, origin)
+        is_record = outcome.is_success and outcome.has_type("application/json")
+        if is_record or failure.error.code == "not_found":
+            detail = f"{self.path} is neither a collection nor a keyspace"
+            return Failure(ShoalError("bad_request", detail))
+        return failure
 
 
-def is_stream(response: httpx.Response) -> bool:
-    """Returns whether a node has begun to send events."""
-    return str(response.headers.get("Content-Type")).startswith("text/event-stream")
+def _moved(position: str, difference: str) -> str:
+    """Applies `N TEXT`: the first N characters of the previous position, followed by the text."""
+    kept, _, text = difference.partition(" ")
+    if not 0 <= int(kept) <= len(position):
+        raise ValueError("the position keeps more than the previous one has")
+    return position[: int(kept)] + text

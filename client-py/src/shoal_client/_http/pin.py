@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import hashlib
 import re
-import socket
 import ssl
 import sys
 
-import httpx
-
-from ._errors import ShoalError
+from .._errors import ShoalError
+from .messages import TransportError
+from .streams import Io, Stream, TlsStream
 
 #: The name in the certificate of every node, whatever its address.
 NODE_NAME = "node.shoal.internal"
@@ -47,38 +46,23 @@ class PinnedCa:
         # An operator's own CA may be an intermediate one.
         self.context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
-    def fetch(self, request: httpx.Request) -> None:
-        """Gets the CA from the node that `request` is for, or raises `httpx.ConnectError`. This
-        blocks.
-        """
+    def fetch(self, stream: Stream) -> Io[None]:
+        """Gets the CA from the node at the other end of a new stream, or raises `untrusted`."""
         unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
-        address, seconds = (
-            (request.url.host, request.url.port or 443),
-            request.extensions["timeout"]["connect"],
-        )
-        try:
-            with (
-                socket.create_connection(address, seconds) as plain,
-                unverified.wrap_socket(plain, server_hostname=NODE_NAME) as tls,
-            ):
-                pinned = [
-                    certificate
-                    for certificate in _chain(tls)
-                    if hashlib.sha256(certificate).digest() == self.digest
-                ]
-        except (OSError, UnicodeError) as error:
-            raise httpx.ConnectError(str(error), request=request) from error
-        if not pinned:
-            raise httpx.ConnectError(
-                "CERTIFICATE_VERIFY_FAILED: the pinned CA is not in the node's chain",
-                request=request,
-            )
-        self.context.load_verify_locations(cadata=pinned[0])
-        self.is_fetched = True
+        unverified.check_hostname = False
+        unverified.verify_mode = ssl.CERT_NONE
+        secured = TlsStream(stream, unverified, NODE_NAME)
+        yield from secured.handshake()
+
+        for certificate in _chain(secured.tls):
+            if hashlib.sha256(certificate).digest() == self.digest:
+                self.context.load_verify_locations(cadata=certificate)
+                self.is_fetched = True
+                return
+        raise TransportError("untrusted", "the pinned CA is not in the node's chain")
 
 
-def _chain(tls: ssl.SSLSocket) -> list[bytes]:
+def _chain(tls: ssl.SSLObject) -> list[bytes]:
     if sys.version_info >= (3, 13):
         return tls.get_unverified_chain()
     chain = tls._sslobj.get_unverified_chain()  # type: ignore[attr-defined]

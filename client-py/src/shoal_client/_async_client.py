@@ -1,0 +1,329 @@
+"""The client for asyncio. It performs the steps of calls by awaiting them.
+
+Shape: all event loops share the session, the locks and the idle connections. Tasks and batches
+belong to one loop, and are in its `LoopState`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import threading
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, TypeVar, cast
+from weakref import WeakKeyDictionary
+
+from ._calls import Await, Call, Lock, Sleep, Start, Step, Wait
+from ._cluster.cluster import Cluster
+from ._data import Address, Change
+from ._files import AsyncFiles
+from ._http.awaiting import AsyncTransport
+from ._http.connection import Pool
+from ._http.dialer import Ca
+from ._lease import Lease
+from ._locks import Locks, Ticket
+from ._methods import Methods
+from ._sender import Sender
+from ._transaction import AsyncTransaction, transact
+from ._watch import SILENCE_SECONDS, Watch
+
+T = TypeVar("T")
+
+
+@dataclass
+class LoopState:
+    """The tasks of a client in one event loop. Only they refer to the loop, so an ended loop is
+    freed.
+    """
+
+    sender: Sender
+    keepers: dict[Lease, asyncio.Task[None]] = field(default_factory=dict)
+    background: set[asyncio.Task[None]] = field(default_factory=set)
+
+
+class AsyncClient(Methods):
+    """The same as `Client`, for asyncio. Tasks, event loops and threads can share it.
+
+    Gets and writes that begin in the same turn of a loop share a request. Each still has its own
+    timeout, cancellation and error.
+    """
+
+    _awaits = True
+
+    def __init__(
+        self,
+        urls: str | Sequence[str],
+        *,
+        token: str | None = None,
+        ca: Ca | None = None,
+        timeout: float = 10,
+        region: str | None = None,
+        failover: bool = True,
+    ) -> None:
+        self._cluster = Cluster(urls, token, timeout, region, failover)
+        self._cluster.joins_batches = True
+        self._dialer = self._cluster.dialer(ca)
+        self._open()
+
+    async def __aenter__(self) -> AsyncClient:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Waits for the locks that are being released, and closes the connections. Other event
+        loops can still use the client.
+        """
+        state = self._state()
+        if releases := [keeper for lease, keeper in state.keepers.items() if lease._is_left]:
+            await asyncio.wait(releases)
+
+        state.sender.transport.close()
+        if tasks := state.background | state.sender.tasks:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+    def files(self, path: Address | str) -> AsyncFiles:
+        """The same as `Client.files`."""
+        return AsyncFiles(self._cluster, self._run, path)
+
+    async def transaction(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+        """The same as `Client.transaction`, for an `async def` function."""
+        return cast(
+            T,
+            await self._run(
+                transact(
+                    lambda: AsyncTransaction(self._cluster, self._run),
+                    function,
+                    self._cluster.deadline(),
+                )
+            ),
+        )
+
+    async def watch(
+        self,
+        address: Address | str,
+        *,
+        position: str | None = None,
+        below: bool = False,
+        initial: bool = True,
+    ) -> AsyncGenerator[Change, None]:
+        """The same as `Client.watch`, for `async for`."""
+        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position, below, initial)
+        await self._run(self._cluster.locator.locate(watch.address, self._cluster.deadline()))
+        while True:
+            transport = self._state().sender.transport
+            exchange = watch.next_exchange()
+            try:
+                transport.begin(exchange)
+                while exchange.outcome is None:
+                    try:
+                        await asyncio.wait_for(transport.wait(exchange), SILENCE_SECONDS)
+                    except asyncio.TimeoutError:
+                        break
+                    for change in watch.read(exchange.take_chunks()):
+                        yield change
+                pause = watch.pause_after(exchange)
+            finally:
+                exchange.abandon()
+            await asyncio.sleep(pause)
+
+    @asynccontextmanager
+    async def lock(
+        self,
+        address: Address | str,
+        *,
+        seconds: float = 10,
+        holder: Any = None,
+        wait: float = math.inf,
+        on_lost: Callable[[], object] | None = None,
+    ) -> AsyncGenerator[Lease, None]:
+        """The same as `Client.lock`, for `async with`. A task renews the lease, so the block must
+        not block the event loop.
+
+        A cancellation at any point releases the lock. `on_lost` runs in the event loop; it can be
+        the `cancel` of the holder's task.
+        """
+        keepers = self._state().keepers
+        lease = Lease(self._cluster, address, seconds, on_lost)
+        task = asyncio.current_task()
+        acquired = asyncio.Event()
+        left = asyncio.Event()
+
+        def leave(_: object = None) -> None:
+            lease._is_left = True
+            left.set()
+
+        async def perform(step: Step, held: list[Ticket]) -> Any:
+            while True:
+                try:
+                    return await (
+                        _wait_for_event(left, step.seconds)
+                        if isinstance(step, Sleep)
+                        else self._perform(step, held)
+                    )
+                except asyncio.CancelledError:
+                    # `asyncio.run` cancels all tasks at its end, and waits for them. The keeper
+                    # must outlive the holder's task.
+                    if task:
+                        task.add_done_callback(leave)
+                    if isinstance(step, Sleep):
+                        return None
+
+        def end(_: object) -> None:
+            del keepers[lease]
+            acquired.set()
+
+        keeper = keepers[lease] = asyncio.create_task(
+            self._run(lease._keep(holder, wait, acquired.set), perform)
+        )
+        try:
+            keeper.add_done_callback(end)
+            await acquired.wait()
+            if keeper.cancelled():
+                raise asyncio.CancelledError
+            lease._check()
+            yield lease
+        finally:
+            leave()
+            if lease.fence:
+                await asyncio.wait([keeper])
+        lease._check()
+
+    def _open(self) -> None:
+        self._pid = os.getpid()
+        self._pool = Pool()
+        self._locks = Locks()
+        self._states: WeakKeyDictionary[asyncio.AbstractEventLoop, LoopState] = WeakKeyDictionary()
+
+    def _follow_fork(self) -> None:
+        """The same as `Client._follow_fork`."""
+        if self._pid != os.getpid():
+            self._cluster.restart()
+            self._open()
+
+    def _state(self) -> LoopState:
+        """Returns the state for the running event loop."""
+        self._follow_fork()
+        loop = asyncio.get_running_loop()
+        state = self._states.get(loop)
+        if state is None:
+            state = LoopState(Sender(self._cluster, self._new_transport()))
+            self._states[loop] = state
+        return state
+
+    def _new_transport(self) -> AsyncTransport:
+        return AsyncTransport(self._dialer, self._pool)
+
+    async def _run(
+        self, call: Call[T], perform: Callable[[Step, list[Ticket]], Any] | None = None
+    ) -> T:
+        self._follow_fork()
+        perform = perform or self._perform
+        held: list[Ticket] = []
+        try:
+            step = next(call)
+            while True:
+                try:
+                    result = await perform(step, held)
+                except Exception as error:
+                    step = call.throw(error)
+                else:
+                    step = call.send(result)
+        except StopIteration as end:
+            return end.value  # type: ignore[no-any-return]
+        finally:
+            # After a cancellation, this abandons the call's attempts.
+            call.close()
+            for ticket in held:
+                ticket.release()
+
+    async def _perform(self, step: Step, held: list[Ticket]) -> Any:
+        if isinstance(step, Wait):
+            return await self._wait(step)
+        if isinstance(step, Lock):
+            ticket = Ticket(self._locks, step.name, step.count)
+            held.append(ticket)
+            ticket.enqueue()
+            if not ticket.is_granted:
+                await _wait_for_ticket(ticket, step.seconds)
+            return ticket.release if ticket.is_granted else None
+        if isinstance(step, Sleep):
+            return await asyncio.sleep(step.seconds)
+        if isinstance(step, Await):
+            return await step.awaitable
+        return self._start(step)
+
+    async def _wait(self, step: Wait) -> None:
+        if any(attempt.outcome is not None for attempt in step.attempts):
+            return
+
+        loop = asyncio.get_running_loop()
+        woken = loop.create_future()
+        wake = partial(_resolve, woken)
+        for attempt in step.attempts:
+            attempt.on_finish = wake
+            if not attempt.is_submitted:
+                self._state().sender.submit(attempt)
+
+        timer = loop.call_later(step.until - time.monotonic(), wake)
+        try:
+            await woken
+        finally:
+            timer.cancel()
+
+    def _start(self, step: Start) -> None:
+        background = self._state().background
+        task = asyncio.create_task(self._run(step.call))
+        background.add(task)
+        task.add_done_callback(background.discard)
+
+
+async def _wait_for_ticket(ticket: Ticket, seconds: float) -> None:
+    """Waits until a ticket is granted. If the time is up first, the ticket leaves its queue."""
+    loop = asyncio.get_running_loop()
+    woken = loop.create_future()
+    thread = threading.get_ident()
+
+    def wake() -> None:
+        # The holder may run in another thread.
+        call_soon = loop.call_soon if threading.get_ident() == thread else loop.call_soon_threadsafe
+        try:
+            call_soon(_resolve, woken)
+        except RuntimeError:
+            # This loop was closed while the call waited, so the call will never go on.
+            ticket.release()
+
+    ticket.wake = wake
+    timer = loop.call_later(seconds, _resolve, woken)
+    try:
+        if not ticket.is_granted:
+            await woken
+    except BaseException:
+        ticket.release()
+        raise
+    finally:
+        timer.cancel()
+    ticket.give_up_waiting()
+
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+async def _wait_for_event(event: asyncio.Event, seconds: float) -> None:
+    """Waits until the event is set or the time is up, and clears it."""
+    timer = asyncio.get_running_loop().call_later(seconds, event.set)
+    try:
+        await event.wait()
+        event.clear()
+    finally:
+        timer.cancel()

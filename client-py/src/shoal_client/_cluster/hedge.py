@@ -1,0 +1,148 @@
+"""Hedged requests: a request that is late also goes to a second node, and the first success wins.
+
+Source: Dean and Barroso, "The Tail at Scale"; docs/decisions/0143.
+Invariants: at most two attempts of a request are in flight. A write is not reported as refused
+while its other attempt is in flight.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from .._calls import Call, Wait
+from .attempt import Attempt
+from .failure import VERDICTS, Failure
+from .node import Node
+
+if TYPE_CHECKING:
+    from .retries import Retries
+
+T = TypeVar("T")
+
+#: A request is late after this many usual latencies of the second node.
+DELAY_FACTOR = 3
+DELAY_SECONDS_MIN = 0.02
+#: The delay if the usual latency is unknown, or the request still waits for its connection.
+DELAY_SECONDS_FIRST = 0.1
+#: The budget: a tenth of the requests, and a reserve for a client whose calls are all stuck.
+TOKENS_PER_REQUEST = 0.1
+TOKENS_PER_SECOND = 10
+TOKENS_MAX = 10
+
+
+class HedgeBudget:
+    """A token bucket, so that hedges do not double an overload. Threads share it without a lock,
+    because a lost update costs at most one token.
+    """
+
+    def __init__(self) -> None:
+        self._tokens: float = TOKENS_MAX
+        self._refilled_at = time.monotonic()
+
+    def note_request(self) -> None:
+        self._tokens = min(self._tokens + TOKENS_PER_REQUEST, TOKENS_MAX)
+
+    def take(self, now: float) -> bool:
+        """Takes the token for one hedge, if there is one."""
+        refill = (now - self._refilled_at) * TOKENS_PER_SECOND
+        self._tokens = min(self._tokens + refill, TOKENS_MAX)
+        self._refilled_at = now
+        if self._tokens < 1:
+            return False
+        self._tokens -= 1
+        return True
+
+
+class Race(Generic[T]):
+    """An attempt and its hedges. It reports each failure to `retries` as it happens."""
+
+    def __init__(self, retries: Retries[T], first: Attempt, read: Callable[[Any], T]) -> None:
+        self._retries = retries
+        self._cluster = retries.cluster
+        self._read = read
+        self._running = [first]
+        self._failures: list[Failure] = []
+        #: When to consider a hedge. Most requests end before, and so never compute their delay.
+        self._hedge_at = first.began + DELAY_SECONDS_MIN
+
+    def run(self) -> Call[tuple[Node, T] | Failure]:
+        """Returns the winner with its result, or else the failure that says most."""
+        self._cluster.hedge_budget.note_request()
+        try:
+            while True:
+                yield Wait(self._running, self._next_timer())
+                now = time.monotonic()
+                if result := self._collect(now):
+                    return result
+                if len(self._running) == 1 and now >= self._hedge_at:
+                    self._consider_hedge(now)
+        finally:
+            for attempt in self._running:
+                attempt.abandon()
+
+    def _next_timer(self) -> float:
+        if len(self._running) == 1:
+            return min(self._running[0].expires_at, self._hedge_at)
+        return min(attempt.expires_at for attempt in self._running)
+
+    def _collect(self, now: float) -> tuple[Node, T] | Failure | None:
+        """Handles the attempts that have ended. Returns the result of the race, if it is over."""
+        for attempt in self._running.copy():
+            attempt.check_expiry(now)
+            if attempt.outcome is None:
+                continue
+            self._running.remove(attempt)
+
+            result = self._cluster.conclude(attempt, self._read)
+            if not isinstance(result, Failure):
+                self._note_losers(attempt, now)
+                return attempt.node, result
+
+            self._retries.note_failure(attempt.node, result)
+            self._failures.append(result)
+            # The other attempt of a write may be stored, unless this refusal holds for both.
+            if result.error.code in VERDICTS or (result.is_final and not attempt.request.is_write):
+                return result
+
+        if self._running:
+            return None
+        return max(self._failures, key=lambda failure: (failure.is_final, failure.pause_seconds))
+
+    def _note_losers(self, winner: Attempt, now: float) -> None:
+        for loser in self._running:
+            if loser.began < winner.began:
+                loser.node.breaker.note_lost_hedge(loser.began, now)
+
+    def _consider_hedge(self, now: float) -> None:
+        """Begins a hedge if the running attempt is late, or else sets the time to look again."""
+        [late] = self._running
+        node = self._cluster.balancer.choose_for_hedge(late.node, self._retries.failed)
+        seconds = min(late.seconds, self._retries.deadline - now)
+        if node is None or seconds <= 0:
+            self._hedge_at = math.inf
+            return
+
+        delay = _delay(late, node)
+        if now < late.waiting_since + delay:
+            self._hedge_at = late.waiting_since + delay
+            return
+
+        # All calls must get away from a node that was found bad. That moves load and adds none.
+        is_free = late.node.breaker.is_open and not node.breaker.is_open
+        if not is_free and not self._cluster.hedge_budget.take(now):
+            self._hedge_at = now + delay
+            return
+
+        self._retries.was_hedged = True
+        self._running.append(self._cluster.begin_attempt(late.request, node, seconds))
+
+
+def _delay(late: Attempt, second: Node) -> float:
+    usual = second.usual_latency.get(late.request.latency_class or "")
+    if usual is None:
+        return DELAY_SECONDS_FIRST
+    least = DELAY_SECONDS_MIN if late.is_sent else DELAY_SECONDS_FIRST
+    return max(DELAY_FACTOR * usual, least)

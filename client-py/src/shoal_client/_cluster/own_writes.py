@@ -1,0 +1,122 @@
+"""Lets reads see this client's writes after a move to another region.
+
+Source: docs/design/regions.md#clients.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from .._calls import Call
+from .._data import Json, decode_json, encode_json
+from .._errors import ShoalError
+from .._regions import CARRIED_KEYS_MAX
+from .failure import Failure, error_of, is_retryable
+from .node import Node
+from .request import Request
+
+if TYPE_CHECKING:
+    from .cluster import Cluster
+
+T = TypeVar("T")
+
+#: The errors that a read may have only because of the level `each`.
+TOO_HIGH = {"unavailable", "needs_index", "bad_query"}
+STALE = "this region may lack some writes of this client; repeat the call to read without them"
+
+
+def doubted(cluster: Cluster, request: Request, node: Node) -> set[str]:
+    """Returns the keyspaces of a read that have forgotten writes which the region of a node may
+    lack.
+    """
+    if not cluster.regions.are_named or request.is_write or request.is_for_write:
+        return set()
+    if request.parameters.get("level") == "each":
+        return set()
+
+    keyspaces = cluster.regions.doubted_in(cluster.regions.serving(node))
+    if keyspaces and request.path == "batch":
+        addresses = [item["at"] for item in decode_json(request.body)]
+    else:
+        addresses = [request.address]
+    return keyspaces & {address.split("/")[0] for address in addresses}
+
+
+def read_at_each(
+    cluster: Cluster, request: Request, node: Node, seconds: float, read: Callable[[Any], T]
+) -> Call[T | Failure]:
+    """Sends a read of `doubted` keyspaces to all regions. If that is impossible, it fails with
+    `stale` once.
+    """
+
+    def read_all(document: Any) -> T | Failure:
+        if request.path == "batch":
+            for result in document:
+                if result.get("code") in TOO_HIGH:
+                    return Failure(error_of(result))
+        return read(document)
+
+    keyspaces = doubted(cluster, request, node)
+    raised = replace(request, parameters={**request.parameters, "level": "each"})
+    result: T | Failure = yield from cluster.attempt(raised, node, seconds, read_all)
+    if not isinstance(result, Failure):
+        cluster.regions.confirm(keyspaces)
+    elif result.error.code in TOO_HIGH:
+        cluster.regions.waive(keyspaces, cluster.regions.serving(node))
+        return Failure(ShoalError("stale", STALE))
+    return result
+
+
+def carry(
+    cluster: Cluster, scan: Request, node: Node, seconds: float, deadline: float
+) -> Call[Failure | None]:
+    """Brings the client's writes to the region of a scan or a query, by reading their keys there.
+
+    Those that cannot be fetched fail it once, or the last writes to a lost region would stop all
+    queries.
+    """
+    region = cluster.regions.serving(node)
+    missing = cluster.regions.missing_in(region, scan.address, bool(scan.parameters.get("below")))
+    stale = []
+    while missing:
+        seconds = min(seconds, deadline - time.monotonic())
+        if seconds <= 0:
+            detail = "this client's writes are still being fetched from another region; try again"
+            return Failure(ShoalError("timeout", detail))
+
+        count_before = len(missing)
+        sent = missing[:CARRIED_KEYS_MAX]
+        missing = missing[CARRIED_KEYS_MAX:]
+        body = encode_json([{"at": at, "get": True, "context": own.context} for at, own in sent])
+        batch = Request(
+            "POST",
+            "batch",
+            {"level": "local"},
+            body=body,
+            needs_new_connection=scan.needs_new_connection,
+        )
+        errors = yield from cluster.attempt(batch, node, seconds, _errors_of)
+        if isinstance(errors, Failure):
+            return errors
+
+        for (at, own), error in zip(sent, errors):
+            if error and error.code in ("stale", "context_lost"):
+                stale.append(own)
+            elif error and (is_retryable(error) or error.code == "limit"):
+                missing.append((at, own))
+                # No key of this batch was fetched, so another one would not help.
+                if len(missing) == count_before:
+                    return Failure(error)
+            else:
+                own.regions.add(region)
+
+    for own in stale:
+        own.regions.add(region)
+    return Failure(ShoalError("stale", STALE)) if stale else None
+
+
+def _errors_of(results: list[Json]) -> list[ShoalError | None]:
+    return [error_of(result) if "code" in result else None for result in results]
