@@ -3,16 +3,14 @@ twice. Part of the release tier.
 """
 
 import collections
-import json
 import random
-import socket
 import subprocess
-import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from datetime import datetime, timezone
 
-from cluster import PROGRAM, TIMEOUT
+from cluster import TIMEOUT
+from dev import Dev
 from orders import Orders, OutOfStock
 
 from shoal_client import Client, ShoalError
@@ -67,41 +65,15 @@ def shop(
     return outcomes
 
 
-def free_port_base() -> int:
-    """Returns the first of three free ports in a row."""
-    for base in range(17400, 18000, 3):
-        with suppress(OSError), ExitStack() as stack:
-            for port in range(base, base + 3):
-                stack.enter_context(socket.create_server(("127.0.0.1", port)))
-            return base
-    raise OSError("no free ports")
-
-
 def main(stack: ExitStack) -> None:
-    directory = stack.enter_context(tempfile.TemporaryDirectory())
-
-    def dev(*arguments: str) -> "subprocess.Popen[bytes]":
-        process = stack.enter_context(
-            subprocess.Popen(
-                [PROGRAM, "--json", "dev", *arguments], cwd=directory, stdout=subprocess.PIPE
-            )
-        )
-        stack.callback(process.terminate)
-        return process
-
-    greeting = dev("--port-base", str(free_port_base())).stdout
-    assert greeting
-    urls = [f"http://{node['address']}" for node in json.loads(greeting.readline())["nodes"]]
-    services = [
-        Orders(stack.enter_context(Client(urls[n % 3 :] + urls[: n % 3], timeout=TIMEOUT)))
-        for n in range(len(CUSTOMERS))
-    ]
+    dev = Dev(stack)
+    services = [Orders(stack.enter_context(Client(dev.urls, timeout=TIMEOUT))) for _ in CUSTOMERS]
     orders = services[0]
     orders.set_up()
     for sku, quantity in STOCK.items():
         orders.restock(sku, quantity)
 
-    chaos = dev("chaos", "--seed", "1", "--for", "2m")
+    chaos = dev.chaos(seed=1, duration="2m")
     with ThreadPoolExecutor(len(CUSTOMERS)) as pool:
         outcomes = sum(
             pool.map(shop, services, CUSTOMERS, [chaos] * len(CUSTOMERS)),
