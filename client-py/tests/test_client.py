@@ -188,7 +188,8 @@ class Blocking(unittest.TestCase):
         for example in re.findall(
             "```python\n(.*?)```", (ROOT / "client-py/README.md").read_text(), re.DOTALL
         ):
-            exec(re.sub(r'Client\(".*"\)', "connect()", example), {"connect": self.connect})
+            connected = re.sub(r'Client\(".*"\)', "Client(urls, **options)", example)
+            exec(connected, {"urls": urls, "options": {"token": token, "timeout": TIMEOUT}})
 
     def test_the_examples_of_transactions_run_although_responses_are_lost(self) -> None:
         losses = itertools.cycle([True, False])
