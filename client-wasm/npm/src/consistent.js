@@ -132,10 +132,9 @@ export class Versioned {
   #terms;
 
   constructor(nodes, address, fence) {
-    const parts = typeof address === 'string' ? address.split('/') : address;
-    this.address = parts;
+    this.address = typeof address === 'string' ? address.split('/') : address;
     this.#nodes = nodes;
-    this.#terms = { at: transactions.encodeAddress(parts), fence };
+    this.#terms = { at: transactions.encodeAddress(address), fence };
   }
 
   fenced = (fence) => new Versioned(this.#nodes, this.address, fence);

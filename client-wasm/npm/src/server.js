@@ -8,6 +8,7 @@
 import { Nodes, Versioned, acquire } from './consistent.js';
 import { ShoalError } from './errors.js';
 import { Files } from './files/remote.js';
+import { checkActions, writeOptions } from './http/arguments.js';
 import { only, sleep } from './http/call.js';
 import { copyOf, perform, transaction } from './http/transaction.js';
 import { CHANGED, Transport, transportOf } from './http/transport.js';
@@ -84,19 +85,16 @@ export class Client extends Queries {
     return this.#change(
       address,
       new Operation({ document: defined(value) }),
-      only(options, `${TERMS} ${EXPIRY}`),
+      writeOptions(options, `${TERMS} ${EXPIRY}`),
     );
   }
 
   async patch(address, changes, options = {}) {
-    const { where } = only(options, `where ${TERMS} ${EXPIRY}`);
+    const { where } = writeOptions(options, `where ${TERMS} ${EXPIRY}`);
     // A condition on `undefined` would be lost in JSON.
     new Query({ where });
-    return this.#change(
-      address,
-      new Operation({ patch: encodePatch(changes), where: where ?? undefined }),
-      options,
-    );
+    const patch = encodePatch(changes);
+    return this.#change(address, new Operation(where ? { patch, where } : { patch }), options);
   }
 
   async get(address, options) {
@@ -107,7 +105,7 @@ export class Client extends Queries {
   }
 
   async put(address, value, options = {}) {
-    const { after } = only(options, `contentType ${TERMS} ${EXPIRY}`);
+    const { after } = writeOptions(options, `contentType ${TERMS} ${EXPIRY}`);
     const at = atOf(address);
     const copy = valueOf(value);
     checkAfter(after);
@@ -123,7 +121,7 @@ export class Client extends Queries {
 
   async update(address, merge, options = {}) {
     const at = atOf(address);
-    const { w, level } = only(options, 'expiresIn w level');
+    const { w, level } = writeOptions(options, 'expiresIn w level');
     return this.#keys.inTurn(at, options, async (turn) => {
       const { call, settings } = turn;
       // Without siblings, the write replaces values that a weak read has missed. So the caller must
@@ -152,11 +150,11 @@ export class Client extends Queries {
   }
 
   async delete(address, options) {
-    return this.#change(address, Operation.delete(), only(options, TERMS));
+    return this.#change(address, Operation.delete(), writeOptions(options, TERMS));
   }
 
   async apply(address, operation, options) {
-    return this.#change(address, operation, only(options, 'expiresIn w quorum level'));
+    return this.#change(address, operation, writeOptions(options, 'expiresIn w quorum level'));
   }
 
   async repeat(write, options) {
@@ -187,7 +185,11 @@ export class Client extends Queries {
 
   async create(address, value, options) {
     return (
-      await this.#decide(address, { put: defined(value), if_absent: true }, only(options, EXPIRY))
+      await this.#decide(
+        address,
+        { put: defined(value), if_absent: true },
+        writeOptions(options, EXPIRY),
+      )
     ).version;
   }
 
@@ -201,13 +203,13 @@ export class Client extends Queries {
       await this.#decide(
         address,
         { put: defined(value), if_version: version },
-        only(options, `fence ${EXPIRY}`),
+        writeOptions(options, `fence ${EXPIRY}`),
       )
     ).version;
   }
 
   async add(address, by, options = {}) {
-    const { least, most } = only(options, 'least most fence');
+    const { least, most } = writeOptions(options, 'least most fence');
     return (await this.#decide(address, { add: defined(by), least, most }, options)).value;
   }
 
@@ -216,6 +218,7 @@ export class Client extends Queries {
   }
 
   async commit(actions, options) {
+    checkActions(actions);
     const results = await perform(
       this.#sender(options),
       actions,
@@ -353,7 +356,7 @@ function post(at, members, options, unchanged) {
 function adapted(tx) {
   const terms = (options, names) => ({
     ...options,
-    ...parametersOf(only(options, `fence ${names}`, '')),
+    ...parametersOf(writeOptions(options, `fence ${names}`, '')),
   });
   return {
     get: async (at) => (await tx.get(at)) ?? null,

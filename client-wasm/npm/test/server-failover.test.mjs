@@ -265,6 +265,67 @@ test('a mistake that JSON would hide is refused before anything is sent', async 
   assert.deepEqual(sent, []);
 });
 
+test('a condition that is undefined does not make a write unconditional', async (t) => {
+  const { shoal, sent } = start(t);
+  const at = 'k/a/b';
+  const mistakes = [
+    () => shoal.commit([{ at, put: 1, if_version: undefined }]),
+    () => shoal.commit([{ at, put: 1, if_absent: undefined }]),
+    () => shoal.commit([{ at, add: -1, least: undefined }]),
+    () => shoal.commit([{ at, put: 1, ifVersion: undefined }]),
+    () => shoal.put(at, 1, { after: undefined }),
+    () => shoal.put(at, 1, { if_version: undefined }),
+    () => shoal.delete(at, { fence: undefined }),
+    () => shoal.patch(at, { a: 1 }, { where: undefined }),
+    () => shoal.add(at, 1, { most: undefined }),
+    () => shoal.clear('k/a', { prefix: undefined }),
+    () => shoal.transaction((tx) => tx.put(at, 1, { fence: undefined })),
+    async () => new Operation({ put: 1, if_version: undefined }),
+  ];
+  for (const mistake of mistakes) await assert.rejects(mistake, { code: 'config' }, `${mistake}`);
+  assert.deepEqual(sent, []);
+});
+
+test('an expiry in the wrong unit is refused, and so is an unknown option', async (t) => {
+  const { shoal, sent } = start(t);
+  const at = 'k/a/b';
+  const nowMs = Date.now();
+  const nowS = Math.floor(nowMs / 1000);
+  const mistakes = [
+    () => shoal.put(at, 1, { expiresAt: nowS }),
+    () => shoal.put(at, 1, { expiresAt: nowMs * 1000 }),
+    () => shoal.putDocument(at, {}, { expiresAt: new Date() }),
+    () => shoal.create(at, 1, { expiresIn: nowS }),
+    () => shoal.update(at, () => 1, { expiresIn: 0.5 }),
+    () => shoal.commit([{ at, put: 1, expires_in: nowMs }]),
+    () => shoal.commit([{ at, put: 1, expiresIn: 60 }]),
+    () => shoal.transaction((tx) => tx.put(at, 1, { expiresAt: nowS })),
+    () => shoal.createKeyspace('k', { conflict: 'lww', ttl: nowMs }),
+    () => shoal.createKeyspace('k', { conflict: 'lww', ttl_max: 60 }),
+  ];
+  for (const mistake of mistakes) await assert.rejects(mistake, { code: 'config' }, `${mistake}`);
+  assert.deepEqual(sent, []);
+});
+
+test('an object or a promise in an address is refused', async (t) => {
+  const { shoal, sent } = start(t);
+  const id = Promise.resolve('b');
+  const mistakes = [
+    () => shoal.put(['k', 'a', id], 1),
+    () => shoal.put(['k', 'a', { id: 7 }], 1),
+    () => shoal.put(`k/a/${id}`, 1),
+    () => shoal.lock(`k/a/${{ id: 7 }}`),
+    () => shoal.commit([{ at: ['k', 'a', id], put: 1 }]),
+    () => shoal.addMember('g', id, 'editor'),
+  ];
+  for (const mistake of mistakes)
+    await assert.rejects(mistake, { code: 'bad_request' }, `${mistake}`);
+  assert.deepEqual(sent, []);
+
+  // A user can choose any text as a key.
+  await shoal.get(['k', 17, '[object Object]']);
+});
+
 test('no change of a group or user succeeds at another program', async (t) => {
   const { shoal, run } = start(t);
   const calls = {

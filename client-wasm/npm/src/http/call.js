@@ -129,16 +129,16 @@ export function checkTimeout(ms) {
 
 // Returns the options of a method, which may have these names. A misspelled condition or lifetime
 // must not pass unnoticed.
-export function only(options = {}, names = '', common = 'signal timeoutMs') {
+export function only(options, names = '', common = 'signal timeoutMs') {
+  if (options === undefined) return {};
+
   const known = `${names} ${common}`.trim().split(' ');
   if (!isObject(options))
     throw new ShoalError(
       'config',
       `the options must be an object with some of: ${known.join(', ')}`,
     );
-  const unknown = Object.keys(options).find(
-    (name) => options[name] !== undefined && !known.includes(name),
-  );
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
   if (unknown)
     throw new ShoalError('config', `unknown option \`${unknown}\`; expected ${known.join(', ')}`);
   return options;

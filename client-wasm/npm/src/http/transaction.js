@@ -11,12 +11,17 @@ import { ShoalError } from '../errors.js';
 import { Query } from '../query/query.js';
 import { parseWithDigits } from '../values/digits.js';
 import { checkJson, stringify, textOf } from '../values/json.js';
+import { checkActions } from './arguments.js';
+import { checkName } from './urls.js';
 
 const PAUSE_FIRST_MS = 10;
 const PAUSE_MS_MAX = 500;
 const INTEGER_MAX = 2n ** 63n - 1n;
+// What a template string makes of an object, or of a promise that was not awaited.
+const OBJECT_AS_TEXT = /\[object (Object|Promise)]/;
 
 export async function commit(send, actions, { idempotency_key } = {}) {
+  checkActions(actions);
   const results = await perform(send, actions, idempotency_key);
   return results.map(({ record, ...result }) =>
     record ? { ...stateOf(record), ...result } : result,
@@ -179,7 +184,6 @@ class Run {
 
 // Returns the results in the form of the JSON API.
 export async function perform(send, actions, idempotency_key) {
-  if (!Array.isArray(actions)) throw misuse('a commit takes an array of actions');
   if (actions.length === 0) return [];
   try {
     return (await send({ actions: actions.map(encodeAction), idempotency_key })).results;
@@ -228,10 +232,14 @@ function sumOf({ value = 0 }, { at, add, least = -INTEGER_MAX - 1n, most = INTEG
 
 // Returns an address as the `at` of the JSON API.
 export function encodeAddress(address) {
-  const parts = typeof address === 'string' ? address.split('/') : address;
-  if (!Array.isArray(parts) || parts.some((part) => part == null))
+  // An array can have any text, because users choose keys, and a service must be able to read them.
+  if (Array.isArray(address)) return Array.from(address, encodePart).join('/');
+
+  if (typeof address !== 'string')
     throw misuse('an address must be a string, or an array of its parts');
-  return parts.map(encodePart).join('/');
+  if (OBJECT_AS_TEXT.test(address))
+    throw misuse(`the address \`${address}\` was made from an object or a promise`);
+  return address.split('/').map(encodePart).join('/');
 }
 
 function encodePart(part) {
@@ -242,6 +250,8 @@ function encodePart(part) {
       ? Array.from(part, (byte) => `%${byte.toString(16).padStart(2, 0)}`).join('')
       : encodePart(text);
   }
+
+  checkName(part);
   if (/\p{Surrogate}/u.test(part)) throw misuse('an address cannot have half of a surrogate pair');
   return encodeURIComponent(part).replaceAll('.', '%2E');
 }

@@ -15,7 +15,15 @@ const urlOf = (host) =>
 
 // Returns the path of a URL with these parts.
 export function pathOf(...parts) {
+  for (const part of parts) checkName(part);
   if (parts.some((part) => /^\.\.?$/.test(part)))
     throw new ShoalError('bad_request', 'a URL cannot have the parts `.` and `..`');
   return parts.map(encodeURIComponent).join('/');
+}
+
+// Refuses a name that would become a text such as `[object Promise]`.
+export function checkName(name) {
+  if (typeof name === 'string' || typeof name === 'bigint' || Number.isFinite(name)) return;
+  const found = name?.then ? 'a promise; await it' : typeof name;
+  throw new ShoalError('bad_request', `a name must be a string or a number, not ${found}`);
 }

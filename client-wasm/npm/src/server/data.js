@@ -5,6 +5,7 @@
 // Source: docs/reference/http.md. Types and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';
+import { checkConditions } from '../http/arguments.js';
 import { copyOf, encodeAddress } from '../http/transaction.js';
 import { having } from '../http/transport.js';
 import { memberAt, withDigits } from '../values/digits.js';
@@ -25,6 +26,8 @@ export const inPath = (at) => (/(^|\/)(%2E){1,2}(\/|$)/.test(at) ? encodeURIComp
 
 export class Operation {
   constructor(document) {
+    if (!isFields(document)) throw new ShoalError('value', 'an operation must be a plain object');
+    checkConditions(document);
     this.document = copyOf(document);
   }
 

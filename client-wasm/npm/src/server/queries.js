@@ -6,6 +6,7 @@
 // and their documentation: server.d.ts.
 
 import { ShoalError } from '../errors.js';
+import { checkConditions, checkLifetime } from '../http/arguments.js';
 import { only, sleep } from '../http/call.js';
 import { Groups, responses } from '../http/groups.js';
 import { aggregate } from '../http/queries.js';
@@ -19,6 +20,8 @@ import { Operation, atOf, decodeName, documentOf, entryOf, inPath, projectionOf 
 const RANGE = 'prefix from to below level';
 const SCAN = `${RANGE} reverse limit cursor`;
 const FIND = `where order ${SCAN}`;
+const SETTINGS =
+  'conflict consistent n r w layout quorum ttl ttlMax noDictionary regions confined area level';
 // Most rows that one request asks for, and most keys that it deletes.
 const ROWS_MAX = 1000;
 const CLEAR_KEYS_MAX = 500;
@@ -77,6 +80,7 @@ export class Queries extends Groups {
 
   async clear(address, options = {}) {
     const { dryRun } = only(options, 'prefix below dryRun w level');
+    checkConditions(options, ['prefix']);
     const keyspace = keyspaceOf(atOf(address));
     const itemOf = ({ collection, key }) => ({
       at: atOf([keyspace, collection, key].filter(Boolean)),
@@ -177,7 +181,9 @@ export class Queries extends Groups {
   }
 
   async createKeyspace(name, options) {
-    const { signal, timeoutMs, ttlMax, noDictionary, ...settings } = options ?? {};
+    const { signal, timeoutMs, ttlMax, noDictionary, ...settings } = only(options, SETTINGS);
+    checkLifetime('ttl', settings.ttl);
+    checkLifetime('ttlMax', ttlMax);
     await this.#changeKeyspace(
       'PUT',
       name,

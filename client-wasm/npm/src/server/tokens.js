@@ -1,5 +1,7 @@
 // Signs access tokens for the users of an application. Types and their documentation: server.d.ts.
 
+import { checkLifetime } from '../http/arguments.js';
+import { only } from '../http/call.js';
 import { binary } from '../values/json.js';
 
 const bytesOf = (text) => new TextEncoder().encode(text);
@@ -33,7 +35,9 @@ export class SigningKey {
     this.#id = kid;
   }
 
-  async sign(user, grants, { lifetime = 600, audience } = {}) {
+  async sign(user, grants, options) {
+    const { lifetime = 600, audience } = only(options, 'lifetime audience', '');
+    checkLifetime('lifetime', lifetime);
     const now = Math.floor(Date.now() / 1000);
     const claims = { sub: user, aud: audience, grants, iat: now, exp: now + lifetime };
     const message = `${encode({ alg: 'EdDSA', typ: 'JWT', kid: this.#id })}.${encode(claims)}`;

@@ -1,0 +1,82 @@
+// Refuses the mistakes in a write that a node could not see, or could not name in the caller's
+// terms.
+//
+// Units: a lifetime is in seconds, and a time in milliseconds since 1970.
+
+import { ShoalError } from '../errors.js';
+import { only } from './call.js';
+
+// The options and members without which a write would do more than was meant.
+const CONDITIONS = [
+  'after',
+  'context',
+  'fence',
+  'if_absent',
+  'if_present',
+  'if_version',
+  'least',
+  'most',
+  'where',
+];
+const ACTION_MEMBERS = [
+  'at get check put document patch add delete',
+  'if_version if_absent if_present where fence least most',
+  'expires_in expires_at lifetime',
+].join(' ');
+
+const YEAR_S = 365 * 24 * 3600;
+// A longer lifetime is probably a time since 1970, or in milliseconds.
+const LIFETIME_S_MAX = 50 * YEAR_S;
+// A smaller time, which is in 1973, is probably in seconds. Nodes have the same bound.
+const TIME_MS_MIN = 100_000_000_000;
+// A time that is further ahead is probably in microseconds. Nodes have the same bound.
+const AHEAD_MS_MAX = 1000 * YEAR_S * 1000;
+
+// Returns the options of a write, which may have these names.
+export function writeOptions(options, names, common) {
+  const checked = only(options, names, common);
+  checkConditions(checked);
+  checkLifetime('expiresIn', checked.expiresIn);
+  checkTime('expiresAt', checked.expiresAt);
+  return checked;
+}
+
+// Checks the actions that an application passes to `commit`.
+export function checkActions(actions) {
+  if (!Array.isArray(actions))
+    throw new ShoalError('bad_request', 'a commit takes an array of actions');
+
+  for (const action of actions) {
+    const checked = only(action, ACTION_MEMBERS, '');
+    checkConditions(checked);
+    checkLifetime('expires_in', checked.expires_in);
+    checkTime('expires_at', checked.expires_at);
+  }
+}
+
+// JSON would leave out a condition such as `if_version: row?.version`, and the write would be made
+// without it.
+export function checkConditions(members, names = CONDITIONS) {
+  for (const name of names) {
+    if (name in members && members[name] === undefined)
+      throw new ShoalError('config', `\`${name}\` is undefined; give it a value, or leave it out`);
+  }
+}
+
+export function checkLifetime(name, seconds) {
+  if (seconds == null) return;
+  if (Number.isInteger(seconds) && seconds >= 1 && seconds <= LIFETIME_S_MAX) return;
+  throw new ShoalError(
+    'config',
+    `invalid ${name} ${seconds}: it must be a whole number of seconds, from 1 to 50 years`,
+  );
+}
+
+function checkTime(name, ms) {
+  if (ms == null) return;
+  if (Number.isInteger(ms) && ms >= TIME_MS_MIN && ms <= Date.now() + AHEAD_MS_MAX) return;
+  throw new ShoalError(
+    'config',
+    `invalid ${name} ${ms}: it must be in whole milliseconds since 1970, as \`date.getTime()\` is`,
+  );
+}
