@@ -49,5 +49,5 @@ for await (const { kind, entry, position } of shoal.watch('docs/project', {
     if (!SKIPPED.includes(error.code) && error.problem?.quota !== 'stored_bytes') throw error;
     console.error(`an issue in ${entry.collection} has no number: ${error.message}`);
   }
-  if (isIssue || kind === 'caught_up') await shoal.put(POSITION, position);
+  if (isIssue || kind === 'caught_up' || kind === 'progress') await shoal.put(POSITION, position);
 }

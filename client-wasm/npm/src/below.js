@@ -162,6 +162,8 @@ class Changes extends Observable {
         for await (const { kind } of this.#open(signal)) {
           // A new stream spares the whole content, which would follow.
           if (kind === 'restarted') break;
+          // Only the position has moved, so the queries need not run again.
+          if (kind === 'progress') continue;
           failuresCount = 0;
           report(true);
         }

@@ -538,8 +538,11 @@ export interface Written {
 }
 
 export interface Change<T = unknown> {
-  /** After `restarted`, changes may have been missed, and all current content follows. */
-  readonly kind: 'changed' | 'deleted' | 'caught_up' | 'restarted';
+  /**
+   * After `restarted`, changes may have been missed, and all current content follows. `progress`
+   * brings only a newer position, at most every 15 seconds. Store it like any other.
+   */
+  readonly kind: 'changed' | 'deleted' | 'caught_up' | 'restarted' | 'progress';
   /** Absent, except after `changed`. It names the key after `deleted`, too. */
   readonly entry: Entry<T>;
   /**

@@ -219,6 +219,31 @@ test('a watch leaves a silent node after its last whole event, and fails when no
   await assert.rejects(world.run(changes.next()), { code: 'offline' });
 });
 
+test('each event of a watch has its own position, and progress reaches the consumer', async (t) => {
+  const world = start(t);
+  const events = [
+    'id: abcdef',
+    'position: 4 XYZ\nevent: changed\ndata: {"key":"a"}',
+    'position: 6 \nevent: deleted\ndata: {"key":"b"}',
+    'id: ghi\nevent: progress\ndata: {}',
+    'position: 1 J\nevent: caught_up\ndata: {}',
+  ];
+  const text = events.map((event) => `${event}\n\n`).join('');
+  const headers = { 'content-type': 'text/event-stream' };
+  world.eu1 = world.eu2 = (path) => (path === 'data' ? new Response(text, { headers }) : undefined);
+
+  const changes = world.shoal.watch('k');
+  for (const expected of ['changed abcdXYZ', 'deleted abcdXY', 'progress ghi', 'caught_up gJ']) {
+    const { kind, position } = (await changes.next()).value;
+    assert.equal(`${kind} ${position}`, expected);
+  }
+
+  // The stream has ended, and the next one continues at the same node.
+  await changes.next();
+  assert.equal(world.sent.at(-1).headers['last-event-id'], 'gJ');
+  assert.equal(world.hosts(), 'eu1 eu1');
+});
+
 test('a watch that outlives its token continues with a new one, unless that is refused', async (t) => {
   let token = 'old';
   const world = start(t, {}, { token: () => token });

@@ -19,6 +19,7 @@ import { parseWithDigits } from '../values/digits.js';
 import { isText } from '../values/json.js';
 import { exactValues } from '../values/terms.js';
 import { Entry, inPath } from './data.js';
+import { Lines } from './lines.js';
 
 // A node sends something every three seconds, so a longer silence means that the node is lost.
 const SILENCE_MS = 10_000;
@@ -95,8 +96,8 @@ class Stream {
   hasDelivered = false;
   // The time from the response to its latest bytes.
   ageMs = 0;
-  #rest = '';
-  #event = {};
+  // The fields of the event that has not ended yet.
+  #fields = {};
 
   constructor(position) {
     this.position = position;
@@ -129,11 +130,11 @@ class Stream {
 
       this.hasOpened = true;
       const reader = response.body.getReader();
-      const decoder = new TextDecoder();
+      const lines = new Lines();
       const openedAt = performance.now();
       for (let chunk; !(chunk = await receive(() => reader.read())).done;) {
         this.ageMs = performance.now() - openedAt;
-        for (const change of this.#read(decoder.decode(chunk.value, { stream: true }))) {
+        for (const change of this.#read(lines.push(chunk.value))) {
           call.signal.throwIfAborted();
           this.hasDelivered = true;
           yield change;
@@ -145,23 +146,35 @@ class Stream {
     }
   }
 
-  // Yields the changes that end in this text. Only a line feed ends a line; other line breaks can
-  // be in values.
-  *#read(text) {
-    const lines = text.split('\n');
-    lines[0] = this.#rest + lines[0];
-    this.#rest = lines.pop();
+  // Yields the changes that end in these lines.
+  *#read(lines) {
     for (const line of lines) {
-      const [, name, value] = /^([^:]*):? ?(.*)$/s.exec(line);
-      this.#event[name] = value;
-      if (line) continue;
+      if (line) {
+        const [, name, value] = /^([^:]*):? ?(.*)$/s.exec(line);
+        this.#fields[name] = value;
+        continue;
+      }
 
-      const { id = this.position, event, data } = this.#event;
-      this.#event = {};
-      if (event) yield { kind: event, entry: entryIn(event, data), position: id };
-      this.position = id;
+      // An empty line ends an event.
+      const { event, data } = this.#fields;
+      const position = positionAfter(this.position, this.#fields);
+      this.#fields = {};
+      if (event) yield { kind: event, entry: entryIn(event, data), position };
+      this.position = position;
     }
   }
+}
+
+// Returns the position after an event. `id` has all of it. `position: N TEXT` keeps the first N
+// characters of the previous one, and appends the text.
+function positionAfter(previous, { id, position }) {
+  if (position === undefined) return id ?? previous;
+
+  const parts = /^(\d+)(?: ([!-~]*))?$/.exec(position);
+  if (!parts || Number(parts[1]) > previous.length)
+    throw new ShoalError('protocol', `the stream has a malformed position: ${position}`);
+  const [, keptCount, appended = ''] = parts;
+  return previous.slice(0, Number(keptCount)) + appended;
 }
 
 function entryIn(event, data) {
