@@ -46,7 +46,8 @@ const { output } = await bundle.generate({
 for (const name of readdirSync(directory, { recursive: true })) {
   if (name.endsWith('.js')) rmSync(join(directory, name));
 }
-for (const name of readdirSync(directory)) {
+// In this order, a folder comes after those in it.
+for (const name of readdirSync(directory, { recursive: true }).sort().reverse()) {
   const path = join(directory, name);
   if (statSync(path).isDirectory() && readdirSync(path).length === 0) rmdirSync(path);
 }

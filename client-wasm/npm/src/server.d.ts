@@ -1,7 +1,7 @@
 /**
- * The client for servers, such as Node.js. It has no replica and needs only `fetch` and WebCrypto.
- * A write resolves when the nodes have acknowledged it. The methods are those of the Python client,
- * in camel case.
+ * The client for servers, such as Node.js. It has no replica: a write resolves when the nodes have
+ * acknowledged it. It uses `node:http` in Node.js 20.16 or later, and `fetch` elsewhere. The
+ * methods are those of the Python client, in camel case.
  *
  * ```js
  * const shoal = new Client(process.env.SHOAL_URL, { token: process.env.SHOAL_TOKEN });
@@ -39,7 +39,10 @@ export type { Aggregates, FieldPath, Level, Query, Where } from './index.js';
 export type Address = string | readonly (string | Uint8Array)[];
 
 export interface ClientOptions {
-  /** A function is called before each request, so it should keep its token for a while. */
+  /**
+   * A function is called before each attempt, so it should keep its token for a while. Only calls
+   * with the same token share a request.
+   */
   token?: string | (() => string | Promise<string>);
   /**
    * Longest duration of a call, retries included; of an iteration or an aggregate, for each page.
@@ -55,7 +58,10 @@ export interface ClientOptions {
   failover?: boolean;
   /** The default of each call's `level`. */
   level?: Level;
-  /** Replaces the global `fetch`. It must not repeat requests. */
+  /**
+   * Sends all requests, in place of `node:http` or the global `fetch`. It must not repeat them, and
+   * it decides which servers to trust: the pin of a `shoal://` URL is not checked then.
+   */
   fetch?: typeof fetch;
 }
 
@@ -71,7 +77,7 @@ export type ReadOptions = LevelOptions & { r?: number };
 export type WriteOptions = LevelOptions & { w?: number };
 /**
  * After so many seconds, or at so many milliseconds since 1970. Default: the lifetime of the read
- * `after`, or else the keyspace's `ttl`.
+ * `after`, or else the keyspace's `ttl`. A number that must be in another unit is a `bad_request`.
  */
 export type Expiry = { expiresIn?: number; expiresAt?: number | null };
 /**
@@ -94,14 +100,18 @@ export interface After<R> extends Fenced {
 }
 
 /**
- * Each method fails with a `ShoalError`; with `config` for an unknown option. Nothing was stored,
- * except after an `UnknownOutcome`.
+ * Each method fails with a `ShoalError`; with `config` for an unknown option, and for a condition
+ * that is `undefined`. Nothing was stored, except after an `UnknownOutcome`.
+ *
+ * Calls are spread over the nodes of a region. Concurrent gets and writes share requests, and go to
+ * a second node if the first one is late.
  */
 export class Client implements AsyncDisposable {
   /**
    * `nodes` is the `shoal://` URL that `shoal connect-info` prints, or URLs such as
-   * `'https://n1:7400,https://n2:7400'`. `fetch` cannot check a pin, so set `NODE_EXTRA_CA_CERTS`
-   * to the file that `shoal connect-info --ca` prints. Use one client for the whole program.
+   * `'https://n1:7400,https://n2:7400'`. With a `shoal://` URL, the client learns the other
+   * members, and in Node.js it trusts only the CA that the URL pins. Use one client for the whole
+   * program.
    */
   constructor(nodes: string | URL | readonly (string | URL)[], options?: ClientOptions);
   /**

@@ -2,8 +2,8 @@
 //
 // Shape: the methods, options and results are those of the Python client, in camel case.
 // `client-py/tests/cases.json` tests both.
-// Invariant: it needs only `fetch` and WebCrypto. Source: docs/guides/server.md. Types and their
-// documentation: server.d.ts.
+// Invariant: it needs only `fetch` and WebCrypto, although it prefers `node:http`.
+// Source: docs/guides/server.md. Types and their documentation: server.d.ts.
 
 import { Nodes, Versioned, acquire } from './consistent.js';
 import { ShoalError } from './errors.js';
@@ -28,7 +28,7 @@ import {
 import { Keys } from './server/keys.js';
 import { OwnWrites } from './server/own-writes.js';
 import { Queries } from './server/queries.js';
-import { ServerRoutes } from './server/regions.js';
+import { ServerTransport } from './server/transport.js';
 import { watch } from './server/watch.js';
 import { stringify } from './values/json.js';
 
@@ -317,17 +317,10 @@ export class Client extends Queries {
 }
 
 function connect(nodes, options, closed) {
-  const { region, failover, ...rest } = only(
-    options,
-    'token timeoutMs region failover level fetch',
-    '',
-  );
-  if (![undefined, 'local', 'global', 'each'].includes(rest.level))
+  const checked = only(options, 'token timeoutMs region failover level fetch', '');
+  if (![undefined, 'local', 'global', 'each'].includes(checked.level))
     throw new ShoalError('config', '`level` must be local, global or each');
-  return new Transport(
-    { ...rest, closed, check: () => closed.throwIfAborted() },
-    (transport) => new ServerRoutes(transport, nodes, { region, failover }),
-  );
+  return new ServerTransport(nodes, { ...checked, closed, check: () => closed.throwIfAborted() });
 }
 
 // Returns the write of an operation, on the condition that the key is as the read `unchanged` has

@@ -105,7 +105,7 @@ test('files and listings of collections show the own writes in another region', 
 test('a listing of collections has the level of its call, or else that of the client', async (t) => {
   const world = start(t, {}, { level: 'global' });
   const levels = [];
-  world.eu1 = (_, level) => (
+  world.eu1 = world.eu2 = (_, level) => (
     levels.push(level),
     { collections: [], complete: true, layout: 'collection', regions: ['eu', 'us'] }
   );
@@ -116,7 +116,7 @@ test('a listing of collections has the level of its call, or else that of the cl
 
 test('another region is read at `each` until forgotten writes are old', async (t) => {
   const world = start(t);
-  world.eu1 = (path) =>
+  world.eu1 = world.eu2 = (path) =>
     path === 'batch' ? Array(1000).fill({ acks: 2, fallbacks: 0, context: 'written' }) : undefined;
   for (let round = 0; round < 11; round++)
     await world.shoal.applyMany(
@@ -157,10 +157,8 @@ test('the move of a load balancer fails only the first read', async (t) => {
   const world = start(t);
   await world.shoal.put('k/a/old', 1);
   world.pass(600_000);
-  Object.assign(world, {
-    balanced: 'us',
-    eu1: (_, level) => (level === 'each' ? { code: 'unavailable' } : undefined),
-  });
+  world.balanced = 'us';
+  world.eu1 = world.eu2 = (_, level) => (level === 'each' ? { code: 'unavailable' } : undefined);
   await assert.rejects(world.shoal.get('k/a/old'), { code: 'stale' });
   await world.shoal.put('k/a/new', 1);
   world.pass(600_000);
@@ -186,6 +184,7 @@ for (const [name, ...given] of [
 test('a batch avoids a silent node, and is not repeated once it may be stored', async (t) => {
   const world = start(t);
   await world.shoal.get('k/a/b');
+  await world.shoal.get('k/a/b');
   Object.assign(world, {
     sent: [],
     eu1: () => NEVER,
@@ -208,8 +207,9 @@ test('a watch leaves a silent node after its last whole event, and fails when no
       headers: { 'content-type': 'text/event-stream' },
     });
   };
-  world.eu1 = stream('event: changed\ndata: {"key":"é"}\n\nid: 1\n\nid: 2\nevent: changed\n');
-  world.eu2 = stream(':\n\nid: 3\nevent: deleted\ndata: {"key":"b"}\n\n');
+  // The get has gone to eu1, so the watch begins at eu2.
+  world.eu2 = stream('event: changed\ndata: {"key":"é"}\n\nid: 1\n\nid: 2\nevent: changed\n');
+  world.eu1 = stream(':\n\nid: 3\nevent: deleted\ndata: {"key":"b"}\n\n');
   const changes = world.shoal.watch('k');
   assert.equal((await changes.next()).value.entry.key, 'é');
   assert.equal((await world.run(changes.next())).value.position, '3');
@@ -250,7 +250,7 @@ test('a watch that outlives its token continues with a new one, unless that is r
   await world.shoal.get('k/a/b');
   const text =
     'id: 1\nevent: caught_up\ndata: {}\n\nevent: error\ndata: {"code":"unauthenticated"}\n\n';
-  world.eu1 = () => new Response(text, { headers: { 'content-type': 'text/event-stream' } });
+  world.eu2 = () => new Response(text, { headers: { 'content-type': 'text/event-stream' } });
   const changes = world.shoal.watch('k');
   await changes.next();
   token = 'new';
@@ -261,13 +261,14 @@ test('a watch that outlives its token continues with a new one, unless that is r
     authorization: 'Bearer new',
   });
 
-  world.eu1 = () => Response.json({ code: 'unauthenticated' }, { status: 401 });
+  world.eu2 = () => Response.json({ code: 'unauthenticated' }, { status: 401 });
   await assert.rejects(changes.next(), { code: 'unauthenticated' });
 });
 
 test('a transaction has the conventions of its client', async (t) => {
   const world = start(t);
-  world.eu1 = (path) => (path === 'transaction' ? { results: [{ version: null }] } : undefined);
+  world.eu1 = world.eu2 = (path) =>
+    path === 'transaction' ? { results: [{ version: null }] } : undefined;
   await world.shoal.transaction(async (tx) =>
     tx.put('k/a/b', await tx.get('k/a/b'), { expiresIn: 5 }),
   );
@@ -323,12 +324,13 @@ test('an expiry in the wrong unit is refused, and so is an unknown option', asyn
     () => shoal.create(at, 1, { expiresIn: nowS }),
     () => shoal.update(at, () => 1, { expiresIn: 0.5 }),
     () => shoal.commit([{ at, put: 1, expires_in: nowMs }]),
-    () => shoal.commit([{ at, put: 1, expiresIn: 60 }]),
     () => shoal.transaction((tx) => tx.put(at, 1, { expiresAt: nowS })),
     () => shoal.createKeyspace('k', { conflict: 'lww', ttl: nowMs }),
-    () => shoal.createKeyspace('k', { conflict: 'lww', ttl_max: 60 }),
   ];
-  for (const mistake of mistakes) await assert.rejects(mistake, { code: 'config' }, `${mistake}`);
+  for (const mistake of mistakes)
+    await assert.rejects(mistake, { code: 'bad_request' }, `${mistake}`);
+  await assert.rejects(shoal.commit([{ at, put: 1, expiresIn: 60 }]), { code: 'config' });
+  await assert.rejects(shoal.createKeyspace('k', { ttl_max: 60 }), { code: 'config' });
   assert.deepEqual(sent, []);
 });
 

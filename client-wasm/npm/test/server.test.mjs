@@ -2,15 +2,20 @@
 // cases.
 
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { X509Certificate } from 'node:crypto';
+import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
+import { createServer } from 'node:https';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
+import { connect as connectTls } from 'node:tls';
 import { Client, Operation, SigningKey, UnknownOutcome } from 'shoal-client/server';
+import { SHARED, argument, camel, casesIn, perform, shown } from './cases.mjs';
 import { Cluster } from './cluster.mjs';
 
-const shared = join(import.meta.dirname, '../../../client-py/tests');
-const cases = JSON.parse(readFileSync(join(shared, 'cases.json')));
-const cluster = await Cluster.start('--policy', join(shared, 'cases.toml'));
+const cases = casesIn('cases.json');
+const cluster = await Cluster.start('--policy', join(SHARED, 'cases.toml'));
 after(() => cluster.stop());
 const { token } = JSON.parse(
   await cluster.run(['--json', 'token', 'create', 'tests', '--grant', 'admin:*']),
@@ -23,55 +28,6 @@ function connect(t, options) {
   );
   t.after(() => client.close());
   return client;
-}
-
-const camel = (name) => name.replace(/_(.?)/g, (_, letter) => letter.toUpperCase());
-const mapped = (object, change) =>
-  Object.fromEntries(Object.entries(object).map(([name, one]) => change(name, one)));
-
-function argument(value, named) {
-  if (typeof value === 'string' && value[0] === '$')
-    return value
-      .slice(1)
-      .split('.')
-      .reduce((one, name) => one[camel(name)], named);
-  if (Array.isArray(value)) return value.map((one) => argument(one, named));
-  if (value?.constructor !== Object) return value;
-  if (value.$bytes) return Uint8Array.from(value.$bytes);
-  if (value.$address) return argument(value.$address, named);
-  if (value.$operation)
-    return argument(value.$operation, named).reduce(
-      (one, [name, ...args]) => one[camel(name)](...args),
-      Operation,
-    );
-  if (value.$append) return (values) => [...values, value.$append];
-  if (value.$calls)
-    return (target) =>
-      value.$calls.reduce(
-        async (all, [name, ...args]) => [...(await all), (await target[name](...args)) ?? null],
-        [],
-      );
-  return mapped(value, (name, one) => [name, argument(one, named)]);
-}
-
-// Returns the parts of a result that are expected.
-function shown(result, expected) {
-  if (expected?.constructor === Object && result)
-    return mapped(expected, (name, one) => [
-      name,
-      shown(result[camel(name)], name === 'value' ? null : one),
-    ]);
-  if (Array.isArray(expected)) return result.map((one, index) => shown(one, expected[index]));
-  return result instanceof Set ? [...result].sort() : result;
-}
-
-async function perform({ on = 'client', call, args, options, until = 'caught_up' }, named) {
-  const last = options && mapped(options, (name, one) => [camel(name), one]);
-  const result = await named[on][camel(call)](...argument([...args, last], named));
-  if (!result?.[Symbol.asyncIterator]) return result;
-  const rows = [];
-  for await (const row of result) if (rows.push(row) && row.kind === until) break;
-  return rows;
 }
 
 for (const { name, steps } of cases) {
@@ -99,6 +55,82 @@ test('each method has a case, and so a twin in Python', () => {
     new Set(methodsOf(Client.prototype)),
     new Set([...called, 'constructor', 'close', 'repeat']),
   );
+});
+
+test('concurrent calls share requests, and each gets its own result', async (t) => {
+  const batches = [];
+  const counting = (url, options) => {
+    if (url.pathname === '/v1/batch') batches.push(options.body);
+    return fetch(url, options);
+  };
+  const large = 2n ** 60n + 1n;
+  const numbers = Array.from({ length: 20 }, (_, number) => number);
+
+  for (const shoal of [connect(t), connect(t, { fetch: counting })]) {
+    const collection = `docs/shared:${crypto.randomUUID()}`;
+    const at = (number) => `${collection}/${number}`;
+    await Promise.all(numbers.map((number) => shoal.putDocument(at(number), { number, large })));
+
+    const [absent, refused, ...rows] = await Promise.all([
+      shoal.getDocument(at('absent')),
+      shoal.getDocument('docs/no-collection').catch((error) => error),
+      ...numbers.map((number) => shoal.getDocument(at(number))),
+    ]);
+    assert.equal(absent, null);
+    assert.equal(refused.code, 'bad_request');
+    assert.deepEqual(
+      rows.map(({ value }) => value),
+      numbers.map((number) => ({ number, large })),
+    );
+
+    // The context of an absent key is the same as without a batch.
+    const [shared] = await Promise.all([shoal.get(at('absent')), shoal.get(at(0))]);
+    assert.equal(shared.context, (await shoal.get(at('absent'))).context);
+  }
+  assert.ok(batches.some((body) => body.includes('"session"')));
+  assert.ok(batches.some((body) => body.includes('"get"')));
+});
+
+test('a shoal:// URL needs no other CA, and one with another pin leads to no node', async () => {
+  const url = await cluster.run(['connect-info']);
+  await new Client(url, { token, timeoutMs: 300_000 }).put('app/pinned/a', 1);
+
+  const other = url.replace(/sha256:\w+/, `sha256:${'0'.repeat(64)}`);
+  await assert.rejects(new Client(other, { token, timeoutMs: 300_000 }).put('app/pinned/a', 2), {
+    code: 'untrusted',
+  });
+});
+
+test('a server that only shows the pinned CA gets no request', async (t) => {
+  const name = 'node.shoal.internal';
+  const [keyFile, certificateFile] = ['key', 'cert'].map((one) => join(cluster.directory, one));
+  const newKey = ['-newkey', 'ed25519', '-nodes', '-keyout', keyFile];
+  const subject = ['-subj', `/CN=${name}`, '-addext', `subjectAltName=DNS:${name}`];
+  execFileSync('openssl', ['req', '-x509', ...newKey, ...subject, '-out', certificateFile], {
+    stdio: 'pipe',
+  });
+
+  // Anybody can get the CA from a node.
+  const address = { host: '127.0.0.1', port: cluster.base };
+  const socket = connectTls({ ...address, servername: name, rejectUnauthorized: false });
+  await once(socket, 'secureConnect');
+  const ca = new X509Certificate(socket.getPeerCertificate(true).issuerCertificate.raw);
+  socket.destroy();
+
+  const onRequest = t.mock.fn((request, response) => response.end('[]'));
+  const chain = `${readFileSync(certificateFile)}${ca}`;
+  const impostor = createServer({ key: readFileSync(keyFile), cert: chain }, onRequest);
+  await once(impostor.listen(0, '127.0.0.1'), 'listening');
+  t.after(() => impostor.close());
+
+  // The first client has learned the CA from a real node.
+  const url = await cluster.run(['connect-info']);
+  await new Client(url, { token, timeoutMs: 300_000 }).keyspaces();
+  const misled = url.replace(/\/\/[^/]+/, `//127.0.0.1:${impostor.address().port}`);
+  await assert.rejects(new Client(misled, { token, timeoutMs: 300_000 }).keyspaces(), {
+    code: 'untrusted',
+  });
+  assert.equal(onRequest.mock.callCount(), 0);
 });
 
 test('concurrent writes count once although responses are lost', async (t) => {

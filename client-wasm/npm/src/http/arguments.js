@@ -24,13 +24,12 @@ const ACTION_MEMBERS = [
   'expires_in expires_at lifetime',
 ].join(' ');
 
-const YEAR_S = 365 * 24 * 3600;
-// A longer lifetime is probably a time since 1970, or in milliseconds.
-const LIFETIME_S_MAX = 50 * YEAR_S;
+// A longer lifetime, of over 31 years, is probably a time since 1970, or in milliseconds.
+const LIFETIME_S_MAX = 1_000_000_000;
 // A smaller time, which is in 1973, is probably in seconds. Nodes have the same bound.
 const TIME_MS_MIN = 100_000_000_000;
 // A time that is further ahead is probably in microseconds. Nodes have the same bound.
-const AHEAD_MS_MAX = 1000 * YEAR_S * 1000;
+const AHEAD_MS_MAX = 1000 * 365 * 24 * 3600 * 1000;
 
 // Returns the options of a write, which may have these names.
 export function writeOptions(options, names, common) {
@@ -67,8 +66,8 @@ export function checkLifetime(name, seconds) {
   if (seconds == null) return;
   if (Number.isInteger(seconds) && seconds >= 1 && seconds <= LIFETIME_S_MAX) return;
   throw new ShoalError(
-    'config',
-    `invalid ${name} ${seconds}: it must be a whole number of seconds, from 1 to 50 years`,
+    'bad_request',
+    `invalid ${name} ${seconds}: it must be in whole seconds, at least one and at most 31 years`,
   );
 }
 
@@ -76,7 +75,7 @@ function checkTime(name, ms) {
   if (ms == null) return;
   if (Number.isInteger(ms) && ms >= TIME_MS_MIN && ms <= Date.now() + AHEAD_MS_MAX) return;
   throw new ShoalError(
-    'config',
+    'bad_request',
     `invalid ${name} ${ms}: it must be in whole milliseconds since 1970, as \`date.getTime()\` is`,
   );
 }

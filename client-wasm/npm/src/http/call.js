@@ -33,22 +33,31 @@ export class Call {
     return Object.assign(new Call(this.leftMs * share, this.signal), { ms: this.ms });
   }
 
-  // Returns the result of `work(signal)`. Fails with the reason of the call's signal, or after `ms`
-  // with `timeout`, and aborts the work.
-  async wait(what, work, ms = this.leftMs) {
+  // Returns the result of `work(signal)`. Fails as `race` does, and then aborts the work.
+  async wait(what, work, ms) {
+    const stop = new AbortController();
+    try {
+      return await this.race(what, () => work(stop.signal), ms);
+    } catch (error) {
+      stop.abort();
+      throw error;
+    }
+  }
+
+  // Returns the result of `work()`. Fails with the reason of the call's signal, or after `ms` with
+  // `timeout`.
+  async race(what, work, ms = this.leftMs) {
     const timeout = () => new ShoalError('timeout', `timed out waiting for ${what}`);
     this.signal?.throwIfAborted();
     if (ms <= 0) throw timeout();
 
-    const stop = new AbortController();
     let timer;
     let forget;
     try {
       return await new Promise((resolve, reject) => {
-        const fail = (error) => (reject(error), stop.abort());
-        timer = setTimeout(() => fail(timeout()), ms);
-        forget = onAbort(this.signal, () => fail(this.signal.reason));
-        Promise.resolve(work(stop.signal)).then(resolve, reject);
+        timer = setTimeout(() => reject(timeout()), ms);
+        forget = this.signal && onAbort(this.signal, () => reject(this.signal.reason));
+        Promise.resolve(work()).then(resolve, reject);
       });
     } finally {
       clearTimeout(timer);
@@ -71,7 +80,7 @@ export class Turns {
       if (queue.running < count) queue.running++;
       else {
         const turn = new Promise((resolve) => queue.waiting.add((wake = resolve)));
-        await call.wait(
+        await call.race(
           'earlier calls; raise `timeoutMs`, or make fewer calls at once',
           () => turn,
         );

@@ -5,8 +5,8 @@
 // - `parameters`, `headers` and `body`, and the `keyspaces` whose data it carries;
 // - `repeat`, the effect of sending a write twice: `counts_once` or `counts_again`; and
 //   `mayBeStored` if it was sent before;
-// - `read(body, headers)`, which makes the result. A `ShoalError` that it throws is a refusal, and
-//   any other error a foreign response;
+// - `read(body, headers, node)`, which makes the result. A `ShoalError` that it throws is a
+//   refusal, and any other error a foreign response;
 // - `mayBeAbsent`, if `read` takes `not_found`, and `canFallBack`, if the first `unavailable` ends
 //   it;
 // - `guard(request, region, send)`, which makes each attempt, and can send other requests to the
@@ -14,7 +14,7 @@
 // - `attemptMs`, the least time for an attempt; `isUrgent`, if it waits for no other call; and a
 //   number of nodes to `skip`.
 // *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn
-// from `failed` and `served`.
+// from `failed` and `served`. Servers override `attempt` and `deliver` (server/transport.js).
 // Source: docs/design/requests.md#retries.
 // Invariants: a write that may be stored is never reported as refused. One that would count again
 // is then not repeated.
@@ -46,7 +46,7 @@ const VERDICTS = [
 const ATTEMPT_PART = 0.3;
 // The node gets this part of an attempt's time, so that its response still arrives.
 const NODE_PART = 0.9;
-// `fetch` opens a connection for each request in flight.
+// Attempts in flight. Each takes a connection, unless it is in a batch.
 const REQUESTS_MAX = 64;
 const PAUSE_FIRST_MS = 25;
 export const PAUSE_MS_MAX = 1000;
@@ -153,7 +153,7 @@ export class Transport {
 
   // Sends a request to one node after the other, until there is a verdict.
   async request(request, call) {
-    const state = { mayBeStored: request.mayBeStored, failed: [] };
+    const state = { mayBeStored: request.mayBeStored, route: undefined, skipped: [], failed: [] };
     try {
       return await this.#repeat(request, call, state);
     } catch (error) {
@@ -208,7 +208,7 @@ export class Transport {
       this.turns.take(
         path,
         call,
-        () => known() || this.request({ method: 'GET', path, read }, call),
+        () => known() || this.request({ method: 'GET', path, read, mayHedge: true }, call),
       )
     );
   }
@@ -216,7 +216,7 @@ export class Transport {
   // Returns the headers of a request, with a current token.
   async headersOf({ headers }, call) {
     let { token } = this.#options;
-    if (typeof token === 'function') token = await call.wait('the token', () => fetchToken(token));
+    if (typeof token === 'function') token = await call.race('the token', () => fetchToken(token));
     if (token && !/^\s*[!-~]+\s*$/.test(token))
       throw new ShoalError('config', 'invalid token: it must be one word of ASCII characters');
 
@@ -249,24 +249,65 @@ export class Transport {
     return call.wait(url.host, work, ms);
   }
 
+  // Makes the next attempt of a request. `state` has its `route`, and the nodes that it avoids.
+  attempt(request, state, call) {
+    const node = state.route.choose([...state.skipped, ...state.failed]);
+    return this.attemptAt(request, node, state, call);
+  }
+
+  // Resolves to `{ node, result }` or `{ node, error }`.
+  attemptAt(request, node, state, call) {
+    const send = (one) => this.#sendOnce(one, node, call, state);
+    const sent = request.guard ? this.#guarded(request, node, send) : send(request);
+    return sent.then(
+      (result) => ({ node, result }),
+      (error) => ({ node, error }),
+    );
+  }
+
+  // Sends a `request` with these `headers` to a `node`, and waits `ms` for its result. Sets
+  // `isSent` as soon as the node may get it.
+  async deliver(delivery, call) {
+    const { request, node, headers, ms } = delivery;
+    const { method, body } = request;
+    const url = this.urlFor(node, request, ms);
+
+    call.signal?.throwIfAborted();
+    delivery.isSent = ms > 0;
+    const { response, text } = await this.exchange(url, { method, headers, body }, call, ms);
+    return readResponse(url, response, text, this.readerOf(delivery));
+  }
+
+  // Returns the URL of a request for which the client waits `ms`.
+  urlFor(node, request, ms) {
+    const { path } = request;
+    const setsDeadline = !this.#options.failsFast && /^(data|query|batch|transaction)\b/.test(path);
+    const takesLevel = /^(data|query|batch|keyspaces\/[^/]+\/collections)\b/.test(path);
+    return urlOf(node, request, {
+      timeout_ms: setsDeadline ? Math.max(1, Math.floor(ms * NODE_PART)) : null,
+      level: takesLevel ? this.#options.level : null,
+    });
+  }
+
+  // Returns what `readResponse` needs to know of a delivery.
+  readerOf({ request, node }) {
+    const read = (body, headers) => {
+      this.routes.heard?.(node, headers);
+      return request.read ? request.read(body, headers, node) : body;
+    };
+    return { read, mayBeAbsent: request.mayBeAbsent };
+  }
+
   async #repeat(request, call, state) {
-    const { failed } = state;
+    const { failed, skipped } = state;
     const { failsFast } = this.#options;
     const route = await this.routes.locate(request, call);
-    const skipped = [];
+    state.route = route;
     while (skipped.length < request.skip % route.count) skipped.push(route.choose(skipped));
 
     for (;;) {
       // The node is chosen after the wait, in which others may have found one dead.
-      const attempt = () => {
-        const node = route.choose([...skipped, ...failed]);
-        const send = (one) => this.#attempt(one, node, call, state);
-        const sent = request.guard ? this.#guarded(request, node, send) : send(request);
-        return sent.then(
-          (result) => ({ node, result }),
-          (error) => ({ node, error }),
-        );
-      };
+      const attempt = () => this.attempt(request, state, call);
       const { node, result, error } = await (request.isUrgent
         ? attempt()
         : this.turns.take('requests', call, attempt, REQUESTS_MAX));
@@ -304,35 +345,23 @@ export class Transport {
     return expected && region !== expected ? request.guard(request, region, send) : result;
   }
 
-  async #attempt(request, node, call, state) {
-    const { method, path, body, repeat, attemptMs = 0, read = (body) => body } = request;
+  async #sendOnce(request, node, call, state) {
+    const { repeat, attemptMs = 0 } = request;
     const headers = await this.headersOf(request, call);
     let ms = Math.min(call.leftMs, Math.max(call.ms * ATTEMPT_PART, attemptMs));
     if (repeat === 'counts_again') {
       await this.#probe(node, call, ms);
       ms = call.leftMs;
     }
-    const setsDeadline = !this.#options.failsFast && /^(data|query|batch|transaction)\b/.test(path);
-    const usual = {
-      timeout_ms: setsDeadline ? Math.max(1, Math.floor(ms * NODE_PART)) : null,
-      level: /^(data|query|batch|keyspaces\/[^/]+\/collections)\b/.test(path)
-        ? this.#options.level
-        : null,
-    };
-    const url = urlOf(node, request, usual);
 
-    call.signal?.throwIfAborted();
+    const delivery = { request, node, headers, ms, isSent: false };
     try {
-      const { response, text } = await this.exchange(url, { method, headers, body }, call, ms);
-      return readResponse(url, response, text, {
-        ...request,
-        read: (...all) => (this.routes.heard?.(node, response.headers), read(...all)),
-      });
+      return await this.deliver(delivery, call);
     } catch (error) {
       const isRefused =
         error !== call.signal?.reason &&
         (error.isUnsent || (error.problem?.code && error.code !== 'unknown'));
-      if (repeat && ms > 0 && !isRefused) state.mayBeStored = true;
+      if (repeat && delivery.isSent && !isRefused) state.mayBeStored = true;
       throw error;
     }
   }
@@ -429,10 +458,12 @@ export function having(body, name) {
 
 // Returns the error for a failure of `fetch`. Only Node.js tells that a request was not sent.
 export function unreachable(url, cause) {
+  if (cause instanceof ShoalError) return cause;
   const { code = '', syscall, message } = cause?.cause?.errors?.[0] ?? cause?.cause ?? cause ?? {};
   const isUntrusted = /CERT|UNABLE_TO_VERIFY/.test(code);
   const isUnsent =
     isUntrusted ||
+    cause?.isUnsent ||
     ['connect', 'getaddrinfo'].includes(syscall) ||
     code === 'UND_ERR_CONNECT_TIMEOUT';
   const advice = isUntrusted
@@ -506,7 +537,7 @@ async function fetchToken(source) {
 }
 
 const present = (object) => Object.entries(object ?? {}).filter(([, value]) => value != null);
-const foreign = (url, { status }) =>
+export const foreign = (url, { status }) =>
   Object.assign(
     new ShoalError('protocol', `${url.host}: the response ${status} is not from a node of Shoal`),
     { retryable: true },

@@ -2,16 +2,17 @@
 
 import { ShoalError } from '../errors.js';
 
-// Returns the origins that the option `nodes` names. `fetch` cannot check the pin of a `shoal://`
-// URL, so the platform verifies those nodes, except on this machine.
+// Returns the origins that the option `nodes` of a page names. `fetch` cannot check the pin of a
+// `shoal://` URL, so the platform verifies those nodes, except on this machine.
 export const originsOf = (nodes) =>
   [nodes]
     .flat()
     .filter(Boolean)
     .flatMap((url) => /^shoal:\/\/([^/?]*)/.exec(url)?.[1].split(',').map(urlOf) ?? url)
     .map((url) => new URL(url).origin);
-const urlOf = (host) =>
-  `http${/^(localhost|127(\.\d+){3}|\[::1])(:\d+)?$/.test(host) ? '' : 's'}://${host}${/:\d+$/.test(host) ? '' : ':7400'}`;
+const urlOf = (host) => `http${isLoopback(host) ? '' : 's'}://${withPort(host)}`;
+export const isLoopback = (host) => /^(localhost|127(\.\d+){3}|\[::1])(:\d+)?$/.test(host);
+export const withPort = (host) => (/:\d+$/.test(host) ? host : `${host}:7400`);
 
 // Returns the path of a URL with these parts.
 export function pathOf(...parts) {

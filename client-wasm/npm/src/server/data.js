@@ -164,8 +164,13 @@ class Content {
   }
 
   get expiresAt() {
-    const ends = this.documents.flatMap(({ values = [{}] }) => values.map((one) => one.expires_at));
-    return ends[0] && ends.every(Boolean) ? Math.max(...ends) : null;
+    let latest = null;
+    for (const { values } of this.documents) {
+      // Only the values of a register expire, and the content lasts as long as any part of it.
+      if (!values?.every((one) => one.expires_at)) return null;
+      for (const one of values) latest = Math.max(latest, one.expires_at);
+    }
+    return latest;
   }
 
   at(field, ...inner) {
@@ -185,7 +190,8 @@ export class Entry extends Content {
   constructor(record = {}, exact = undefined) {
     super(record.conflict ?? (record.type ? [record] : []));
     Object.assign(this, readOf(record), { weak: record.weak ?? false });
-    if (super.expiresAt) this.lifetime = { expires_at: super.expiresAt };
+    const expiresAt = super.expiresAt;
+    if (expiresAt) this.lifetime = { expires_at: expiresAt };
     if (exact?.values)
       exactValues.set(
         this,
@@ -255,8 +261,9 @@ const namesOf = ({ collection, key }) => ({
   collection: decodeName(collection),
   key: decodeName(key),
 });
-const readOf = ({ context = 'none', version = null, lifetime = null, ...row }) => ({
-  ...namesOf(row),
+const readOf = ({ collection, key, context = 'none', version = null, lifetime = null }) => ({
+  collection: decodeName(collection),
+  key: decodeName(key),
   context,
   version,
   lifetime,

@@ -3,7 +3,7 @@
 //
 // Shape: a *write* has `at`, `method`, `parameters`, `headers` and `body`. A session has the number
 // of its last write to each key; `null` if that write may be in flight, so that the key needs
-// another session.
+// another session. It also knows the keys that were `crowded` at that write.
 // Source: docs/reference/http.md. Invariant: a session's number is never used for two operations.
 
 import { ShoalError } from '../errors.js';
@@ -30,21 +30,34 @@ export class Keys {
     this.own = own;
   }
 
-  // Reads a key, including this client's latest write in any region.
-  read(at, call, { convert = entryOf, ...more }) {
-    const sent = more.headers ?? { 'shoal-context': this.own.contextOf(at) };
+  // Reads a key, including this client's latest write in any region. A read that only prepares a
+  // write has no `guard`, and may do without the `context` of that latest write.
+  read(at, call, options) {
+    const { parameters, convert = entryOf, canFallBack } = options;
+    const { context = this.own.contextOf(at), guard = this.own.guard } = options;
     const read = (body, headers) => {
-      if (!more.parameters?.r)
-        this.own.fetched(at, sent['shoal-context'], headers.get('shoal-region'));
-      return convert(
-        { context: headers.get('shoal-context') ?? undefined, ...body },
-        exactValues.get(body),
-      );
+      if (!parameters.r) this.own.fetched(at, context, headers.get('shoal-region'));
+      // The problem of an absent key has the context only in a batch.
+      body.context ??= headers.get('shoal-context') ?? undefined;
+      return convert(body, exactValues.get(body));
     };
-    return this.#request(
-      { at, method: 'GET', headers: sent, mayBeAbsent: true, read, guard: this.own.guard, ...more },
-      call,
-    );
+    const request = {
+      method: 'GET',
+      path: pathOfKey(at),
+      keyspaces: [keyspaceOf(at)],
+      addresses: [at],
+      parameters,
+      headers: { 'shoal-context': context },
+      // A batch takes no `r`.
+      item: parameters.r == null ? { at, get: true, context: context ?? undefined } : undefined,
+      kind: 'get',
+      mayHedge: true,
+      mayBeAbsent: true,
+      canFallBack,
+      guard,
+      read,
+    };
+    return this.#request(at, request, call);
   }
 
   // A weak or sloppy write reads one replica as soon as a node reports that it lacks a quorum, or
@@ -71,7 +84,7 @@ export class Keys {
     }
     return this.read(at, call, {
       parameters: { level, r: isRelaxed ? 1 : null },
-      headers: {},
+      context: null,
       guard: null,
     });
   }
@@ -115,7 +128,9 @@ export class Keys {
         'config',
         '`repeat` takes the `write` of an UnknownOutcome, if it has one',
       );
-    return this.#sendNumbered({ ...pending, body: decodeName(pending.body) }, call, true);
+    return this.#sendNumbered({ ...pending, body: decodeName(pending.body) }, call, {
+      mayBeStored: true,
+    });
   }
 
   // Returns a result or an error for each item. Each area gets a request of its own, because other
@@ -158,13 +173,14 @@ export class Keys {
   }
 
   #sendBatch(items, parameters, call) {
-    const read = (results, headers) => {
+    const read = (results, headers, node) => {
       const region = headers.get('shoal-region');
       if (region && results.every(({ code }) => UNSERVED.includes(code))) throw errorOf(results[0]);
       return items.map(({ at, get }, index) => {
         const one = results[index];
         this.own.note(at, one, region);
         if (one.code && !(get && one.code === 'not_found')) return errorOf(one);
+        if (!get) this.#stayIfWeak(at, one, node);
         return get
           ? entryOf(one.record ?? one, exactValues.get(results)?.[index].record)
           : writtenOf(one, this.#transport.settings.get(keyspaceOf(at))?.n);
@@ -180,6 +196,7 @@ export class Keys {
         parameters,
         body: stringify(items),
         keyspaces,
+        addresses: items.map(({ at }) => at),
         repeat,
         read,
         guard,
@@ -191,14 +208,20 @@ export class Keys {
   async #writeInSession(write, call) {
     const { at, headers } = write;
     const session = await this.#sessionFor(at, call);
-    const last = session.numbers.get(at) ?? 0;
+    const number = (session.numbers.get(at) ?? 0) + 1;
+    const name = `${session.name}:${number}`;
+    const numbered = { ...write, headers: { ...headers, 'shoal-session': name } };
+    // A crowded key takes the write without its session, so a hedge would count again.
+    const sharing = session.crowded.has(at) ? {} : { mayHedge: true, item: itemOf(write, name) };
     try {
-      const written = await this.#sendNumbered(
-        { ...write, headers: { ...headers, 'shoal-session': `${session.name}:${last + 1}` } },
-        call,
-      );
-      // A crowded key does not record the number.
-      if (!written.atLeastOnce) session.numbers.set(at, last + 1);
+      const written = await this.#sendNumbered(numbered, call, sharing);
+      if (written.atLeastOnce) {
+        // A crowded key does not record the number.
+        session.crowded.add(at);
+      } else {
+        session.crowded.delete(at);
+        session.numbers.set(at, number);
+      }
       return written;
     } catch (error) {
       if (error instanceof UnknownOutcome || endsSession(error)) session.numbers.set(at, null);
@@ -208,10 +231,10 @@ export class Keys {
 
   async #sessionFor(at, call) {
     const usable = () => {
-      const { began, numbers } = this.#session ?? {};
+      const { began, numbers, crowded } = this.#session ?? {};
       return (
         Math.abs(Date.now() - began) < SESSION_MS &&
-        numbers.size < SESSION_KEYS_MAX &&
+        numbers.size + crowded.size < SESSION_KEYS_MAX &&
         numbers.get(at) !== null &&
         this.#session
       );
@@ -221,6 +244,7 @@ export class Keys {
         name: having(body, 'session').session,
         began: Date.now(),
         numbers: new Map(),
+        crowded: new Set(),
       });
     // Concurrent calls must agree on one session, because a key remembers only 200.
     return (
@@ -228,14 +252,16 @@ export class Keys {
       this.#transport.turns.take(
         'sessions',
         call,
-        () => usable() || this.#transport.request({ method: 'POST', path: 'sessions', read }, call),
+        () =>
+          usable() ||
+          this.#transport.request({ method: 'POST', path: 'sessions', read, mayHedge: true }, call),
       )
     );
   }
 
-  async #sendNumbered(write, call, mayBeStored) {
+  async #sendNumbered(write, call, more) {
     try {
-      return await this.#send(write, call, { repeat: 'counts_once', mayBeStored });
+      return await this.#send(write, call, { repeat: 'counts_once', ...more });
     } catch (error) {
       if (error instanceof UnknownOutcome) error.write = { ...write, body: encodeName(write.body) };
       throw error;
@@ -243,22 +269,28 @@ export class Keys {
   }
 
   #send(write, call, more) {
-    const read = (body, headers) => {
-      this.own.note(
-        write.at,
-        { context: headers.get('shoal-context'), ...body },
-        headers.get('shoal-region'),
-      );
-      return writtenOf(body);
+    const { at } = write;
+    const read = (body, headers, node) => {
+      const written = writtenOf(body);
+      const context = body.context ?? headers.get('shoal-context');
+      this.own.note(at, { ...written, context }, headers.get('shoal-region'));
+      this.#stayIfWeak(at, written, node);
+      return written;
     };
-    return this.#request({ ...write, ...more, read }, call);
+    const request = requestOf({ ...write, ...more, addresses: [at], kind: 'write', read });
+    return this.#request(at, request, call);
   }
 
-  async #request(request, call) {
+  // The routes of a page have no affinity, because they stay at one node anyway.
+  #stayIfWeak(at, { weak, fallbacks }, node) {
+    if (weak || fallbacks > 0) this.#transport.routes.affinity?.add(at, node);
+  }
+
+  async #request(at, request, call) {
     try {
-      return await this.#transport.request(requestOf(request), call);
+      return await this.#transport.request(request, call);
     } catch (error) {
-      this.own.note(request.at, { code: error?.code });
+      this.own.note(at, { code: error?.code });
       throw error;
     }
   }
@@ -266,8 +298,18 @@ export class Keys {
 
 const requestOf = ({ at, ...rest }) => ({
   ...rest,
-  path: `data/${inPath(at)}`,
+  path: pathOfKey(at),
   keyspaces: [keyspaceOf(at)],
 });
+const pathOfKey = (at) => `data/${inPath(at)}`;
+
+// Returns the members that name a numbered write in a batch; nothing if it cannot be in one.
+function itemOf({ at, method, headers, body }, session) {
+  // An item cannot have bytes, which are sent with PUT. The node refuses a fence outside of a
+  // consistent keyspace, and an empty operation.
+  if (method !== 'POST' || headers['shoal-fence'] != null || body === '{}') return undefined;
+  return { at, session };
+}
+
 // A key may lack the numbers of a session, for example after a write with few acks.
 const endsSession = (error) => ['session_expired', 'number_too_early'].includes(error?.code);

@@ -75,7 +75,8 @@ async function* follow(transport, request, position, begin) {
       ? stream.ageMs > PROVEN_MS
       : stream.hasDelivered || stream.ageMs > SILENCE_MS;
     if (hasWorked) routes.served(node, failed.splice(0));
-    if (hasWorked && !error) continue;
+    request.stayAt = hasWorked && !error ? node : undefined;
+    if (request.stayAt) continue;
 
     error ??= new ShoalError('offline', 'the stream has ended');
     if (failed.push(node) === 1) patience = begin();

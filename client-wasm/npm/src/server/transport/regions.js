@@ -1,15 +1,13 @@
-// The routes of a server: the order in which it uses its nodes and their regions.
+// The order in which a server uses the regions of its nodes.
 //
 // Shape: the named region comes first, and then the others by their round trips. A region that has
 // failed a request which another one then served is *left*: it comes last until it has been healthy
-// for a minute. Within a region, the client stays with one node.
+// for a minute.
 // Source: docs/design/regions.md#clients.
 // Invariant: the data of a confined keyspace goes only to nodes that have named one of its regions.
 
-import { ShoalError } from '../errors.js';
-import { Call } from '../http/call.js';
-import { cheapest, countOf } from '../http/transport.js';
-import { originsOf } from '../http/urls.js';
+import { ShoalError } from '../../errors.js';
+import { cheapest, countOf } from '../../http/transport.js';
 
 // Round trips that differ by less are equal, and the order of the URLs decides.
 const MARGIN_MS = 10;
@@ -22,13 +20,14 @@ const FAILURES_MAX = 2;
 const MEASURE_MS = 1500;
 const CHECK_MS = 10_000;
 
-export class ServerRoutes {
+export class Regions {
+  urls;
   #transport;
+  #members;
+  #ask;
   #options;
   // Whether the application or a node has named a region; `undefined` until a node has responded.
   #areNamed;
-  // The nodes, with the one that has failed last at the end.
-  #order;
   // By node: its `region`, and its round trip in `ms`.
   #measured = new Map();
   // By node: the region of its latest response.
@@ -37,73 +36,77 @@ export class ServerRoutes {
   #leftUntil = new Map();
   #checkAt = 0;
 
-  constructor(transport, nodes, { region, failover = true }) {
+  // `ask(node, path)` resolves to `{ response }`, or to nothing. Only a shoal:// URL has `members`.
+  constructor(urls, { region, failover = true }, { transport, members, ask }) {
     if (region != null && !/^[a-z0-9_-]{1,64}$/.test(region))
       throw new ShoalError('config', `invalid region ${region}: use 1 to 64 of a-z 0-9 _ -`);
-    this.urls = urlsOf(nodes);
+    this.urls = urls;
     this.#transport = transport;
-    // Other URLs than shoal:// may be proxies, which the client must not pass.
-    this.#options = { region, failover, mayFindNodes: `${nodes}`.startsWith('shoal://') };
+    this.#members = members;
+    this.#ask = ask;
+    this.#options = { region, failover };
     this.#areNamed = region ? true : undefined;
     this.#ranking = region ? [region] : [];
-    const first = Math.floor(Math.random() * this.urls.length);
-    this.#order = new Set([...this.urls.slice(first), ...this.urls]);
   }
 
   regionOf = (node) => this.#measured.get(node)?.region;
-  // Returns the region that serves a URL now. A load balancer can change it.
   serving = (node) => this.#responded.get(node) ?? this.regionOf(node);
 
-  async locate({ keyspaces = [], isUrgent }, call) {
-    if (!isUrgent) await this.#learn(keyspaces, call);
-    return { count: this.urls.length, choose: (failed) => this.#choose(keyspaces, failed) };
+  // False in a cluster that is known to have no regions.
+  get mustLearn() {
+    return this.#areNamed !== false;
+  }
+
+  // Replaces the nodes. New ones are measured in the background.
+  use(urls) {
+    const added = urls.filter((node) => !this.urls.includes(node));
+    for (const node of this.urls.filter((one) => !urls.includes(one))) {
+      this.#measured.delete(node);
+      this.#responded.delete(node);
+    }
+    this.urls = urls;
+    if (this.#areNamed) for (const node of added) this.#measure(node);
   }
 
   heard(node, headers) {
-    this.#responded.set(node, headers.get('shoal-region'));
-    this.#areNamed ||= headers.has('shoal-region');
+    const region = headers.get('shoal-region');
+    this.#responded.set(node, region);
+    this.#areNamed ||= region !== null;
   }
 
-  failed(node, { code, problem }, { keyspaces = [] }) {
-    this.#demote(node);
-    if (code !== 'wrong_region') return;
-
-    // A keyspace has moved. The next call fetches its settings. Further attempts follow it, unless
-    // they carry the data of another one.
+  // Notes `wrong_region`. The next call fetches the settings of these keyspaces. Further attempts
+  // follow a keyspace to its `regions`, unless they carry the data of another one.
+  moved(keyspaces, regions) {
     const { settings } = this.#transport;
     this.#areNamed = true;
-    const moved = keyspaces.length === 1 && { regions: problem.regions, confined: true };
+    const moved = keyspaces.length === 1 && { regions, confined: true };
     for (const name of keyspaces) settings.set(name, { ...settings.get(name), ...moved, until: 0 });
   }
 
-  served(node, failed) {
-    for (const other of failed.filter((one) => one !== node)) {
-      this.#demote(other);
-      if ([undefined, this.regionOf(node)].includes(this.regionOf(other))) continue;
-      this.#leave(this.regionOf(other));
-      this.#leftUntil.delete(this.regionOf(node));
-    }
+  // Notes that one node has served a request which another had failed.
+  wasReplaced(failed, serving) {
+    const region = this.regionOf(failed);
+    if (region === undefined || region === this.regionOf(serving)) return;
+    this.#leave(region);
+    this.#leftUntil.delete(this.regionOf(serving));
   }
 
-  #choose(keyspaces, failed) {
-    const all = keyspaces.map((name) => this.#transport.settings.get(name) ?? {});
-    const areas = this.#areNamed
-      ? all.map((settings) => this.#allowed(settings)).filter(Boolean)
-      : [];
-    const usable = [...this.#order].filter((node) =>
-      areas.every((area) => area.includes(this.regionOf(node))),
-    );
-    if (usable.length === 0) {
-      const wanted = areas.map((area) => area.join(' or ')).join(', and in ');
-      throw new ShoalError(
-        this.#knowsAll() ? 'wrong_region' : 'offline',
-        `none of the client's URLs leads to a node in ${wanted}`,
-      );
-    }
+  // Returns the other nodes in the region of this one.
+  beside(node) {
+    const region = this.regionOf(node);
+    return this.urls.filter((other) => other !== node && this.regionOf(other) === region);
+  }
 
-    return cheapest(usable, (node) => {
+  // Returns the nodes that are best for the next attempt of a request. They are in one region.
+  best(keyspaces = [], failed) {
+    if (!this.#areNamed && failed.length === 0) return this.urls;
+
+    const all = keyspaces.map((name) => this.#transport.settings.get(name) ?? {});
+    const usable = this.#usable(all);
+    const failedRegions = failed.map(this.regionOf);
+    const first = cheapest(usable, (node) => {
       const region = this.regionOf(node);
-      const rounds = Math.floor(countOf(region, failed.map(this.regionOf)) / FAILURES_MAX);
+      const rounds = Math.floor(countOf(region, failedRegions) / FAILURES_MAX);
       return [
         countOf(node, failed),
         rounds,
@@ -112,6 +115,27 @@ export class ServerRoutes {
         [...this.#ranking, region].indexOf(region),
       ];
     });
+    return usable.filter(
+      (node) =>
+        this.regionOf(node) === this.regionOf(first) &&
+        countOf(node, failed) === countOf(first, failed),
+    );
+  }
+
+  // Returns the nodes that may get the data of keyspaces with these settings.
+  #usable(all) {
+    if (!this.#areNamed) return this.urls;
+    const areas = all.map((settings) => this.#allowed(settings)).filter(Boolean);
+    const usable = this.urls.filter((node) =>
+      areas.every((area) => area.includes(this.regionOf(node))),
+    );
+    if (usable.length > 0) return usable;
+
+    const wanted = areas.map((area) => area.join(' or ')).join(', and in ');
+    throw new ShoalError(
+      this.#knowsAll() ? 'wrong_region' : 'offline',
+      `none of the client's URLs leads to a node in ${wanted}`,
+    );
   }
 
   // Returns the regions that may get the data of a keyspace; nothing if all may.
@@ -127,7 +151,7 @@ export class ServerRoutes {
   }
 
   // Learns the regions of the nodes and of keyspaces, before any of their data is sent.
-  async #learn(keyspaces, call) {
+  async learn(keyspaces, call) {
     const transport = this.#transport;
     if (keyspaces[0] && this.#areNamed === undefined)
       await transport.settingsOf(keyspaces[0], call);
@@ -137,9 +161,13 @@ export class ServerRoutes {
     if (isDue()) await transport.turns.take('regions', call, () => isDue() && this.#check(call));
     for (const name of keyspaces) {
       const { confined, regions } = await transport.settingsOf(name, call);
-      const isMissing = () => confined && this.#options.mayFindNodes && !this.#reaches(regions);
+      const isMissing = () => confined && this.#members && !this.#reaches(regions);
       if (isMissing())
-        await transport.turns.take('urls', call, () => isMissing() && this.#findNodes(name, call));
+        await transport.turns.take(
+          'urls',
+          call,
+          () => isMissing() && this.#findNodes(regions, call),
+        );
     }
   }
 
@@ -151,23 +179,16 @@ export class ServerRoutes {
         .filter((node) => this.regionOf(node) === region)
         .map((node) => this.#ask(node, 'readyz'));
       Promise.all(asked).then(
-        (responses) => responses.some((one) => one?.ok) || this.#leave(region),
+        (answers) => answers.some((one) => one?.response.ok) || this.#leave(region),
       );
     }
     await this.#measureAll(call, this.#checkAt ? 0 : MEASURE_MS);
     this.#checkAt = performance.now() + CHECK_MS;
   }
 
-  // Adds the nodes of a confined keyspace. Other nodes name them when they refuse a listing, which
-  // carries no data.
-  async #findNodes(keyspace, call) {
-    const listing = { method: 'GET', path: `data/${encodeURIComponent(keyspace)}/?limit=1` };
-    const hosts = await this.#transport.request(listing, call).then(
-      () => [],
-      (error) => error?.problem?.addresses ?? [],
-    );
-    this.urls = [...new Set([...this.urls, ...originsOf(hosts.map((host) => `shoal://${host}`))])];
-    this.#order = new Set([...this.#order, ...this.urls]);
+  // Adds the nodes of a confined keyspace.
+  async #findNodes(regions, call) {
+    await call.race('the members', () => this.#members.addRegions(regions));
     await this.#measureAll(call, MEASURE_MS);
   }
 
@@ -194,37 +215,15 @@ export class ServerRoutes {
   async #measure(node) {
     for (let count = 0; count < 2; count++) {
       const began = performance.now();
-      const region = (await this.#ask(node, 'healthz'))?.headers.get('shoal-region');
-      if (!region) return;
+      const region = (await this.#ask(node, 'healthz'))?.response.headers.get('shoal-region');
+      // The node may have left in the meantime.
+      if (!region || !this.urls.includes(node)) return;
       this.#measured.set(node, { region, ms: performance.now() - began });
     }
   }
 
-  #ask = (node, path) =>
-    this.#transport.exchange(new URL(`${node}/${path}`), {}, new Call(MEASURE_MS)).then(
-      ({ response }) => response,
-      () => {},
-    );
-  #demote = (node) => this.#order.delete(node) && this.#order.add(node);
   #leave = (region) => this.#leftUntil.set(region, performance.now() + RETURN_MS);
   #isLeft = (region) => performance.now() < this.#leftUntil.get(region);
   #reaches = (area) => this.urls.some((node) => area.includes(this.regionOf(node)));
   #knowsAll = () => this.#measured.size === this.urls.length;
-}
-
-function urlsOf(nodes) {
-  try {
-    const texts = [nodes].flat().map((one) => `${one}`.trim());
-    const urls = texts
-      .flatMap((text) => (text.startsWith('shoal://') ? originsOf(text) : text.split(',')))
-      .map((text) => new URL(text).href);
-    if (urls[0] && urls.every((url) => /^https?:[^?#@]+$/.test(url)))
-      return [...new Set(urls.map((url) => url.replace(/\/$/, '')))];
-  } catch {
-    // A text is no URL.
-  }
-  throw new ShoalError(
-    'config',
-    `invalid nodes \`${nodes}\`: give one shoal:// URL, or some of the form http://HOST:PORT or https://HOST:PORT`,
-  );
 }

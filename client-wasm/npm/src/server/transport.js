@@ -1,0 +1,114 @@
+// The transport of a server. It adds hedging and batching to the retries that pages have, too.
+//
+// Shape: a call is a series of *attempts*. `attempt` sends one to a node of the routes, and perhaps
+// to a second one. `deliver` puts each into a batch or a request, and tells `Health` how it went.
+// Requests can have further members: `mayHedge`, a `kind` for their latency, an `item` for a batch,
+// the `addresses` of their keys, and a node to `stayAt`.
+// Invariant: a numbered write that was hedged is never made without its session.
+// Source: docs/design/requests.md#retries; docs/decisions/0142 and 0143.
+
+import { ShoalError } from '../errors.js';
+import { Transport } from '../http/transport.js';
+import { ServerRoutes } from './routes.js';
+import { ALONE, Batching, mayShare } from './transport/batch.js';
+import { parseNodes } from './transport/cluster-url.js';
+import { Hedging, OVERTAKEN } from './transport/hedge.js';
+import { kindOf } from './transport/latency.js';
+import { nodeFetch } from './transport/node-fetch.js';
+import { isNode, plainFetch } from './transport/runtime.js';
+
+export class ServerTransport extends Transport {
+  #hedging = new Hedging(this.routes.health);
+  #batching = new Batching(this, () => this.routes.endTurn());
+
+  constructor(nodes, { region, failover, fetch: ownFetch, ...options }) {
+    const usesNodeHttp = isNode && !ownFetch;
+    const { urls, pin } = parseNodes(nodes, { checksPin: usesNodeHttp });
+    const fetch = usesNodeHttp
+      ? nodeFetch(pin)
+      : (url, request) => plainFetch(url, request, ownFetch ?? undefined);
+    // Other URLs than shoal:// may be proxies, which the client must not pass.
+    const routing = { region, failover, learnsMembers: pin !== undefined };
+    super({ ...options, fetch }, (transport) => new ServerRoutes(transport, urls, routing));
+  }
+
+  async attempt(request, state, call) {
+    const { route, failed } = state;
+    const avoided = [...state.skipped, ...failed];
+    // With one URL, a write can fall back at once, because it is never hedged.
+    const mayHedge = request.mayHedge && route.count > 1 && !state.isCrowded;
+    const node = route.chooseProbe(avoided, { mayHedge }) ?? route.choose(avoided);
+
+    const outcome = mayHedge
+      ? await this.#hedge(request, node, state, call)
+      : await this.attemptAt(state.isCrowded ? alone(request) : request, node, state, call);
+    if (outcome.error?.code !== 'crowded' || state.isCrowded) return outcome;
+
+    // The key takes the write only without its session. If the other attempt of a hedge may be
+    // stored, that could count twice, so the outcome stays unknown.
+    if (state.wasHedged && state.mayBeStored) return outcome;
+    state.isCrowded = true;
+    return this.attempt(request, state, call);
+  }
+
+  async deliver(delivery, call) {
+    const { health } = this.routes;
+    const sample = health.begin(delivery.node, kindOf(delivery.request));
+    try {
+      let result = mayShare(delivery.request) ? await this.#batching.send(delivery, call) : ALONE;
+      if (result === ALONE) {
+        // A batch that was refused has taken some of the time.
+        delivery.ms = Math.min(delivery.ms, call.leftMs);
+        result = await super.deliver(delivery, call);
+      }
+      health.served(sample);
+      return result;
+    } catch (error) {
+      if (error === OVERTAKEN) health.lostHedge(sample);
+      else if (error?.problem?.code && !error.retryable) health.served(sample);
+      throw error;
+    }
+  }
+
+  // Makes an attempt at a node, and at a second one if that is late. Resolves to one outcome.
+  async #hedge(request, node, state, call) {
+    const isWrite = request.repeat !== undefined;
+    const sent = isWrite ? withoutFallback(request) : request;
+    const plan = {
+      node,
+      kind: kindOf(request),
+      attemptAt: (target, part) => {
+        state.wasHedged ||= target !== node;
+        return this.attemptAt(sent, target, state, part);
+      },
+      secondNode: () => state.route.chooseSecond(node),
+      // The other attempt of a write may be stored although this one was refused.
+      isDecisive: (error) => !isWrite && isFinal(error),
+    };
+    const outcomes = await this.#hedging.run(plan, call);
+    if (outcomes.length === 1) return outcomes[0];
+
+    // A result counts before a final error, and that before any other.
+    const [earlier, later] = outcomes;
+    const prefersEarlier = later.error !== undefined && isFinal(earlier.error);
+    const [chosen, other] = prefersEarlier ? [earlier, later] : [later, earlier];
+    if (!isFinal(other.error)) {
+      state.failed.push(other.node);
+      this.routes.failed(other.node, other.error, request);
+    }
+    return chosen;
+  }
+}
+
+// Whether any other node would give the same error.
+function isFinal(error) {
+  if (!(error instanceof ShoalError) || error.code === 'stale') return true;
+  return !error.retryable && error.code !== 'untrusted';
+}
+
+const withoutFallback = (request) => ({
+  ...request,
+  parameters: { ...request.parameters, fallback: false },
+});
+// Another write of a batch could forbid the fallback for all.
+const alone = (request) => ({ ...request, item: undefined });

@@ -1,0 +1,110 @@
+// Hedging: an attempt that takes a few usual latencies is also sent to a second node.
+//
+// Shape: a *plan* has the `node` of the first attempt, the `kind` of the request, and
+// - `attemptAt(node, call)`, which resolves to an *outcome*: the `node`, and a `result` or `error`;
+// - `secondNode()`, which returns the node for a hedge, or nothing;
+// - `isDecisive(error)`: whether an error makes the other attempt needless.
+// Invariant: the attempt that loses is cancelled, so it keeps no process alive.
+// Source: Dean and Barroso, "The Tail at Scale" (2013); docs/decisions/0143.
+
+import { HedgeBudget } from './budget.js';
+import { CancellableCall } from './cancellable.js';
+import { Latencies } from './latency.js';
+import { atEndOfTurn } from './runtime.js';
+
+// The delay is this many usual latencies, and no shorter than the jitter of a busy machine.
+const DELAY_FACTOR = 3;
+const DELAY_MS_MIN = 20;
+// The delay if the usual latency is unknown, and the least one of a probe. Both need a new
+// connection, which a hedge would end.
+const DELAY_FIRST_MS = 100;
+
+// Why an attempt is cancelled: the first one by its hedge, or the hedge by the first one.
+export const OVERTAKEN = new Error('a hedge was faster');
+const NEEDLESS = new Error('the other attempt has ended the call');
+
+export class Hedging {
+  #health;
+  #budget = new HedgeBudget();
+  #latencies = new Latencies();
+
+  constructor(health) {
+    this.#health = health;
+  }
+
+  // Resolves to the outcomes in the order of their arrival. Only the last one can be a result.
+  run(plan, call) {
+    this.#budget.deposit();
+    const attempts = new Attempts(plan, call, this.#latencies);
+    attempts.start(plan.node);
+    this.#hedgeLater(attempts, plan);
+    return attempts.outcomes;
+  }
+
+  #hedgeLater(attempts, plan) {
+    // If this process was busy, the response has arrived long ago. It is read before the turn ends.
+    const hedgeSoon = () => atEndOfTurn(() => this.#hedge(attempts, plan));
+    attempts.timer = setTimeout(hedgeSoon, this.#delayMs(plan));
+  }
+
+  #delayMs({ node, kind }) {
+    const usualMs = this.#latencies.usualMs(kind);
+    if (usualMs === undefined) return DELAY_FIRST_MS;
+    const isProbe = this.#health.breakerOf(node).isOpen;
+    return Math.max(Math.ceil(DELAY_FACTOR * usualMs), isProbe ? DELAY_FIRST_MS : DELAY_MS_MIN);
+  }
+
+  #hedge(attempts, plan) {
+    if (attempts.areOver) return;
+
+    // Calls leave a bad node for free. Otherwise most of a batch would wait for its timeout.
+    const isFree = this.#health.breakerOf(plan.node).isOpen;
+    const second = plan.secondNode();
+    if (second && (isFree || this.#budget.withdraw())) attempts.start(second);
+    else this.#hedgeLater(attempts, plan);
+  }
+}
+
+// The first attempt and its hedge.
+class Attempts {
+  areOver = false;
+  timer;
+  #plan;
+  #call;
+  #latencies;
+  // By node: the call of its attempt.
+  #running = new Map();
+  #ended = [];
+  #resolve;
+  outcomes = new Promise((resolve) => (this.#resolve = resolve));
+
+  constructor(plan, call, latencies) {
+    this.#plan = plan;
+    this.#call = call;
+    this.#latencies = latencies;
+  }
+
+  start(node) {
+    const call = CancellableCall.within(this.#call);
+    const beganAt = performance.now();
+    this.#running.set(node, call);
+    this.#plan.attemptAt(node, call).then((outcome) => this.#end(outcome, beganAt));
+  }
+
+  #end(outcome, beganAt) {
+    if (this.areOver) return;
+    this.#running.delete(outcome.node);
+    this.#ended.push(outcome);
+
+    const hasResult = outcome.error === undefined;
+    if (hasResult) this.#latencies.add(this.#plan.kind, performance.now() - beganAt);
+    const otherMayHelp = this.#running.size > 0 && !hasResult;
+    if (otherMayHelp && !this.#plan.isDecisive(outcome.error)) return;
+
+    this.areOver = true;
+    clearTimeout(this.timer);
+    for (const [node, call] of this.#running)
+      call.cancel(node === this.#plan.node ? OVERTAKEN : NEEDLESS);
+    this.#resolve(this.#ended);
+  }
+}

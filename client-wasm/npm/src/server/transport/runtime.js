@@ -1,0 +1,25 @@
+// What the client takes from its runtime.
+//
+// Invariant: no script imports a module of Node.js, so bundlers for browsers and edge runtimes need
+// no settings. `getBuiltinModule` exists since Node.js 20.16; earlier versions use `fetch`.
+
+const { process: host, navigator } = globalThis;
+
+// Deno, Bun and Cloudflare Workers imitate the modules of Node.js, but not all options of its TLS.
+// Node.js itself has a `navigator` only since version 21.
+export const isNode =
+  typeof host?.getBuiltinModule === 'function' &&
+  (navigator?.userAgent ?? 'Node.js').startsWith('Node.js');
+
+export const builtin = (name) => host.getBuiltinModule(name);
+
+// Calls a function at the end of this turn, without a timer. In Node.js, that is after all I/O that
+// is ready, so the calls that several requests of a web server make fall into one turn.
+export const atEndOfTurn = isNode
+  ? builtin('timers').setImmediate
+  : (callback) => queueMicrotask(callback);
+
+// Calls `fetch` so that no framework keeps the response. Next.js 14 would, despite its headers.
+export function plainFetch(url, options, fetch = globalThis.fetch) {
+  return fetch(url, { ...options, cache: 'no-store' });
+}
