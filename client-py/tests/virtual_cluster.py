@@ -174,7 +174,7 @@ def _result(behaviour: Json, item: Json, parameters: Json) -> Json:
 
     is_weak = parameters.get("w") == "1"
     return {
-        "acks": 1 if is_weak else 2,
+        "acks": 1 if is_weak else behaviour.get("acks", 2),
         "fallbacks": behaviour.get("fallbacks", 0),
         "weak": is_weak,
         "at_least_once": behaviour.get("crowded", False),

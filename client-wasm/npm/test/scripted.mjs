@@ -139,10 +139,10 @@ export class ScriptedCluster {
     if (url.pathname === '/v1/transaction') return { results: [{ version: 1, value: 1 }] };
     if (at.startsWith('core/')) return { version: 1, value: 1, fence: 1 };
 
-    const { crowded, fallbacks = 0 } = behaviour;
+    const { crowded, acks = 2, fallbacks = 0 } = behaviour;
     if (crowded && url.searchParams.get('fallback') === 'false') return problem('crowded');
     const weak = url.searchParams.get('w') === '1';
-    return { acks: weak ? 1 : 2, fallbacks, weak, at_least_once: crowded, context: 'seen' };
+    return { acks: weak ? 1 : acks, fallbacks, weak, at_least_once: crowded, context: 'seen' };
   }
 
   async #stream(request) {

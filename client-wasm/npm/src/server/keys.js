@@ -282,8 +282,11 @@ export class Keys {
   }
 
   // The routes of a page have no affinity, because they stay at one node anyway.
-  #stayIfWeak(at, { weak, fallbacks }, node) {
-    if (weak || fallbacks > 0) this.#transport.routes.affinity?.add(at, node);
+  #stayIfWeak(at, { acks, weak, fallbacks }, node) {
+    const { settings, routes } = this.#transport;
+    // A keyspace with `w = 1` does not call its writes weak, but other nodes can miss them, too.
+    const isMinority = 2 * acks <= settings.get(keyspaceOf(at))?.n;
+    if (weak || fallbacks > 0 || isMinority) routes.affinity?.add(at, node);
   }
 
   async #request(at, request, call) {
