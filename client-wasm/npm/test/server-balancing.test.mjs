@@ -131,6 +131,17 @@ test('a write that is aborted before its batch leaves is not sent, and not unkno
   assert.deepEqual(sent, ['app/c/b', 'app/c/c']);
 });
 
+test('the repetition of a hedged write never falls back', async (t) => {
+  const { clock, cluster, client } = start(t);
+  cluster.keys.k = { first: [{ hang: true }], crowded: true };
+  const added = client.apply('app/c/k', Operation.counterAdd(1));
+  const { write } = await clock.run(added.catch((error) => error));
+
+  cluster.requests = [];
+  await assert.rejects(clock.run(client.repeat(write)), { code: 'unknown' });
+  checkCounts(cluster.requests, { attempts: 1, may_fall_back: 0 });
+});
+
 test('calls with different tokens share no request', async (t) => {
   const tokens = [];
   const { clock, cluster, client } = start(t, { options: { token: () => tokens.pop() ?? 'own' } });

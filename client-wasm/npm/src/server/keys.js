@@ -260,10 +260,15 @@ export class Keys {
   }
 
   async #sendNumbered(write, call, more) {
+    // A write that was hedged must never be made without its session, not even by `repeat`.
+    let { parameters } = write;
+    const onHedge = () => (parameters = { ...parameters, fallback: false });
+
     try {
-      return await this.#send(write, call, { repeat: 'counts_once', ...more });
+      return await this.#send(write, call, { repeat: 'counts_once', onHedge, ...more });
     } catch (error) {
-      if (error instanceof UnknownOutcome) error.write = { ...write, body: encodeName(write.body) };
+      if (error instanceof UnknownOutcome)
+        error.write = { ...write, parameters, body: encodeName(write.body) };
       throw error;
     }
   }

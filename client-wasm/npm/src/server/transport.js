@@ -2,8 +2,8 @@
 //
 // Shape: a call is a series of *attempts*. `attempt` sends one to a node of the routes, and perhaps
 // to a second one. `deliver` puts each into a batch or a request, and tells `Health` how it went.
-// Requests can have further members: `mayHedge`, a `kind` for their latency, an `item` for a batch,
-// the `addresses` of their keys, and a node to `stayAt`.
+// Requests can have further members: `mayHedge` and the callback `onHedge`, a `kind` for their
+// latency, an `item` for a batch, the `addresses` of their keys, and a node to `stayAt`.
 // Invariant: a numbered write that was hedged is never made without its session.
 // Source: docs/design/requests.md#retries; docs/decisions/0142 and 0143.
 
@@ -46,7 +46,8 @@ export class ServerTransport extends Transport {
 
     // The key takes the write only without its session. If the other attempt of a hedge may be
     // stored, that could count twice, so the outcome stays unknown.
-    if (state.wasHedged && state.mayBeStored) return outcome;
+    const repeatsHedgedWrite = request.parameters?.fallback === false;
+    if (repeatsHedgedWrite || (state.wasHedged && state.mayBeStored)) return outcome;
     state.isCrowded = true;
     return this.attempt(request, state, call);
   }
@@ -78,7 +79,10 @@ export class ServerTransport extends Transport {
       node,
       kind: kindOf(request),
       attemptAt: (target, part) => {
-        state.wasHedged ||= target !== node;
+        if (target !== node) {
+          state.wasHedged = true;
+          request.onHedge?.();
+        }
         return this.attemptAt(sent, target, state, part);
       },
       secondNode: () => state.route.chooseSecond(node),
