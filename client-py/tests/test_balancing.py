@@ -10,6 +10,8 @@ from collections import Counter
 from typing import Any
 from unittest import mock
 
+import httpx
+from scripted import through
 from virtual_cluster import (
     Json,
     Received,
@@ -68,6 +70,22 @@ class Balancing(unittest.TestCase):
                 client.apply("app/c/k", Operation.counter_add(1))
             self.assertRaises(UnknownOutcome, client.repeat, raised.exception.write)
         self.assertEqual(counts_of(cluster.received)["may_fall_back"], 0)
+
+    def test_a_client_sees_its_own_change_of_the_keyspaces(self) -> None:
+        hosts_that_know = set()
+
+        def respond(request: httpx.Request) -> httpx.Response:
+            keyspace = {"name": "app", "n": 3, "r": 2, "w": 2, "layout": "collection"}
+            if request.method == "DELETE":
+                hosts_that_know.add(request.url.host)
+                return httpx.Response(200, json=keyspace)
+            listed = [] if request.url.host in hosts_that_know else [keyspace]
+            return httpx.Response(200, json=listed)
+
+        client = through(httpx.MockTransport(respond), Client("http://a,http://b,http://c"))
+        client.drop_keyspace("app")
+        for _ in range(3):
+            self.assertEqual(client.keyspaces(), [])
 
     def play(self, case: Json, kind: type) -> None:
         self.cluster = VirtualCluster(case.get("nodes", {"a": {}, "b": {}, "c": {}}))

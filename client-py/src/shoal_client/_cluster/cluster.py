@@ -222,6 +222,9 @@ class Cluster:
             if request.is_write or self.regions.are_named:
                 for item, result in zip(decode_json(request.body), document, strict=True):
                     self._note_result(attempt, item["at"], result, region)
+        elif request.is_for_settings and request.is_write:
+            # Other nodes learn of a changed keyspace or index only a little later.
+            self.balancer.stick(request.sticky_name, attempt.node)
         elif request.is_for_one_key and request.is_write:
             self._note_result(attempt, request.address, document, region)
         elif request.is_for_one_key and request.parameters.get("r") is None:

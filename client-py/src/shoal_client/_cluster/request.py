@@ -64,6 +64,17 @@ class Request:
         return self.path.startswith("data/") and not self.path.endswith("/")
 
     @property
+    def is_for_settings(self) -> bool:
+        """Whether it reads or changes the keyspaces or their indexes, and carries no data."""
+        return self.path.startswith("keyspaces") and not self.address
+
+    @property
+    def sticky_name(self) -> str:
+        """The name under which a write keeps later requests at its node."""
+        # No address begins with a slash.
+        return "/keyspaces" if self.is_for_settings else self.address
+
+    @property
     def is_stream(self) -> bool:
         """Whether it opens a watch."""
         return self.headers.get("Accept") == "text/event-stream"

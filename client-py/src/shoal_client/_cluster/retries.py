@@ -117,7 +117,7 @@ class Retries(Generic[T]):
 
         # A second node might not see the write for whose sake a key stays at its node.
         address = request.address
-        sticky = cluster.balancer.sticky_node(address)
+        sticky = cluster.balancer.sticky_node(request.sticky_name)
         may_hedge = request.may_hedge and sticky is None
         try:
             node = cluster.balancer.choose(
