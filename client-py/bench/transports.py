@@ -1,4 +1,4 @@
-"""Compares HTTP libraries by the CPU time that this process needs for a get (docs/decisions/0149).
+"""Compares HTTP libraries by the CPU time that this process needs for a get (docs/decisions/0144).
 
     pip install aiohttp h11 httptools httpx urllib3 ./client-py
     shoal dev & shoal put app/bench/key '"value"'

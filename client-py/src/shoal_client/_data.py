@@ -126,9 +126,9 @@ class Operation:
         """Returns the operation that replaces or removes only what `read` has seen, and keeps its
         lifetime.
 
-        It raises `counter_changed` if it cannot tell which additions `read` has seen; read again,
-        or subtract. In an expiring keyspace, a delete also hides the values that were written
-        before it.
+        Later additions to a counter still count. If a key has hundreds of writers, it can raise
+        `counter_changed`; read again, or subtract. In an expiring keyspace, a delete also hides the
+        values that were written before it.
         """
         check_after(read)
         # To a node, a removal with the context `none` means all content.

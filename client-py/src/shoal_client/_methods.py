@@ -90,9 +90,8 @@ class Methods(Queries, Groups):
         """Writes a whole document of up to 256 fields. It replaces what the read `after` has seen,
         or else the present content.
 
-        Later patches can add to its integers and lists. With `after`, it raises `counter_changed`
-        if it cannot tell which additions were read. In a consistent keyspace, `after` and `fence`
-        are conditions, as for `put`.
+        Later patches can add to its integers and lists. Additions that `after` has not seen still
+        count. In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
         operation = Operation({"document": value})
         return self._change(

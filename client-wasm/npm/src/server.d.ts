@@ -129,8 +129,8 @@ export class Client implements AsyncDisposable {
   /** Reads a key as plain JSON; `null` if it is absent. */
   getDocument<T = unknown>(address: Address, options?: ReadOptions): Promise<Document<T> | null>;
   /**
-   * Writes a whole document of up to 256 fields. With `after`, it fails with `counter_changed` if
-   * it cannot tell which additions were read.
+   * Writes a whole document of up to 256 fields. With `after`, the additions that this read has
+   * not seen still count.
    */
   putDocument<T extends object = object>(
     address: Address,
