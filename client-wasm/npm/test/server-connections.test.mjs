@@ -25,6 +25,16 @@ async function serve(t, handle = (request, response) => response.end(JSON.string
   return { server, url: `http://127.0.0.1:${server.address().port}` };
 }
 
+// Replaces the dispatcher of `fetch` until the test ends.
+function useProxy(t) {
+  // The first use of `Response` lets Node.js set its own dispatcher.
+  Response.json(BODY);
+  const name = Symbol.for('undici.globalDispatcher.2');
+  const usual = globalThis[name];
+  t.after(() => (globalThis[name] = usual));
+  globalThis[name] = new (class ProxyAgent {})();
+}
+
 test('calls reuse a connection, also those of another client, and keep the path of a proxy', async (t) => {
   const { server, url } = await serve(t);
   const requests = [];
@@ -70,16 +80,23 @@ test('a response that breaks off is repeated', async (t) => {
 
 test('a proxy for `fetch` gets the requests for other machines, and no cache keeps a response', async (t) => {
   const fetch = t.mock.method(globalThis, 'fetch', async () => Response.json(BODY));
-  // The first use of `Response` lets Node.js set its own dispatcher.
-  Response.json(BODY);
-  const name = Symbol.for('undici.globalDispatcher.2');
-  const usual = globalThis[name];
-  t.after(() => (globalThis[name] = usual));
-  globalThis[name] = new (class ProxyAgent {})();
+  useProxy(t);
 
   assert.equal((await new Client('https://n1.invalid', OPTIONS).get('app/a/b')).value, 7);
   await new Client('https://n1.invalid', { ...OPTIONS, fetch }).get('app/a/b');
   for (const call of fetch.mock.calls) assert.equal(call.arguments[1].cache, 'no-store');
+});
+
+test('a pin is refused if a proxy for `fetch` would skip its check', async (t) => {
+  const fetch = t.mock.method(globalThis, 'fetch', async () => Response.json(BODY));
+  const url = `shoal://n1.invalid/?ca=sha256:${'0'.repeat(64)}`;
+  useProxy(t);
+
+  const client = new Client(url, OPTIONS);
+  const refusal = { code: 'config', message: /NODE_EXTRA_CA_CERTS/ };
+  await assert.rejects(client.get('app/a/b'), refusal);
+  await assert.rejects(client.createGroup('site'), refusal);
+  assert.equal(fetch.mock.callCount(), 0);
 });
 
 test('a bundle for browsers or edge runtimes needs no module of Node.js', async () => {

@@ -5,6 +5,7 @@
 // a process share their connections, as with `fetch`.
 // Invariant: an idle connection keeps no process alive, because the agents of Node.js unref it.
 
+import { ShoalError } from '../../errors.js';
 import { isLoopback } from '../../http/urls.js';
 import { fetchTrust, untrusted } from './pin.js';
 import { builtin, plainFetch } from './runtime.js';
@@ -23,7 +24,10 @@ const agents = new Map();
 // Returns a `fetch`. With a `pin`, the SHA-256 of a CA in hex, it trusts only that CA.
 export function nodeFetch(pin) {
   return async (url, options) => {
-    if (hasOwnDispatcher() && !isLoopback(url.host)) return plainFetch(url, options);
+    if (hasOwnDispatcher() && !isLoopback(url.host)) {
+      if (pin) throw uncheckedPin(url.host);
+      return plainFetch(url, options);
+    }
 
     const protocol = builtin(url.protocol === 'https:' ? 'https' : 'http');
     const name = pin ?? url.protocol;
@@ -55,6 +59,14 @@ export function nodeFetch(pin) {
 function hasOwnDispatcher() {
   const dispatcher = globalThis[DISPATCHER_V2] ?? globalThis[DISPATCHER_V1];
   return dispatcher !== undefined && dispatcher.constructor.name !== 'Agent';
+}
+
+function uncheckedPin(host) {
+  const message =
+    `cannot check the pin of the shoal:// URL at ${host}, because this process sends \`fetch\` ` +
+    'through a proxy or another dispatcher; give https:// URLs of the nodes instead, and set ' +
+    'NODE_EXTRA_CA_CERTS to the file that `shoal connect-info --ca` prints';
+  return Object.assign(new ShoalError('config', message), { isUnsent: true });
 }
 
 function addressOf({ protocol, hostname, port }) {
