@@ -27,7 +27,7 @@ import { Call, Turns, UnknownOutcome, checkTimeout, sleep } from './call.js';
 // The refusals that say that a key is not as it was read.
 export const CHANGED = ['changed', 'exists', 'absent'];
 // The refusals that hold for all attempts of a write.
-const VERDICTS = [
+export const VERDICTS = [
   ...CHANGED,
   'too_little',
   'too_much',

@@ -115,11 +115,11 @@ export class Keys {
   // Returns the response to a write to a consistent keyspace.
   decide(write, call) {
     const read = (body) => having(body, 'version');
-    return this.#transport.decide(
-      (key) =>
-        requestOf({ ...write, headers: { ...write.headers, 'shoal-idempotency-key': key }, read }),
-      call,
-    );
+    const requestWith = (key) => {
+      const headers = { ...write.headers, 'shoal-idempotency-key': key };
+      return requestOf({ ...write, headers, mayHedge: true, read });
+    };
+    return this.#transport.decide(requestWith, call);
   }
 
   repeat(pending, call) {

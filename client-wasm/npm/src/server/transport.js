@@ -8,7 +8,7 @@
 // Source: docs/design/requests.md#retries; docs/decisions/0142 and 0143.
 
 import { ShoalError } from '../errors.js';
-import { Transport } from '../http/transport.js';
+import { Transport, VERDICTS } from '../http/transport.js';
 import { ServerRoutes } from './routes.js';
 import { ALONE, Batching, mayShare } from './transport/batch.js';
 import { parseNodes } from './transport/cluster-url.js';
@@ -74,7 +74,8 @@ export class ServerTransport extends Transport {
   // Makes an attempt at a node, and at a second one if that is late. Resolves to one outcome.
   async #hedge(request, node, state, call) {
     const isWrite = request.repeat !== undefined;
-    const sent = isWrite ? withoutFallback(request) : request;
+    const isNumbered = request.headers?.['shoal-session'] !== undefined;
+    const sent = isNumbered ? withoutFallback(request) : request;
     const plan = {
       node,
       kind: kindOf(request),
@@ -86,8 +87,8 @@ export class ServerTransport extends Transport {
         return this.attemptAt(sent, target, state, part);
       },
       secondNode: () => state.route.chooseSecond(node),
-      // The other attempt of a write may be stored although this one was refused.
-      isDecisive: (error) => !isWrite && isFinal(error),
+      // The other attempt of a write may be stored, unless the refusal holds for both.
+      isDecisive: (error) => (isWrite ? VERDICTS.includes(error?.code) : isFinal(error)),
     };
     const outcomes = await this.#hedging.run(plan, call);
     if (outcomes.length === 1) return outcomes[0];
