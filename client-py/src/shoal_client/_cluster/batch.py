@@ -24,7 +24,7 @@ MEMBERS = {"Shoal-Context": "context", "Shoal-Session": "session"}
 
 def can_join(request: Request) -> bool:
     """Returns whether a request is a get or a numbered write that an item can stand for."""
-    if not (request.is_for_one_key and request.is_small):
+    if not (request.may_share and request.is_for_one_key and request.is_small):
         return False
     if not request.headers.keys() <= MEMBERS.keys():
         return False

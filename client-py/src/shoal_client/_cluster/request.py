@@ -39,6 +39,8 @@ class Request:
     #: Whether it is short, and harmless if two nodes get it at once.
     may_hedge: bool = False
     needs_new_connection: bool = False
+    #: Whether it may share a batch with the requests of other calls.
+    may_share: bool = True
 
     @property
     def address(self) -> str:

@@ -93,6 +93,9 @@ class Retries(Generic[T]):
             self.may_be_stored = True
         if not error.problem:
             self.request = self.request.again()
+        if error.code == "timeout":
+            # Large values that were too slow together would time out together again.
+            self.request = replace(self.request, may_share=False)
         self.cluster.note_refusal(self.request.address, error)
 
     def _attempt_in_turn(self) -> Call[tuple[Node, T] | Failure | None]:

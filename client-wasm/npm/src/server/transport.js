@@ -39,9 +39,13 @@ export class ServerTransport extends Transport {
     const mayHedge = request.mayHedge && route.count > 1 && !state.isCrowded;
     const node = route.chooseProbe(avoided, { mayHedge }) ?? route.choose(avoided);
 
+    // In a batch, another write could forbid the fallback that a crowded key needs. And large
+    // values that were too slow together would time out together again.
+    const sent = state.isCrowded || state.hasTimedOut ? alone(request) : request;
     const outcome = mayHedge
-      ? await this.#hedge(request, node, state, call)
-      : await this.attemptAt(state.isCrowded ? alone(request) : request, node, state, call);
+      ? await this.#hedge(sent, node, state, call)
+      : await this.attemptAt(sent, node, state, call);
+    state.hasTimedOut ||= outcome.error?.code === 'timeout';
     if (outcome.error?.code !== 'crowded' || state.isCrowded) return outcome;
 
     // The key takes the write only without its session. If the other attempt of a hedge may be
@@ -115,5 +119,4 @@ const withoutFallback = (request) => ({
   ...request,
   parameters: { ...request.parameters, fallback: false },
 });
-// Another write of a batch could forbid the fallback for all.
 const alone = (request) => ({ ...request, item: undefined });
