@@ -23,6 +23,7 @@ from virtual_cluster import (
 
 from shoal_client import AsyncClient, Client, Operation, ShoalError, UnknownOutcome
 from shoal_client._calls import Sleep, Start
+from shoal_client._http.exchange import Exchange
 
 CASES = json.loads(pathlib.Path(__file__).with_name("balancing.json").read_text())
 
@@ -86,6 +87,19 @@ class Balancing(unittest.TestCase):
         client.drop_keyspace("app")
         for _ in range(3):
             self.assertEqual(client.keyspaces(), [])
+
+    def test_a_response_that_keeps_trickling_does_not_outlast_the_timeout(self) -> None:
+        cluster = VirtualCluster({"a": {}, "b": {}})
+        with mock.patch("time.monotonic", lambda: cluster.now):
+            client = connect(Client, cluster, {"options": {"timeout": 10}})
+            client.get("app/c/k")
+            cluster.keys["k"] = {"hang": True}
+            began = cluster.now
+            # Each exchange seems to have received a byte just now.
+            active_at = property(lambda _: cluster.now, lambda _, __: None)
+            with mock.patch.object(Exchange, "active_at", active_at, create=True):
+                self.assertRaises(ShoalError, client.get, "app/c/k")
+        self.assertAlmostEqual(cluster.now - began, 10)
 
     def play(self, case: Json, kind: type) -> None:
         self.cluster = VirtualCluster(case.get("nodes", {"a": {}, "b": {}, "c": {}}))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -13,7 +14,8 @@ from .._http.messages import HttpResponse, TransportError
 from .node import Node
 from .request import Request
 
-#: While bytes keep moving, an attempt may take this many times its `seconds`.
+#: While bytes keep moving, an attempt may take this many times its `seconds`, but it does not
+#: go on beyond the `deadline` of its call.
 EXTENSION_MAX = 3
 
 
@@ -34,6 +36,7 @@ class Attempt:
 
     __slots__ = (
         "began",
+        "deadline",
         "exchange",
         "is_batched",
         "is_submitted",
@@ -46,11 +49,14 @@ class Attempt:
         "seconds",
     )
 
-    def __init__(self, request: Request, node: Node, seconds: float) -> None:
+    def __init__(
+        self, request: Request, node: Node, seconds: float, deadline: float = math.inf
+    ) -> None:
         self.request = request
         self.query = request.query()
         self.node = node
         self.seconds = seconds
+        self.deadline = deadline
         self.began = time.monotonic()
         self.outcome: Outcome | None = None
 
@@ -78,7 +84,9 @@ class Attempt:
         if self.exchange is None or self.is_batched:
             return self.began + self.seconds
         silent_until = self.exchange.active_at + self.seconds
-        return min(silent_until, self.began + EXTENSION_MAX * self.seconds)
+        extended_until = min(self.began + EXTENSION_MAX * self.seconds, self.deadline)
+        # A write that cannot be repeated gets its few `seconds` even just before the deadline.
+        return max(self.began + self.seconds, min(silent_until, extended_until))
 
     def finish(self, outcome: Outcome) -> None:
         """Sets the outcome, unless there is one."""

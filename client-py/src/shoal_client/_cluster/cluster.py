@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import threading
 import time
@@ -120,15 +121,22 @@ class Cluster:
         return self.settings[name][1]
 
     def attempt(
-        self, request: Request, node: Node, seconds: float, read: Callable[[Any], T]
+        self,
+        request: Request,
+        node: Node,
+        seconds: float,
+        read: Callable[[Any], T],
+        deadline: float = math.inf,
     ) -> Call[T | Failure]:
         """Sends a request once."""
-        attempt = self.begin_attempt(request, node, seconds)
+        attempt = self.begin_attempt(request, node, seconds, deadline)
         yield from attempt.perform()
         return self.conclude(attempt, read)
 
-    def begin_attempt(self, request: Request, node: Node, seconds: float) -> Attempt:
-        attempt = Attempt(request, node, seconds)
+    def begin_attempt(
+        self, request: Request, node: Node, seconds: float, deadline: float
+    ) -> Attempt:
+        attempt = Attempt(request, node, seconds, deadline)
         attempt.is_batched = self.joins_batches and batch.can_join(request)
         # A node's turn lasts until its batch leaves, so that further calls choose it, too.
         if not attempt.is_batched:

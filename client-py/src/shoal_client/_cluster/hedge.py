@@ -137,7 +137,8 @@ class Race(Generic[T]):
             return
 
         self._retries.was_hedged = True
-        self._running.append(self._cluster.begin_attempt(late.request, node, seconds))
+        hedge = self._cluster.begin_attempt(late.request, node, seconds, late.deadline)
+        self._running.append(hedge)
 
 
 def _delay(late: Attempt, second: Node) -> float:

@@ -46,7 +46,12 @@ def doubted(cluster: Cluster, request: Request, node: Node) -> set[str]:
 
 
 def read_at_each(
-    cluster: Cluster, request: Request, node: Node, seconds: float, read: Callable[[Any], T]
+    cluster: Cluster,
+    request: Request,
+    node: Node,
+    seconds: float,
+    deadline: float,
+    read: Callable[[Any], T],
 ) -> Call[T | Failure]:
     """Sends a read of `doubted` keyspaces to all regions. If that is impossible, it fails with
     `stale` once.
@@ -61,7 +66,7 @@ def read_at_each(
 
     keyspaces = doubted(cluster, request, node)
     raised = replace(request, parameters={**request.parameters, "level": "each"})
-    result: T | Failure = yield from cluster.attempt(raised, node, seconds, read_all)
+    result: T | Failure = yield from cluster.attempt(raised, node, seconds, read_all, deadline)
     if not isinstance(result, Failure):
         cluster.regions.confirm(keyspaces)
     elif result.error.code in TOO_HIGH:
@@ -98,7 +103,7 @@ def carry(
             body=body,
             needs_new_connection=scan.needs_new_connection,
         )
-        errors = yield from cluster.attempt(batch, node, seconds, _errors_of)
+        errors = yield from cluster.attempt(batch, node, seconds, _errors_of, deadline)
         if isinstance(errors, Failure):
             return errors
 

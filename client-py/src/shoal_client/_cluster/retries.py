@@ -132,7 +132,7 @@ class Retries(Generic[T]):
         region = cluster.regions.serving(node)
         result: tuple[Node, T] | Failure
         if may_hedge and not own_writes.doubted(cluster, request, node):
-            first = cluster.begin_attempt(request, node, seconds)
+            first = cluster.begin_attempt(request, node, seconds, self.deadline)
             result = yield from Race(self, first, self._read).run()
         else:
             value = yield from self._attempt_alone(node, seconds)
@@ -150,7 +150,10 @@ class Retries(Generic[T]):
         cluster = self.cluster
         request = self.request
         if own_writes.doubted(cluster, request, node):
-            return (yield from own_writes.read_at_each(cluster, request, node, seconds, self._read))
+            reading = own_writes.read_at_each(
+                cluster, request, node, seconds, self.deadline, self._read
+            )
+            return (yield from reading)
 
         if request.repeat == "counts_again":
             if failure := (yield from self._check_alive(node, seconds)):
@@ -162,7 +165,7 @@ class Retries(Generic[T]):
             if failure := (yield from carrying):
                 return failure
             seconds = min(seconds, self._seconds_left())
-        return (yield from cluster.attempt(request, node, seconds, self._read))
+        return (yield from cluster.attempt(request, node, seconds, self._read, self.deadline))
 
     def _check_alive(self, node: Node, seconds: float) -> Call[Failure | None]:
         """Checks that a node responds at all, before it gets a write that cannot be repeated at
@@ -171,7 +174,7 @@ class Retries(Generic[T]):
         if len(self.cluster.balancer.nodes) == 1:
             return None
         check = Request("GET", "/healthz", needs_new_connection=self.request.needs_new_connection)
-        outcome = yield from Attempt(check, node, seconds).perform()
+        outcome = yield from Attempt(check, node, seconds, self.deadline).perform()
         if isinstance(outcome, TransportError):
             failure = Failure.of_transport(outcome, node.origin)
         elif isinstance(outcome, HttpResponse) and outcome.status >= 500:
