@@ -48,15 +48,41 @@ test('calls reuse a connection, also those of another client, and keep the path 
   assert.equal(fetch.mock.callCount(), 0);
 });
 
-test('after its last call, a client has nothing that keeps its process alive', async (t) => {
-  const { url } = await serve(t);
+// Runs code in a process of its own, and returns what then keeps that process alive.
+async function resourcesAfter(code) {
   const script = `
     import { Client } from 'shoal-client/server';
-    await new Client('${url}', { timeoutMs: 300_000 }).get('app/a/b');
+    ${code}
     setImmediate(() => console.log(process.getActiveResourcesInfo().join()));`;
   const args = ['--input-type=module', '--eval', script];
   const { stdout } = await promisify(execFile)(process.execPath, args, { cwd: PACKAGE });
-  assert.doesNotMatch(stdout, /TCP|Timeout/);
+  return stdout;
+}
+
+test('after its last call, a client has nothing that keeps its process alive', async (t) => {
+  const { url } = await serve(t);
+  const code = `await new Client('${url}', { timeoutMs: 300_000 }).get('app/a/b');`;
+  assert.doesNotMatch(await resourcesAfter(code), /TCP|Timeout/);
+});
+
+test('a short script does not wait for the list of members', async () => {
+  const code = `
+    const fetch = async ({ pathname }) => {
+      // The timer stands for a connection that is never accepted.
+      if (pathname === '/shoal.json') await new Promise((resolve) => setTimeout(resolve, 1000));
+      return Response.json([]);
+    };
+    await new Client('shoal://n1.invalid/?ca=sha256:${'0'.repeat(64)}', { fetch }).keyspaces();`;
+  assert.doesNotMatch(await resourcesAfter(code), /Timeout/);
+});
+
+test('a request in the background that gets no response keeps no process alive', async (t) => {
+  const { url } = await serve(t, (request, response) => {
+    if (request.url !== '/healthz') response.end(JSON.stringify(BODY));
+  });
+  // With a region, the client measures its nodes. The call waits half of its time for that.
+  const code = `await new Client('${url}', { region: 'eu', timeoutMs: 2000 }).get('app/a/b');`;
+  assert.doesNotMatch(await resourcesAfter(code), /TCP|Timeout/);
 });
 
 test('an abort closes the connection of a response that has stalled', async (t) => {

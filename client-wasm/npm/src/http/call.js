@@ -18,6 +18,9 @@ export class UnknownOutcome extends ShoalError {
 }
 
 export class Call {
+  // Whether the process may end while this call waits.
+  isBackground = false;
+
   constructor(ms, signal) {
     this.ms = ms;
     this.signal = signal;
@@ -56,6 +59,7 @@ export class Call {
     try {
       return await new Promise((resolve, reject) => {
         timer = setTimeout(() => reject(timeout()), ms);
+        if (this.isBackground) timer.unref?.();
         forget = this.signal && onAbort(this.signal, () => reject(this.signal.reason));
         Promise.resolve(work()).then(resolve, reject);
       });

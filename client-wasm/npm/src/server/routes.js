@@ -125,9 +125,12 @@ export class ServerRoutes {
   }
 
   // Resolves to `{ response, text }` for a path that needs no token; to nothing after a failure.
+  // The request keeps no process alive. A call that waits for it does so with a timer of its own.
   #ask = async (node, path) => {
     const call = new Call(ASK_MS, this.#transport.closed);
-    return this.#transport.exchange(new URL(`${node}/${path}`), {}, call).catch(() => undefined);
+    call.isBackground = true;
+    const url = new URL(`${node}/${path}`);
+    return this.#transport.exchange(url, { isBackground: true }, call).catch(() => undefined);
   };
 }
 

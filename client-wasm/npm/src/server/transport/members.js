@@ -11,6 +11,9 @@ import { normalize } from './cluster-url.js';
 const REFRESH_MS = 60_000;
 // The pause after a refresh at which no node has responded.
 const RETRY_MS = 10_000;
+// A refresh begins this long after the call that finds it due, so a short script ends without one.
+// Node.js cannot end while it opens a connection, and a member's address may be unreachable.
+const DELAY_MS = 1000;
 
 export class Members {
   #given;
@@ -33,7 +36,10 @@ export class Members {
 
   // Calls begin the refreshes, so an idle client has no timer.
   refreshIfDue() {
-    if (this.#refreshAt <= performance.now()) this.#refresh();
+    const now = performance.now();
+    if (now < this.#refreshAt) return;
+    this.#refreshAt = now + RETRY_MS;
+    setTimeout(() => this.#refresh(), DELAY_MS).unref?.();
   }
 
   // Resolves when the members of these regions have been looked for.

@@ -45,6 +45,8 @@ export function nodeFetch(pin) {
       headers: options.headers,
       agent: agents.get(name),
     });
+    // The agent refs the connection again when it gives it to another request.
+    if (options.isBackground) request.on('socket', (socket) => socket.unref());
     try {
       return new NodeResponse(await send(request, options));
     } catch (cause) {
