@@ -9,7 +9,8 @@ Threads share it without a lock. At worst, two of them probe at once.
 from __future__ import annotations
 
 PAUSE_FIRST_SECONDS = 1.0
-PAUSE_MAX_SECONDS = 10.0
+#: The same as in the JavaScript client, whose probes must come before an idle connection is closed.
+PAUSE_MAX_SECONDS = 7.0
 #: One lost hedge can be chance. This many, with no response in between, open the breaker.
 LOST_HEDGES_MAX = 2
 #: So do this many slow round trips in a row.
