@@ -292,6 +292,7 @@ export class Keys {
     // A keyspace with `w = 1` does not call its writes weak, but other nodes can miss them, too.
     const isMinority = 2 * acks <= settings.get(keyspaceOf(at))?.n;
     if (weak || fallbacks > 0 || isMinority) routes.affinity?.add(at, node);
+    else routes.affinity?.delete(at);
   }
 
   async #request(at, request, call) {

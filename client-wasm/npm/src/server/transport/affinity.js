@@ -15,6 +15,10 @@ export class Affinity {
     if (this.#keys.size > KEYS_MAX) this.#keys.delete(this.#keys.keys().next().value);
   }
 
+  delete(at) {
+    this.#keys.delete(at);
+  }
+
   // Returns the node of the first address that has one.
   nodeOf(addresses = []) {
     for (const at of addresses) {
