@@ -137,7 +137,8 @@ class Race(Generic[T]):
             return
 
         self._retries.was_hedged = True
-        hedge = self._cluster.begin_attempt(late.request, node, seconds, late.deadline)
+        # An attempt that has failed meanwhile may have changed how the request must be sent.
+        hedge = self._cluster.begin_attempt(self._retries.request, node, seconds, late.deadline)
         self._running.append(hedge)
 
 
