@@ -47,7 +47,8 @@ export class ServerRoutes {
     if (!isUrgent && this.#regions.mustLearn) await this.#regions.learn(keyspaces, call);
     return {
       count: this.urls.length,
-      choose: (failed) => this.#choose(request, failed),
+      // An attempt that is `sent` alone takes a place of its own in the rotation.
+      choose: (failed, sent = request) => this.#choose(sent, failed),
       chooseProbe: (failed, options) => this.#chooseProbe(request, failed, options),
       chooseSecond: (first) => this.#chooseSecond(request, first),
     };

@@ -37,11 +37,12 @@ export class ServerTransport extends Transport {
     const avoided = [...state.skipped, ...failed];
     // With one URL, a write can fall back at once, because it is never hedged.
     const mayHedge = request.mayHedge && route.count > 1 && !state.isCrowded;
-    const node = route.chooseProbe(avoided, { mayHedge }) ?? route.choose(avoided);
 
     // In a batch, another write could forbid the fallback that a crowded key needs. And large
     // values that were too slow together would time out together again.
     const sent = state.isCrowded || state.hasTimedOut ? alone(request) : request;
+    const node = route.chooseProbe(avoided, { mayHedge }) ?? route.choose(avoided, sent);
+
     const outcome = mayHedge
       ? await this.#hedge(sent, node, state, call)
       : await this.attemptAt(sent, node, state, call);
