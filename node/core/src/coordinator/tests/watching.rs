@@ -79,7 +79,10 @@ fn a_key_that_one_replica_reports_is_read_from_all() {
     let cursor = scene.cursor();
     scene.watch(cursor);
     scene.respond(1, changed(&[("k", 11)], 11, false));
+    scene.requests.clear();
     scene.wait(5);
+    assert_eq!(scene.requests, [], "in a backlog, the others get more than a moment to report");
+    scene.wait(95);
     scene.respond(1, shown(&put(1), 11));
     scene.respond(2, shown(&Object::default(), 0));
     let Changes { rows, cursor, .. } = scene.changes();
@@ -100,7 +103,7 @@ fn changes_outside_of_a_range_are_left_out_but_count_as_a_backlog() {
         let all = watch::Watch::new(Place { key: Bytes::new(), ..place() }, scene.cursor());
         scene.start(DataRequest::Watch(watch::Watch { from: Some("l".into()), ..all }));
         scene.respond(1, changed(&[("k", 11)], 11, false));
-        scene.wait(5);
+        scene.wait(100);
         scene.respond(1, shown(&object, 11));
         scene.respond(2, shown(&Object::default(), 0));
         let changes = scene.changes();
@@ -334,7 +337,9 @@ fn the_waiting_requests_of_watches_that_have_ended_are_not_sent() {
             has_more: true,
         };
         scene.respond(1, PeerResponse::Watch(report));
-        scene.requests.clear();
+        scene.respond(2, changed(&[], 10, false));
+        scene.requests.retain(|(_, to)| *to == NodeId(3));
+        scene.respond(3, changed(&[], 10, false));
         scene.now.instant = scene.now.instant + Duration::from_millis(5);
         scene.run(Coordinator::tick);
         if !is_sent(&scene) {
