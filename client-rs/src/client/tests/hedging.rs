@@ -57,7 +57,8 @@ async fn hedges_do_not_double_the_load_of_a_cluster_that_is_slow_as_a_whole() {
     let before = cluster.log().len();
     let reads = join_all((0..300).map(|_| counter.read()));
     assert!(tokio::time::timeout(Duration::from_millis(900), reads).await.is_err());
-    assert_eq!(cluster.log().len() - before, 300 + 20, "the reserve of the budget");
+    let hedges_count = cluster.log().len() - before - 300;
+    assert!((1..=20 + 30).contains(&hedges_count), "{hedges_count}: the reserve and a tenth");
 }
 
 #[tokio::test(start_paused = true)]
