@@ -108,6 +108,9 @@ impl Batch {
     /// # Errors
     /// Fails only if the client cannot get a session. Otherwise each operation has its own result.
     pub async fn send(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
+        if let Some(Item { key, .. }) = self.items.first() {
+            self.client.engine.learn_members(key.info.spec.class).await;
+        }
         let mut verdicts: Verdicts = self.items.iter().map(|_| None).collect();
         let mut missing = Error::Protocol { reason: "an operation got no response".into() };
         for (index, round) in self.rounds().into_iter().enumerate() {

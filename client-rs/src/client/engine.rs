@@ -22,7 +22,8 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, ReplicationClass};
 use shoal_protocol::region::Level;
 use shoal_protocol::time::Instant;
-use tokio::time::{sleep_until, timeout_at};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep_until, timeout, timeout_at};
 
 use super::first_attempt::FirstAttempt;
 use super::own_writes::OwnWrites;
@@ -398,16 +399,32 @@ impl Engine {
 
     /// Requests the routes of `class` in the background if they are missing or old.
     pub(super) fn refresh_routes(self: &Arc<Self>, class: ReplicationClass) {
+        self.spawn_refresh(class);
+    }
+
+    /// Does the same, and waits a moment for the first routes. A command that makes only one
+    /// request would otherwise always send it to the first configured address.
+    pub(super) async fn learn_members(self: &Arc<Self>, class: ReplicationClass) {
+        let is_first = self.routes.is_empty();
+        if let Some(refresh) = self.spawn_refresh(class)
+            && is_first
+        {
+            // Without the routes, the configured addresses serve.
+            _ = timeout(FIRST_ROUTES_WAIT, refresh).await;
+        }
+    }
+
+    fn spawn_refresh(self: &Arc<Self>, class: ReplicationClass) -> Option<JoinHandle<()>> {
         if self.settings.unrouted || !self.routes.wants(class, self.clock.instant()) {
-            return;
+            return None;
         }
         let engine = Arc::clone(self);
-        tokio::spawn(async move {
+        Some(tokio::spawn(async move {
             if engine.fetch_routes(class).await.is_err() {
                 engine.routes.not_learned(class);
             }
             engine.measure_regions(class).await;
-        });
+        }))
     }
 
     /// Starts attempts with `start`, as `attempts` decides, until one succeeds or no further one
@@ -570,5 +587,7 @@ async fn first_of<F: Future>(futures: &mut Vec<(u32, Pin<Box<F>>)>) -> (u32, F::
     .await
 }
 
+/// Longest wait for the first routes. A node in the same region responds much sooner.
+const FIRST_ROUTES_WAIT: Duration = Duration::from_millis(100);
 /// Time reserved for the way of the response.
 const RESPONSE_TRANSIT: Duration = Duration::from_millis(100);

@@ -436,7 +436,11 @@ impl Scan {
             ScanScope::Keyspace | ScanScope::Subtree(_) => None,
         };
 
-        engine.refresh_routes(class);
+        if partition.is_some() {
+            engine.refresh_routes(class);
+        } else {
+            engine.learn_members(class).await;
+        }
         engine.revive_lost();
         let request = ClientRequest::Data(request);
         let deadline = engine.deadline(self.deadline);

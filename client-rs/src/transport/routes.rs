@@ -101,6 +101,11 @@ impl RouteTable {
         locked(&self.in_flight).remove(&class);
     }
 
+    /// Returns whether no routes are known yet.
+    pub(crate) fn is_empty(&self) -> bool {
+        locked(&self.classes).is_empty()
+    }
+
     /// Notes that the routes could not be fetched, so that the next request may try again.
     pub(crate) fn not_learned(&self, class: ReplicationClass) {
         locked(&self.in_flight).remove(&class);

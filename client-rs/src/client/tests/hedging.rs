@@ -77,11 +77,11 @@ async fn a_hedged_write_that_may_be_stored_is_not_sent_without_its_session() {
 async fn batches_are_spread_over_all_nodes() {
     let cluster = FakeCluster::start(3);
     cluster.set_holders(&[0]);
-    let client = connect(&cluster).await;
-    let counter = counter(&client).await;
-    counter.key().locate().await.unwrap();
 
+    // Like a command, each client makes only one request.
     for _ in 0..60 {
+        let client = connect(&cluster).await;
+        let counter = counter(&client).await;
         let mut batch = client.batch();
         batch.read(counter.key());
         batch.send().await.unwrap();

@@ -399,7 +399,7 @@ async fn a_watch_continues_after_any_of_its_events_with_the_next_one() {
     for round in 0..2 {
         let keys: BTreeSet<_> = (0..9).map(|number| format!("{round}-{number}")).collect();
         for key in &keys {
-            collection.counter(key).unwrap().add(1).await.unwrap();
+            collection.counter(key.clone()).unwrap().add(1).await.unwrap();
         }
 
         // A replica that has a write late reports it again, but that cannot go on.
