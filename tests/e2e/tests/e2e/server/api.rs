@@ -561,28 +561,6 @@ async fn an_expiry_in_another_unit_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_cut_off_does_not_refuse_a_token_of_that_time() {
-    let mut cluster = Cluster::start(3).await.unwrap();
-    let address = cluster.address(0);
-    for peer in [1, 2] {
-        cluster.cut(0, peer).await;
-    }
-    while send_to(address, "GET /readyz", &[], "").await.status != 503 {}
-    let operator = cluster.client_of(1).await.unwrap();
-    let token = operator.create_token("ada", vec!["read:*".parse().unwrap()], None).await.unwrap();
-    let bearer = format!("Bearer {token}");
-    let status =
-        async || send_to(address, "GET /v1/me", &[("authorization", &bearer)], "").await.status;
-    assert_eq!(status().await, 503);
-
-    for peer in [1, 2] {
-        cluster.heal(0, peer).await;
-    }
-    while status().await == 503 {}
-    assert_eq!(status().await, 200);
-}
-
-#[tokio::test]
 async fn a_streamed_batch_that_is_not_read_holds_up_no_other_client() {
     let api = Api::start().await;
     // Each of these documents takes the node's one slot for short work, and long enough to yield.

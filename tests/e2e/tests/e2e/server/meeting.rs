@@ -3,15 +3,18 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use shoal_client::Client;
 use shoal_protocol::client::Status;
 use shoal_server::auth::secret::ClusterSecrets;
+use shoal_server::auth::{AccessConfig, Auth};
 use shoal_server::config::ServerConfig;
 use shoal_server::testing::Cluster;
 use shoal_server::{RunningServer, Server};
 use shoal_testkit::ports::Ports;
 
+use super::api::send_to;
 use super::caller::{config, secret};
 
 const ANOTHER_SECRET: &str = "its certificate is not of this cluster";
@@ -149,6 +152,38 @@ async fn any_two_nodes_find_each_other_again_in_any_order_without_the_third() {
         cluster.restart(third).await.unwrap();
         cluster.settled().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_node_refuses_an_unknown_token_only_while_it_is_in_touch_with_a_majority() {
+    let data = tempfile::tempdir().unwrap();
+    let at_a = free_address();
+    let at_b = free_address();
+    let start = async |name: &str, listen, seed| {
+        let access = AccessConfig { auth: Auth::On, ..AccessConfig::open() };
+        let config = one_of_two(&data.path().join(name), name, listen, seed, 1);
+        Server::start(ServerConfig { access, ..config }).await.unwrap()
+    };
+    let bearer = format!("Bearer {}", shoal_protocol::access::token(&[7; 32]));
+    let status =
+        async || send_to(at_a, "GET /v1/me", &[("authorization", &bearer)], "").await.status;
+    // The node slows down a client whose tokens fail.
+    let until = async |wanted: u16| {
+        while status().await != wanted {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+
+    let _a = start("a", at_a, at_b).await;
+    let b = start("b", at_b, at_a).await;
+    until(401).await;
+
+    // The others could create the token now.
+    b.shutdown().await.unwrap();
+    until(503).await;
+
+    let _b = start("b", at_b, at_a).await;
+    until(401).await;
 }
 
 #[tokio::test]
