@@ -189,7 +189,10 @@ function showWires() {
       db.status.state === 'online' ? nodes.findIndex(({ name }) => name === db.status.node) : -1;
     const end = (100 * (at + 0.5)) / nodes.length;
     const wire = find(`${id}-wire`);
-    wire.firstChild.setAttribute('d', at < 0 ? 'M0 50 H55' : `M0 50 C60 50 40 ${end} 100 ${end}`);
+    wire.firstElementChild.setAttribute(
+      'd',
+      at < 0 ? 'M0 50 H55' : `M0 50 C60 50 40 ${end} 100 ${end}`,
+    );
     wire.classList.toggle('cut', at < 0);
     wire.classList.toggle('busy', at >= 0 && db.status.pending > 0);
   }
