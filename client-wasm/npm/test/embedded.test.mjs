@@ -36,7 +36,8 @@ for (const transport of ['webtransport', 'websocket']) {
     await page.evaluate(async (collection) => {
       const { add } = await import('/shoal/index.js');
       const team = shoal.documents(collection);
-      team.live({ where: { city: 'Paris' } }).subscribe((result) => (globalThis.inParis = result));
+      globalThis.inParis = team.live({ where: { city: 'Paris' } });
+      inParis.subscribe(() => {});
       await team.loaded();
       await team.update('ada', { visits: add(1) }).acked;
     }, collection);
@@ -46,7 +47,7 @@ for (const transport of ['webtransport', 'websocket']) {
 
     // The watch reports the write of another client.
     await cluster.run(['patch', `${collection}/ada`, '{"city":"Paris"}']);
-    await until(page, () => globalThis.inParis?.map((row) => row.visits), [1]);
+    await until(page, () => inParis.value.map((row) => row.visits), [1]);
   });
 }
 
