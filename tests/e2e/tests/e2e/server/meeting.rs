@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use shoal_client::Client;
 use shoal_protocol::client::Status;
@@ -167,12 +166,7 @@ async fn a_node_refuses_an_unknown_token_only_while_it_is_in_touch_with_a_majori
     let bearer = format!("Bearer {}", shoal_protocol::access::token(&[7; 32]));
     let status =
         async || send_to(at_a, "GET /v1/me", &[("authorization", &bearer)], "").await.status;
-    // The node slows down a client whose tokens fail.
-    let until = async |wanted: u16| {
-        while status().await != wanted {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    };
+    let until = async |wanted: u16| while status().await != wanted {};
 
     let _a = start("a", at_a, at_b).await;
     let b = start("b", at_b, at_a).await;
