@@ -103,14 +103,15 @@ test('a shoal:// URL needs no other CA, and one with another pin leads to no nod
 
 test('a server that only shows the pinned CA gets no request', async (t) => {
   const name = 'node.shoal.internal';
-  const [keyFile, certificateFile] = ['key', 'cert'].map((one) => join(cluster.directory, one));
+  const keyFile = join(cluster.directory, 'key');
+  const certificateFile = join(cluster.directory, 'cert');
   const newKey = ['-newkey', 'ed25519', '-nodes', '-keyout', keyFile];
   const subject = ['-subj', `/CN=${name}`, '-addext', `subjectAltName=DNS:${name}`];
   execFileSync('openssl', ['req', '-x509', ...newKey, ...subject, '-out', certificateFile], {
     stdio: 'pipe',
   });
 
-  // Anybody can get the CA from a node.
+  // Any client can get the CA from a node.
   const address = { host: '127.0.0.1', port: cluster.base };
   const socket = connectTls({ ...address, servername: name, rejectUnauthorized: false });
   await once(socket, 'secureConnect');
