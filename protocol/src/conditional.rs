@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use crate::address::Place;
 use crate::codec;
 use crate::distance::Distance;
-use crate::document::apply_merge_patch;
+use crate::document::ValuePatch;
 use crate::error::RequestError;
-use crate::object::{ContentType, JSON_DEPTH_MAX, Value};
+use crate::object::{JSON_DEPTH_MAX, Value};
 use crate::peer::Applied;
 use crate::query::Query;
 use crate::time::WallTime;
@@ -97,10 +97,9 @@ pub enum Change {
         /// The token that the key names in its refusals.
         wrong: Version,
     },
-    /// Apply a JSON merge patch (RFC 7396) to the value. An absent key counts as `null`. This ends
-    /// a lease on the key.
+    /// Apply a patch to the value. An absent key counts as `null`. This ends a lease on the key.
     Patch {
-        /// The patch, as JSON. If it has an expiry, that replaces the one of the value.
+        /// A `ValuePatch`. If it has an expiry, that replaces the one of the value.
         patch: Value,
         /// The `where` of a query, as JSON. The key must have a value that matches it.
         filter: Option<String>,
@@ -215,6 +214,9 @@ pub enum Unmet {
     /// The rules of groups forbid the change.
     #[error("{0}")]
     Group(crate::group::GroupRefusal),
+    /// A patch edits a field that is no array, or its path leads through a value that is no object.
+    #[error("a field has another type than its edit needs; put a value there first")]
+    WrongType,
 }
 
 /// The number of a value of one key. Each write gives a greater one, also after a delete. Numbers
@@ -446,13 +448,7 @@ impl Change {
 
         if let Self::Patch { patch, filter, .. } = self {
             filter.as_deref().map(Query::parse_where).transpose()?;
-            let text = str::from_utf8(&patch.bytes)
-                .ok()
-                .filter(|_| patch.content_type == ContentType::Json);
-            text.map_or_else(
-                || bad("a patch must be JSON"),
-                |text| apply_merge_patch(b"null", text).map(drop),
-            )
+            ValuePatch::decode(patch)?.check()
         } else if matches!(self, Self::Acquire { lease_ms, .. } if !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(lease_ms))
         {
             bad("a lease must be from 0.1 seconds to 24 hours long")
@@ -483,6 +479,7 @@ impl Unmet {
             Self::NotJson => "not_json",
             Self::TooLarge => "too_large",
             Self::NotAnObject => "not_an_object",
+            Self::WrongType => "wrong_type",
             Self::Group(refusal) => refusal.code(),
         }
     }

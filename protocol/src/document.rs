@@ -1,11 +1,12 @@
 //! Documents: the content of a key as plain JSON, and JSON as a write.
 //!
-//! Shape: an object is a map, and every other JSON value is one register. Counters show as numbers,
-//! sets as arrays and flags as `true`. Bytes show as `{"base64"}`, with the `content_type` of a
-//! value.
+//! Shape: an object is a map, unless it is marked as atomic. Every other JSON value is one
+//! register. Counters show as numbers, sets as arrays and flags as `true`. Bytes show as
+//! `{"base64"}`, with the `content_type` of a value.
 //! Source: docs/guides/documents.md; RFC 7396, "JSON Merge Patch".
 //! Invariant: JSON stays text, so numbers keep their digits.
 
+mod in_place;
 mod parts;
 mod plain;
 mod writing;
@@ -15,7 +16,8 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-pub use parts::{NOT_AN_OBJECT, merge_patch, whole_write};
+pub use in_place::{ValuePatch, apply_parts};
+pub use parts::{NOT_AN_OBJECT, Nulls, merge_patch, split, split_field, whole_write};
 pub use plain::{apply_merge_patch, replaces_parent};
 
 use crate::error::RequestError;

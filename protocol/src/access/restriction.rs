@@ -12,8 +12,9 @@ use std::sync::Arc;
 
 use crate::client::KeyspaceSpec;
 use crate::conditional::{Change, Condition};
+use crate::document::ValuePatch;
 use crate::error::RequestError;
-use crate::object::{ContentType, Path, TrialWrite};
+use crate::object::{Path, TrialWrite};
 use crate::policy::{FieldSet, check_compact};
 use crate::query::{FIELD_PATH_BYTES_MAX, FieldPath};
 use crate::time::{CLOCK_AHEAD_MS_MAX, WallTime};
@@ -180,9 +181,10 @@ impl Restriction {
         }
 
         let Some(fields) = fields else { return Ok(()) };
-        let text =
-            str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
-        let text = text.ok_or(WriteRefusal::NoDocument)?;
+        if is_patch && let Ok(ValuePatch::Parts(patch)) = ValuePatch::decode(value) {
+            return patch.parts().try_for_each(|(path, part)| fields.check_part(path, part));
+        }
+        let text = value.json_text().ok_or(WriteRefusal::NoDocument)?;
         check_compact(text)?;
         fields.check_json(text, &mut Path::new())
     }
@@ -222,7 +224,8 @@ impl WriteRefusal {
         if path.is_empty() {
             Self::NoDocument
         } else {
-            Self::Unfit { field: Self::name(path), rule: "the listed fields inside it".into() }
+            let rule = "the listed fields inside it, one by one; for an atomic value, the policy must list it with the type `atomic`";
+            Self::Unfit { field: Self::name(path), rule: rule.into() }
         }
     }
 }

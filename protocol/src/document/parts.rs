@@ -1,7 +1,7 @@
 //! Takes a JSON object apart into the parts of a patch.
 //!
-//! Shape: each value that is not an object becomes one part. Of two members with one name the last
-//! counts.
+//! Shape: each value that is not an object becomes one part, and so does each *atomic* object. Of
+//! two members with one name the last counts.
 //! Invariant: the limits are checked before a path is copied, because each part repeats the names
 //! above it.
 
@@ -21,7 +21,7 @@ use crate::object::{
 /// `BadRequest`: the text is not a JSON object, has more than `PATCH_PARTS_MAX` values, or nests
 /// too deeply. `Limit`: the names of a path are too long.
 pub fn merge_patch(json: &str) -> Result<Operation, RequestError> {
-    Ok(Operation::Patch(Patch::new(PartList::default().of(json)?)?))
+    Ok(Operation::Patch(Patch::new(split(json, Nulls::Remove, &[])?)?))
 }
 
 /// Returns the patch that replaces the content of a key by a document. It stores `null` and `{}`
@@ -30,29 +30,73 @@ pub fn merge_patch(json: &str) -> Result<Operation, RequestError> {
 /// # Errors
 /// As for `merge_patch`.
 pub fn whole_write(json: &str) -> Result<Operation, RequestError> {
-    Ok(Operation::Patch(Patch::whole(
-        PartList { is_whole: true, ..PartList::default() }.of(json)?,
-    )?))
+    Ok(Operation::Patch(Patch::whole(split(json, Nulls::Store, &[])?)?))
 }
 
-#[derive(Default)]
-struct PartList {
-    is_whole: bool,
+/// What `null` and `{}` mean in a JSON object that is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Nulls {
+    /// Both are values, as in a document.
+    Store,
+    /// `null` removes its field and `{}` changes nothing, as in a merge patch.
+    Remove,
+}
+
+/// Returns the parts that write a JSON object. An object at one of the `atomic` paths stays one
+/// value.
+///
+/// # Errors
+/// As for `merge_patch`.
+pub fn split(
+    json: &str,
+    nulls: Nulls,
+    atomic: &[Path],
+) -> Result<Vec<(Path, Operation)>, RequestError> {
+    let json = json::compact(json).map_err(invalid)?;
+    if !json.starts_with('{') {
+        return Err(RequestError::BadRequest { reason: NOT_AN_OBJECT.into() });
+    }
+    let mut list = PartList { nulls, atomic, path: Path::new(), parts: Vec::new() };
+    list.add_members(&json)?;
+    Ok(list.parts)
+}
+
+/// Does the same for any JSON value that is written to the field at `path`.
+///
+/// # Errors
+/// As for `merge_patch`.
+pub fn split_field(
+    path: Path,
+    json: &str,
+    atomic: &[Path],
+) -> Result<Vec<(Path, Operation)>, RequestError> {
+    let mut list = PartList { nulls: Nulls::Store, atomic, path, parts: Vec::new() };
+    list.add_value(&json::compact(json).map_err(invalid)?)?;
+    Ok(list.parts)
+}
+
+struct PartList<'a> {
+    nulls: Nulls,
+    atomic: &'a [Path],
+    /// The field that is being read.
     path: Path,
     parts: Vec<(Path, Operation)>,
 }
 
-impl PartList {
-    fn of(mut self, json: &str) -> Result<Vec<(Path, Operation)>, RequestError> {
-        let json = json::compact(json).map_err(invalid)?;
-        if !json.starts_with('{') {
-            return Err(RequestError::BadRequest { reason: NOT_AN_OBJECT.into() });
+impl PartList<'_> {
+    fn add_value(&mut self, json: &str) -> Result<(), RequestError> {
+        let is_stored_empty = json == "{}" && self.nulls == Nulls::Store;
+        if json.starts_with('{') && !is_stored_empty && !self.atomic.contains(&self.path) {
+            self.add_members(json)
+        } else if json == "null" && self.nulls == Nulls::Remove {
+            self.add(Operation::Delete)
+        } else {
+            self.add(Operation::Put { value: Value::json(json.to_owned()) })
         }
-        self.add_members(&json).map(|()| self.parts)
     }
 
     fn add_members(&mut self, object: &str) -> Result<(), RequestError> {
-        if self.path.len() == DEPTH_MAX {
+        if self.path.len() >= DEPTH_MAX {
             return Err(too_deep());
         }
         let members = json::members(object, PATCH_PARTS_MAX).map_err(|error| {
@@ -61,13 +105,7 @@ impl PartList {
 
         for (name, json) in BTreeMap::from_iter(members) {
             self.path.push(name);
-            if json.starts_with('{') && !(self.is_whole && json == "{}") {
-                self.add_members(json)?;
-            } else if json == "null" && !self.is_whole {
-                self.add(Operation::Delete)?;
-            } else {
-                self.add(Operation::Put { value: Value::json(json.to_owned()) })?;
-            }
+            self.add_value(json)?;
             self.path.pop();
         }
         Ok(())

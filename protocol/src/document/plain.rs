@@ -56,7 +56,7 @@ fn merged(target: &str, patch: &str, depth: usize) -> Result<String, RequestErro
     Ok(json::object(result))
 }
 
-fn members(object: &str) -> Result<BTreeMap<String, Cow<'_, str>>, RequestError> {
+pub(super) fn members(object: &str) -> Result<BTreeMap<String, Cow<'_, str>>, RequestError> {
     let members = json::members(object, usize::MAX).map_err(invalid)?;
     Ok(members.into_iter().map(|(name, value)| (name, value.into())).collect())
 }

@@ -10,6 +10,7 @@
 //! and declares in `gone` which dots are gone from its place. A bound delta is always merged, even
 //! if its dot is known already.
 
+mod atomic;
 mod parts;
 
 use crate::causality::{Context, Dot};
@@ -59,10 +60,9 @@ pub enum BindError {
     /// A total of a counter would exceed 64 bits.
     #[error("the counter's totals do not fit 64 bits")]
     Overflow,
-    /// A path of a patch leads into a JSON object that was written as one value. Its other members
-    /// would be lost.
+    /// A path of a patch leads into an atomic value. Its other members would be lost.
     #[error(
-        "a field on the path holds an object as one value; replace or remove that field, or put the whole document"
+        "the path leads into an atomic value, which is one value; write that field whole and marked as atomic, or remove it"
     )]
     InsideValue,
     /// The removals of a patch would be too large, because each of them names all writers of the
@@ -112,7 +112,7 @@ pub fn bind_read(
     seen: &Context,
     seen_totals: Option<&SeenTotals>,
 ) -> Result<Object, BindError> {
-    Binding { seen_totals, ..Binding::new(*mint, &[], observed, seen) }.delta(operation, observed)
+    Binding { seen_totals, ..Binding::new(*mint, &[], observed, seen) }.delta(operation)
 }
 
 /// Does the same as `bind` for a minter that keeps its running totals itself. `totals` has the new
@@ -126,7 +126,7 @@ pub fn bind_with_totals(
     observed: &Object,
     totals: &[Totals],
 ) -> Result<Object, BindError> {
-    Binding::new(*mint, totals, observed, &observed.context).delta(operation, observed)
+    Binding::new(*mint, totals, observed, &observed.context).delta(operation)
 }
 
 /// Does the same as `bind` for a `part` of an object. Only the `whole` can tell whether all values
@@ -137,7 +137,7 @@ pub(super) fn bind_part(
     part: &Object,
     whole: &Object,
 ) -> Result<Object, BindError> {
-    Binding::new(mint, &[], part, &part.context).delta(operation, whole)
+    Binding { whole, ..Binding::new(mint, &[], part, &part.context) }.delta(operation)
 }
 
 /// Returns the running totals of `actor` on the counter at `path`, according to `observed`. A
@@ -154,7 +154,9 @@ struct Binding<'a> {
     /// The totals for the additions that are not bound yet.
     totals: &'a [Totals],
     observed: &'a Object,
-    /// What was seen of it.
+    /// The object of which `observed` is a part; usually the same.
+    whole: &'a Object,
+    /// What was seen of `observed`.
     seen: &'a Context,
     seen_totals: Option<&'a SeenTotals>,
     context: Context,
@@ -163,6 +165,8 @@ struct Binding<'a> {
     gone: Gone,
     base_bytes_left: usize,
     is_patch: bool,
+    /// Whether the current place lies in a document or a field that is being replaced.
+    is_replacing: bool,
 }
 
 impl<'a> Binding<'a> {
@@ -172,6 +176,7 @@ impl<'a> Binding<'a> {
             mint,
             totals,
             observed,
+            whole: observed,
             seen,
             seen_totals: None,
             context,
@@ -179,10 +184,12 @@ impl<'a> Binding<'a> {
             gone,
             base_bytes_left: BASES_BYTES_MAX,
             is_patch: false,
+            is_replacing: false,
         }
     }
 
-    fn delta(mut self, operation: &Operation, whole: &Object) -> Result<Object, BindError> {
+    fn delta(mut self, operation: &Operation) -> Result<Object, BindError> {
+        let whole = self.whole;
         let Mint { dot: last, prev, .. } = self.mint;
         self.mint.dot.n = last.n.saturating_sub(operation.dots_count() - 1);
         if prev >= self.mint.dot.n {

@@ -4,8 +4,8 @@
 //! one dot. A *whole write* has one more part, which writes the marker (`marker`). Additions with a
 //! lifetime follow an `expiry_mark`.
 //! Source: docs/design/data-model.md#documents.
-//! Invariant: the parts are in the order of their paths, and no path lies inside another. A decoded
-//! patch can break this, so binding checks it again.
+//! Invariant: the parts are in the order of their paths. No path lies inside another, except inside
+//! a field that the patch replaces. A decoded patch can break this, so binding checks it again.
 
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +64,34 @@ impl Patch {
         for part in parts {
             patch.insert(part);
         }
-        if patch.is_whole() { Err(PatchError::InvalidPart) } else { patch.check().map(|()| patch) }
+        if patch.is_whole() {
+            return Err(PatchError::InvalidPart);
+        }
+        patch.check()?;
+        // Only `replacing` may put parts inside a removed field. Here that is a mistake.
+        let is_nested = |pair: &[(Path, Operation)]| {
+            pair[0].0 != pair[1].0 && pair[1].0.starts_with(&pair[0].0)
+        };
+        if patch.parts.windows(2).any(is_nested) { Err(PatchError::Overlap) } else { Ok(patch) }
+    }
+
+    /// Creates a patch that removes the `replaced` fields before it writes the parts inside them.
+    /// This is to a field what a whole write is to a document.
+    ///
+    /// # Errors
+    /// See `PatchError`.
+    pub fn replacing(
+        parts: Vec<(Path, Operation)>,
+        replaced: Vec<Path>,
+    ) -> Result<Self, PatchError> {
+        let mut patch = Self::new(parts)?;
+        for path in replaced {
+            if is_marker(&path) {
+                return Err(PatchError::InvalidPart);
+            }
+            patch.insert((path, Operation::Delete));
+        }
+        patch.check().map(|()| patch)
     }
 
     /// Creates a whole write: it removes everything that its writer has seen of the key, and
@@ -178,7 +205,7 @@ impl Patch {
                     || a.1.is_expiry_mark()
                         && matches!(b.1.type_tag(), Some(TypeTag::Counter | TypeTag::Set))
             } else {
-                a.0 < b.0 && !b.0.starts_with(&a.0)
+                a.0 < b.0 && (!b.0.starts_with(&a.0) || a.1 == Operation::Delete)
             }
         };
         for parts in self.parts.chunk_by(|a, b| a.0 == b.0) {

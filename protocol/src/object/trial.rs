@@ -18,7 +18,7 @@ use crate::object::body::Body;
 use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::projection::shown_entries;
-use crate::object::{ContentType, MARKER_FIELD, Object, Path, TypeTag, Value, View, merge};
+use crate::object::{MARKER_FIELD, Object, Path, TypeTag, Value, View, merge};
 use crate::policy::{FieldEntry, FieldRule, FieldSet, check_compact, measure};
 use crate::time::WallTime;
 
@@ -215,17 +215,14 @@ fn has_only_values(body: &Body, test: impl Fn(&Value) -> bool) -> bool {
 }
 
 fn is_empty_object(body: &Body) -> bool {
-    has_only_values(body, |value| json_text(value) == Some("{}"))
-}
-
-fn json_text(value: &Value) -> Option<&str> {
-    str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json)
+    has_only_values(body, |value| value.json_text() == Some("{}"))
 }
 
 /// Checks the content at the top level, or in a parent of listed fields.
 fn check_content(body: &Body, fields: &FieldSet, path: &mut Path) -> Result<(), WriteRefusal> {
     let is_top = path.is_empty();
-    // Even `{}` would hide the fields that a concurrent write with an earlier date puts here.
+    // Even `{}` would hide the fields that a concurrent write with an earlier date puts here. An
+    // atomic value would also make later patches of the unlisted fields fail.
     if !own_part(body).is_empty() {
         return Err(WriteRefusal::no_object(path));
     }
@@ -236,8 +233,9 @@ fn check_content(body: &Body, fields: &FieldSet, path: &mut Path) -> Result<(), 
             None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(path) }),
             Some(FieldEntry::Parent(inner)) => check_content(field, inner, path)?,
             Some(FieldEntry::Listed(rule)) => {
-                for text in field.written().filter_map(|(_, entry)| json_text(&entry.value)) {
+                for text in field.written().filter_map(|(_, entry)| entry.value.json_text()) {
                     check_compact(text)?;
+                    rule.check_members(text, path)?;
                 }
                 rule.check(is_admitted(field, rule), json_bytes(field, measure), path)?;
             }
@@ -250,11 +248,11 @@ fn check_content(body: &Body, fields: &FieldSet, path: &mut Path) -> Result<(), 
 fn is_admitted(field: &Body, rule: &FieldRule) -> bool {
     let Body { register: _, flag, set: _, marks: _, counter, map } = field;
     field.written().all(|(_, entry)| {
-        json_text(&entry.value).map_or(rule.admits_bytes(), |text| rule.admits(text))
+        entry.value.json_text().map_or(rule.admits_bytes(), |text| rule.admits(text))
     }) && (flag.is_empty() || rule.admits("true"))
         && edited_elements(field).is_none_or(|array| rule.admits(&array))
         && (counter.is_empty() || rule.admits_additions())
-        && (map.is_empty() || rule.admits("{}"))
+        && (map.is_empty() || rule.admits_fields())
 }
 
 /// Returns the added and the removed elements as one JSON array.
@@ -270,7 +268,7 @@ fn json_bytes(field: &Body, value_bytes: fn(&str) -> usize) -> usize {
     let Body { register, flag, set: _, marks: _, counter, map } = field;
     let values = register
         .iter()
-        .map(|(_, entry)| json_text(&entry.value).map_or(entry.value.bytes.len(), value_bytes));
+        .map(|(_, entry)| entry.value.json_text().map_or(entry.value.bytes.len(), value_bytes));
     let additions = counter.iter().map(|(_, cell)| cell.value().to_string().len());
     let members = map
         .iter()

@@ -67,6 +67,12 @@ impl Value {
         Self { content_type: ContentType::Json, bytes: bytes.into(), expires_at: None }
     }
 
+    /// Returns the text of a JSON value; `None` for other content types. The syntax is not checked.
+    #[must_use]
+    pub fn json_text(&self) -> Option<&str> {
+        str::from_utf8(&self.bytes).ok().filter(|_| self.content_type == ContentType::Json)
+    }
+
     /// Returns how deep the lists and objects of a JSON value are nested, if that is deeper than
     /// `JSON_DEPTH_MAX`.
     #[must_use]

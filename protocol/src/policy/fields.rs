@@ -1,7 +1,8 @@
 //! Field sets: the fields that a grant with `fields=NAME` may write, with their types and limits.
 //!
 //! Shape: a tree of names. A leaf is a *listed* field with its rule, and an inner node a *parent*.
-//! Source: docs/guides/write-rules.md. Invariant: no listed field lies inside another.
+//! A listed field of the type `atomic` is written whole, and has a set of its own for its members.
+//! Source: docs/guides/write-rules.md. Invariant: no listed field lies inside one of another type.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,8 +12,9 @@ use serde::de::IgnoredAny;
 use serde_json::{Number, Value as Json};
 
 use crate::access::WriteRefusal;
+use crate::document::element_json;
 use crate::json;
-use crate::object::{MARKER_FIELD, Path};
+use crate::object::{MARKER_FIELD, Operation, Path};
 use crate::query::FieldPath;
 
 /// The fields that may be written in a document, or in one of its objects.
@@ -34,6 +36,9 @@ pub(crate) struct FieldRule {
     max_bytes: Option<usize>,
     min: Option<Number>,
     max: Option<Number>,
+    /// The fields that are listed inside an atomic one.
+    #[serde(skip)]
+    members: FieldSet,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -45,11 +50,12 @@ enum FieldType {
     Boolean,
     Array,
     Object,
+    Atomic,
     Any,
 }
 
 impl FieldSet {
-    /// Lists one more field, given as in the policy file.
+    /// Lists one more field, given as in the policy file. An atomic field comes before its members.
     pub(super) fn add(&mut self, path: &str, rule: &Json) -> Result<(), String> {
         let path = FieldPath::parse(path).map_err(|error| error.to_string())?;
         let rule = FieldRule::parse(rule)?;
@@ -64,6 +70,7 @@ impl FieldSet {
                 .or_insert_with(|| FieldEntry::Parent(Self::default()))
             {
                 FieldEntry::Parent(inner) => inner,
+                FieldEntry::Listed(rule) if rule.is_atomic() => &mut rule.members,
                 FieldEntry::Listed(_) => return Err(NESTED.into()),
             };
         }
@@ -105,13 +112,33 @@ impl FieldSet {
             match entry {
                 None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(path) }),
                 Some(FieldEntry::Parent(inner)) => inner.check_json(value, path)?,
-                Some(FieldEntry::Listed(rule)) => {
-                    rule.check(rule.admits(value), measure(value), path)?
-                }
+                Some(FieldEntry::Listed(rule)) => rule.check_value(value, path)?,
             }
             path.pop();
         }
         Ok(())
+    }
+
+    /// Checks one part of a patch of a consistent key.
+    pub(crate) fn check_part(&self, path: &[String], part: &Operation) -> Result<(), WriteRefusal> {
+        let mut set = self;
+        for (depth, name) in path.iter().enumerate() {
+            let (field, rest) = path.split_at(depth + 1);
+            match set.get(name) {
+                None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(field) }),
+                Some(FieldEntry::Parent(inner)) => set = inner,
+                Some(FieldEntry::Listed(rule)) if rest.is_empty() => {
+                    return rule.check_operation(part, field);
+                }
+                Some(FieldEntry::Listed(rule)) => {
+                    let names_bytes: usize = rest.iter().map(String::len).sum();
+                    let bytes = names_bytes + part.bytes_count();
+                    return rule.check(rule.admits_fields(), bytes, field);
+                }
+            }
+        }
+        // The part would replace a parent, with the unlisted fields in it.
+        Err(WriteRefusal::no_object(path))
     }
 }
 
@@ -129,8 +156,12 @@ impl FieldRule {
         }
         let rule: Self = serde_json::from_value(table).map_err(|error| error.to_string())?;
 
-        let is_nested =
-            |items| matches!(items, FieldType::Array | FieldType::Object | FieldType::Any);
+        let is_nested = |items| {
+            matches!(
+                items,
+                FieldType::Array | FieldType::Object | FieldType::Atomic | FieldType::Any
+            )
+        };
         if rule.items.is_some_and(|items| rule.kind != FieldType::Array || is_nested(items)) {
             Err("`items` is for an array, and is string, number, integer or boolean".into())
         } else if rule.has_bounds() && !matches!(rule.kind, FieldType::Number | FieldType::Integer)
@@ -156,6 +187,55 @@ impl FieldRule {
                 && self.items.is_none_or(has_items)
         };
         serde_json::from_str::<IgnoredAny>(text).is_ok() && (text == "null" || fits())
+    }
+
+    const fn is_atomic(&self) -> bool {
+        matches!(self.kind, FieldType::Atomic)
+    }
+
+    /// Checks a compact JSON value that is written to the field at `path`.
+    fn check_value(&self, text: &str, path: &mut Path) -> Result<(), WriteRefusal> {
+        self.check(self.admits(text), measure(text), path)?;
+        self.check_members(text, path)
+    }
+
+    /// Checks the members of a value, if it is an object and the field is atomic.
+    pub(crate) fn check_members(&self, text: &str, path: &mut Path) -> Result<(), WriteRefusal> {
+        if self.is_atomic() && text.starts_with('{') {
+            self.members.check_json(text, path)?;
+        }
+        Ok(())
+    }
+
+    fn check_operation(&self, part: &Operation, path: &[String]) -> Result<(), WriteRefusal> {
+        match part {
+            Operation::Put { value }
+            | Operation::Replace { value }
+            | Operation::AddSibling { value } => {
+                let text = value.json_text().ok_or(WriteRefusal::NoDocument)?;
+                self.check_value(text, &mut path.to_vec())
+            }
+            Operation::SetAdd { element } | Operation::SetRemove { element } => {
+                let array = json::array([element_json(element)]);
+                self.check(self.admits(&array), array.len(), path)
+            }
+            Operation::CounterAdd { by } => {
+                self.check(self.admits_additions(), by.to_string().len(), path)
+            }
+            Operation::Enable => self.check_value("true", &mut path.to_vec()),
+            Operation::Delete
+            | Operation::Disable
+            | Operation::SetClear
+            | Operation::CounterReset => Ok(()),
+            Operation::MapUpdate { .. } | Operation::MapRemove { .. } | Operation::Patch(_) => {
+                self.check(false, 0, path)
+            }
+        }
+    }
+
+    /// Returns whether fields inside this one can be written singly.
+    pub(crate) fn admits_fields(&self) -> bool {
+        matches!(self.kind, FieldType::Object | FieldType::Any)
     }
 
     /// Returns whether the field takes values that are not JSON.
@@ -214,6 +294,8 @@ impl FieldType {
             Self::Boolean => matches!(value, "true" | "false"),
             Self::Array => value.starts_with('['),
             Self::Object => value.starts_with('{'),
+            // The variant of an enum is its name, if it has no data.
+            Self::Atomic => value.starts_with(['{', '"']),
             Self::Any => true,
         }
     }
@@ -237,4 +319,5 @@ pub(crate) fn measure(text: &str) -> usize {
 
 /// Most fields of a set: as many as one write can have.
 pub(super) const FIELDS_COUNT_MAX: usize = crate::object::PATCH_PARTS_MAX;
-const NESTED: &str = "a listed field cannot lie inside another one";
+const NESTED: &str =
+    "a listed field cannot lie inside another one, unless that has the type `atomic`";

@@ -93,7 +93,8 @@ impl FieldPath {
     }
 
     /// Returns the text of any fields, whatever the limits.
-    pub(crate) fn text_of(fields: &[impl AsRef<str>]) -> String {
+    #[must_use]
+    pub fn text_of(fields: &[impl AsRef<str>]) -> String {
         let escaped = fields.iter().map(|field| {
             field.as_ref().replace('\\', r"\\").replace('.', r"\.").replace(',', r"\,")
         });

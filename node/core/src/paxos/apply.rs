@@ -5,7 +5,7 @@
 //! Source: docs/design/conditional-writes.md.
 
 use shoal_protocol::conditional::{Change, Condition, Unmet, VERSIONED_BYTES_MAX, Version};
-use shoal_protocol::document::{apply_merge_patch, replaces_parent};
+use shoal_protocol::document::{ValuePatch, apply_merge_patch, apply_parts, replaces_parent};
 use shoal_protocol::object::{ContentType, LeaseTerms, Value, Versioned};
 use shoal_protocol::time::WallTime;
 
@@ -82,12 +82,9 @@ pub(super) fn apply(
         Change::Patch { ref patch, ref filter, condition, ref parents } => {
             check(state, condition)?;
             let parents = parents.as_deref().filter(|_| !Rule::UnlistedFieldsStay.is_broken());
-            parents.map_or(Ok(()), |parents| check_restricted(state, patch, parents))?;
+            let value = patched(state, patch, filter.as_deref(), parents)?;
             let expires_at = patch.expires_at.or(state.ledger.expires_at);
-            fitting(
-                Value { expires_at, ..patched(state, patch, filter.as_deref())? },
-                VERSIONED_BYTES_MAX,
-            )
+            fitting(Value { expires_at, ..value }, VERSIONED_BYTES_MAX)
         }
     }
 }
@@ -104,16 +101,26 @@ fn check_no_lease(state: &Versioned) -> Result<(), Unmet> {
 }
 
 /// Checks that a patch under `fields=` changes nothing but the fields that it names.
-fn check_restricted(state: &Versioned, patch: &Value, parents: &str) -> Result<(), Unmet> {
+fn check_restricted(state: &Versioned, patch: &ValuePatch<'_>, parents: &str) -> Result<(), Unmet> {
     check_no_lease(state)?;
-    let Some(value) = &state.value else { return Ok(()) };
+    // `apply_parts` checks the parents of parts.
+    let (Some(value), ValuePatch::Merge(patch)) = (&state.value, patch) else { return Ok(()) };
     let target = String::from_utf8_lossy(&value.bytes);
-    let patch = String::from_utf8_lossy(&patch.bytes);
-    if replaces_parent(&target, &patch, parents) { Err(Unmet::NotAnObject) } else { Ok(()) }
+    if replaces_parent(&target, patch, parents) { Err(Unmet::NotAnObject) } else { Ok(()) }
 }
 
-/// Returns the value after a patch. The coordinator has checked the patch and its filter.
-fn patched(state: &Versioned, patch: &Value, filter: Option<&str>) -> Result<Value, Unmet> {
+/// Returns the value after a patch. The coordinator has checked the patch and its filter, and has
+/// set `parents` if it is restricted.
+fn patched(
+    state: &Versioned,
+    patch: &Value,
+    filter: Option<&str>,
+    parents: Option<&str>,
+) -> Result<Value, Unmet> {
+    let patch = ValuePatch::decode(patch).map_err(|_| Unmet::NotJson)?;
+    if let Some(parents) = parents {
+        check_restricted(state, &patch, parents)?;
+    }
     let target: &[u8] = match &state.value {
         Some(value) if value.content_type == ContentType::Json => &value.bytes,
         Some(_) => return Err(Unmet::NotJson),
@@ -121,9 +128,11 @@ fn patched(state: &Versioned, patch: &Value, filter: Option<&str>) -> Result<Val
     };
     state.unmet_check(Condition::Always, filter).map_or(Ok(()), Err)?;
 
-    apply_merge_patch(target, &String::from_utf8_lossy(&patch.bytes))
-        .map(Value::json)
-        .map_err(|_| Unmet::NotJson)
+    let value = Value::json(match patch {
+        ValuePatch::Merge(text) => apply_merge_patch(target, text).map_err(|_| Unmet::NotJson)?,
+        ValuePatch::Parts(parts) => apply_parts(target, &parts, parents.is_some())?,
+    });
+    if value.excess_depth().is_some() { Err(Unmet::TooLarge) } else { Ok(value) }
 }
 
 fn number(state: &Versioned) -> Result<i64, Unmet> {

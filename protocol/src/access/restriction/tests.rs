@@ -6,10 +6,11 @@ use super::*;
 use crate::causality::Dot;
 use crate::client::{KeyspaceKind, KeyspaceLayout};
 use crate::conditional::{ConditionalWrite, IdempotencyKey, Stamp};
-use crate::document::{merge_patch, whole_write};
+use crate::document::{Nulls, merge_patch, split, whole_write};
 use crate::id::Actor;
 use crate::object::{
-    Conflict, Element, MARKER_FIELD, Mint, Numbered, Object, Operation, Value, bind, merge,
+    Conflict, ContentType, Element, MARKER_FIELD, Mint, Numbered, Object, Operation, Patch, Value,
+    bind, merge,
 };
 use crate::policy::{Policy, PolicyError};
 use crate::time::Hlc;
@@ -363,5 +364,62 @@ fn a_policy_with_a_mistake_in_its_fields_is_refused() {
     ] {
         let error = policy(grant, fields).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+/// Returns a write of these parts, as a keyspace that merges and as a consistent one judge it.
+fn judge_parts(restriction: &Restriction, parts: Vec<(Path, Operation)>) -> [String; 2] {
+    let patch = Patch::new(parts).unwrap();
+    let change = Change::Patch {
+        patch: ValuePatch::encode_parts(&patch),
+        filter: None,
+        condition: Condition::Always,
+        parents: None,
+    };
+    let before = served(&Object::default(), &put("{}"));
+    let merging = judge(restriction, &before, &delta(USER, &before, &Operation::Patch(patch)));
+    [merging, name(restriction.check_change(&change, &SPEC, NOW))]
+}
+
+#[test]
+fn rules_see_the_members_of_an_atomic_value() {
+    let listed = json!({
+        "state": { "type": "atomic", "max_bytes": 40 },
+        "state.Open.until": { "type": "integer", "max": 9 },
+        "place.city": "string",
+    });
+    let set = Arc::clone(policy("write:app fields=f", listed).unwrap().field_set("f").unwrap());
+    let restriction = Restriction::Fields(set);
+    let atomic = [vec!["state".to_owned()], vec!["place".to_owned()]];
+
+    for (json, atomic, expected) in [
+        (r#"{"state":{"Open":{"until":9}}}"#, &atomic[..], "Ok"),
+        (r#"{"state":"Draft"}"#, &atomic, "Ok"),
+        (r#"{"state":{"Open":{"until":10}}}"#, &atomic, "Unfit"),
+        (r#"{"state":{"Paid":{}}}"#, &atomic, "Unlisted"),
+        (r#"{"state":[{"Paid":{}}]}"#, &atomic, "Unfit"),
+        // Single members would escape the rules, and a parent must not become atomic.
+        (r#"{"state":{"Paid":true}}"#, &[], "Unfit"),
+        (r#"{"place":{"city":"Oslo"}}"#, &atomic, "Unfit"),
+        (r#"{"place":{"city":"Oslo"}}"#, &[], "Ok"),
+    ] {
+        let parts = split(json, Nulls::Store, atomic).unwrap();
+        assert_eq!(judge_parts(&restriction, parts), [expected; 2], "{json}");
+    }
+}
+
+#[test]
+fn edits_of_a_consistent_key_meet_the_same_rules() {
+    let add = Operation::CounterAdd { by: 1 };
+    let insert = |element| Operation::SetAdd { element };
+    for (field, part, expected) in [
+        ("votes", add.clone(), "Ok"),
+        ("defects", add.clone(), "Unfit"),
+        ("state", add, "Unlisted"),
+        ("tags", insert(Element::Text("a".into())), "Ok"),
+        ("tags", insert(Element::Int(1)), "Unfit"),
+    ] {
+        let parts = vec![(vec![field.to_owned()], part)];
+        assert_eq!(judge_parts(&fields(), parts), [expected; 2], "{field}");
     }
 }

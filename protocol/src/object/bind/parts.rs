@@ -1,7 +1,8 @@
 //! Binds the parts of a patch, and the operations on fields that have a base.
 //!
 //! Invariant: the dot of a part depends only on its position in the patch. Two nodes that bind one
-//! numbered patch to different reads therefore never put one dot in two places.
+//! numbered patch to different reads therefore put no dot in two places. `atomic` has the one
+//! exception.
 
 use std::sync::Arc;
 
@@ -25,7 +26,11 @@ impl Binding<'_> {
         // The parts have nothing left to remove.
         self.remove_all();
         let nothing = Context::default();
-        let mut blind = Binding::new(self.mint, self.totals, self.observed, &nothing);
+        let mut blind = Binding {
+            whole: self.whole,
+            is_replacing: true,
+            ..Binding::new(self.mint, self.totals, self.observed, &nothing)
+        };
         Ok(blind.fields(&patch.parts, &Body::default())?.joined(self.observed.body.floors()))
     }
 
@@ -119,8 +124,13 @@ impl Binding<'_> {
             let (path, _) = &parts[0];
             let here = here.map.get(&path[depth]).unwrap_or(&absent);
             self.path.push(path[depth].clone());
-            let body = if path.len() == depth + 1 {
+            let is_inside = |(path, _): &(Path, Operation)| path.len() > depth + 1;
+            let body = if !parts.iter().any(is_inside) {
                 self.field(parts, here)?
+            } else if !is_inside(&parts[0]) {
+                self.replaced_field(parts, here)?
+            } else if let Some(body) = self.kept_atomic(parts) {
+                body
             } else if self.latest_seen(here).is_some_and(Value::has_members) {
                 return Err(BindError::InsideValue);
             } else if parts.iter().any(|(_, part)| {
@@ -134,6 +144,25 @@ impl Binding<'_> {
             fields.insert(Arc::new(self.path.pop().unwrap_or_default()), body);
         }
         Ok(Body { map: Keyed::from_stores(fields), ..Body::default() })
+    }
+
+    /// Binds the removal of the current place, and then the parts inside it.
+    fn replaced_field(
+        &mut self,
+        parts: &[(Path, Operation)],
+        here: &Body,
+    ) -> Result<Body, BindError> {
+        let (removal, inner) = parts.split_at(1);
+        let floors = self.field(removal, here)?;
+
+        let was_replacing = std::mem::replace(&mut self.is_replacing, true);
+        let body = match self.kept_atomic(inner) {
+            Some(body) => body,
+            // The parts have nothing left to remove.
+            None => self.fields(inner, &Body::default())?,
+        };
+        self.is_replacing = was_replacing;
+        Ok(body.joined(floors))
     }
 
     /// Binds the parts whose path is the current place: one, or several on a set, of which

@@ -282,6 +282,7 @@ impl From<Unmet> for Problem {
             | Unmet::NotHeld
             | Unmet::NotJson
             | Unmet::NotAnObject
+            | Unmet::WrongType
             | Unmet::TooLarge
             | Unmet::Group(_) => (StatusCode::CONFLICT, json!({})),
         };

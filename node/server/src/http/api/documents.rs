@@ -1,7 +1,8 @@
 //! Writes of documents: a whole document, a merge patch, or a list of operations on fields.
 //!
 //! Shape: the JSON stays text until the keyspace is known. A keyspace that merges gets the parts of
-//! a patch; a consistent one gets the text. Source: docs/reference/http.md#documents-and-queries.
+//! a patch; a consistent one gets the text, unless only parts can express the patch.
+//! Source: docs/reference/http.md#documents-and-queries.
 //! Invariant: the parts count in the client's share of the memory, because each repeats the names
 //! above it.
 
@@ -12,8 +13,10 @@ use serde_json::value::RawValue;
 use shoal_client::lifetime::Lifetime;
 use shoal_core::admission::Reservation;
 use shoal_protocol::conditional::{Change, Condition};
-use shoal_protocol::document::{NOT_AN_OBJECT, merge_patch, whole_write};
-use shoal_protocol::object::{ContentType, Operation, Value};
+use shoal_protocol::document::{NOT_AN_OBJECT, Nulls, ValuePatch, split};
+use shoal_protocol::object::{
+    ContentType, DEPTH_MAX, Operation, PATCH_PARTS_MAX, Patch, Path, Value,
+};
 
 use super::conditional::{NOT_CONSISTENT, RequestedChange};
 use super::operation::{self, JsonMembers};
@@ -23,13 +26,24 @@ use super::{HttpCaller, Problem, path, sent_write, value};
 use crate::http::memory::no_capacity;
 use crate::json::{minify, record};
 
-/// A write of a document. Its JSON has no white space.
-pub(super) enum DocumentWrite {
-    Whole(Value),
-    /// A merge patch, and the `where` that the value must match.
-    Merge(Value, Option<String>),
+/// A write of a document.
+pub(super) struct DocumentWrite {
+    form: DocumentForm,
+    /// Has no white space.
+    json: Value,
+    /// The `where` that the value must match.
+    filter: Option<String>,
+    /// The objects in `json` that are one value each.
+    atomic: Vec<Path>,
+}
+
+/// What the JSON of a write is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DocumentForm {
+    Whole,
+    MergePatch,
     /// A list of operations with paths.
-    Parts(Value),
+    Parts,
 }
 
 /// Applies the body as a merge patch.
@@ -48,8 +62,8 @@ pub(super) async fn patch(
         let detail = format!("{CONTENT_TYPE}: a patch must be {MERGE_PATCH} or application/json");
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "bad_request", detail));
     }
-    let change =
-        RequestedChange::Document(DocumentWrite::Merge(value::json(&caller, body).await?, None));
+    let json = value::json(&caller, body).await?;
+    let change = RequestedChange::Document(DocumentWrite::new(DocumentForm::MergePatch, json));
     target.write(&caller, &writing, sent_write(&target, &headers, change)?).await
 }
 
@@ -76,23 +90,46 @@ pub(super) fn keep_lifetime(
 }
 
 impl DocumentWrite {
-    /// Removes the members `document`, or `patch` and `where`, from a JSON operation.
+    pub(super) const fn new(form: DocumentForm, json: Value) -> Self {
+        Self { form, json, filter: None, atomic: Vec::new() }
+    }
+
+    /// Removes the members `document`, or `patch` and `where`, and `atomic` from a JSON operation.
     pub(super) fn take(members: &mut JsonMembers) -> Result<Option<Self>, String> {
-        let compact = |json: &RawValue| {
-            minify::compact(json.get()).map(Value::json).map_err(|error| error.to_string())
-        };
-        if let Some(document) = members.remove("document") {
-            return Ok(Some(Self::Whole(compact(&document)?)));
-        }
-        let Some(patch) = members.remove("patch") else { return Ok(None) };
-        Ok(Some(if patch.get().starts_with('[') {
-            Self::Parts(compact(&patch)?)
+        let (form, json) = if let Some(document) = members.remove("document") {
+            (DocumentForm::Whole, document)
+        } else if let Some(patch) = members.remove("patch") {
+            let is_list = patch.get().starts_with('[');
+            (if is_list { DocumentForm::Parts } else { DocumentForm::MergePatch }, patch)
         } else {
-            Self::Merge(
-                compact(&patch)?,
-                members.remove("where").map(|filter| filter.get().to_owned()),
-            )
-        }))
+            return Ok(None);
+        };
+
+        let json = minify::compact(json.get()).map_err(|error| error.to_string())?;
+        let mut write = Self::new(form, Value::json(json));
+        if form != DocumentForm::Whole {
+            write.filter = members.remove("where").map(|filter| filter.get().to_owned());
+        }
+        if let Some(paths) = members.remove("atomic") {
+            write.atomic = read_paths(&paths).ok_or(BAD_ATOMIC)?;
+        }
+        Ok(Some(write))
+    }
+
+    /// Takes the JSON apart.
+    fn to_patch(&self) -> Result<Patch, Problem> {
+        let parts = |nulls| -> Result<_, Problem> {
+            check_object(&self.json)?;
+            Ok(split(&String::from_utf8_lossy(&self.json.bytes), nulls, &self.atomic)?)
+        };
+        let patch = match self.form {
+            DocumentForm::Whole => Patch::whole(parts(Nulls::Store)?),
+            DocumentForm::MergePatch => Patch::new(parts(Nulls::Remove)?),
+            DocumentForm::Parts => {
+                return operation::patch(&self.json.bytes, &self.atomic).map_err(Problem::request);
+            }
+        };
+        patch.map_err(|error| Problem::request(error.to_string()))
     }
 
     /// Returns the operation for a keyspace that merges, and the memory that a large one takes.
@@ -100,15 +137,12 @@ impl DocumentWrite {
         self,
         caller: &HttpCaller,
     ) -> Result<(Operation, Option<Reservation>), Problem> {
-        let (Self::Whole(json) | Self::Merge(json, _) | Self::Parts(json)) = &self;
-        let text_bytes = json.bytes.len();
-        let read = move || match self {
-            Self::Whole(json) => Ok(whole_write(&String::from_utf8_lossy(&object(json)?.bytes))?),
-            Self::Merge(json, None) => Ok(merge_patch(&String::from_utf8_lossy(&json.bytes))?),
-            Self::Merge(_, Some(_)) => Err(Problem::request(format!("where: {NOT_CONSISTENT}"))),
-            Self::Parts(json) => operation::patch(&json.bytes).map_err(Problem::request),
-        };
-        let operation = caller.beside(text_bytes, read).await??;
+        if self.filter.is_some() {
+            return Err(Problem::request(format!("where: {NOT_CONSISTENT}")));
+        }
+        let text_bytes = self.json.bytes.len();
+        let operation =
+            Operation::Patch(caller.beside(text_bytes, move || self.to_patch()).await??);
 
         let grown_bytes = operation.bytes_count().saturating_sub(text_bytes);
         if grown_bytes <= UNCOUNTED_BYTES_MAX {
@@ -120,23 +154,53 @@ impl DocumentWrite {
 
     /// Returns the change for a consistent keyspace.
     pub(super) fn conditional(self, condition: Condition) -> Result<Change, Problem> {
-        match self {
-            Self::Whole(json) => Ok(Change::Put { value: object(json)?, condition }),
-            Self::Merge(json, filter) => {
-                Ok(Change::Patch { patch: object(json)?, filter, condition, parents: None })
+        let patch = match self.form {
+            DocumentForm::Whole => {
+                check_object(&self.json)?;
+                return Ok(Change::Put { value: self.json, condition });
             }
-            Self::Parts(_) => Err(Problem::request(
-                "a consistent keyspace has no counters or sets; use a merge patch",
-            )),
-        }
+            DocumentForm::MergePatch if self.atomic.is_empty() => {
+                check_object(&self.json)?;
+                self.json
+            }
+            DocumentForm::MergePatch | DocumentForm::Parts => {
+                ValuePatch::encode_parts(&self.to_patch()?)
+            }
+        };
+        Ok(Change::Patch { patch, filter: self.filter, condition, parents: None })
     }
 }
 
-fn object(json: Value) -> Result<Value, Problem> {
+fn check_object(json: &Value) -> Result<(), Problem> {
     let is_object = json.content_type == ContentType::Json && json.bytes.starts_with(b"{");
-    if is_object { Ok(json) } else { Err(Problem::request(NOT_AN_OBJECT)) }
+    if is_object { Ok(()) } else { Err(Problem::request(NOT_AN_OBJECT)) }
 }
 
+/// Reads a list of paths. Each list is counted first, because its tree takes far more memory than
+/// its text.
+fn read_paths(list: &RawValue) -> Option<Vec<Path>> {
+    let has_at_most = |list: &RawValue, count_max| {
+        minify::items_count(list.get().as_bytes()).is_ok_and(|count| count <= count_max)
+    };
+    if !has_at_most(list, PATCH_PARTS_MAX) {
+        return None;
+    }
+    let mut paths = Vec::new();
+    for path in serde_json::from_str::<Vec<&RawValue>>(list.get()).ok()? {
+        if !has_at_most(path, DEPTH_MAX) {
+            return None;
+        }
+        let path: Path = serde_json::from_str(path.get()).ok()?;
+        if path.is_empty() {
+            return None;
+        }
+        paths.push(path);
+    }
+    Some(paths)
+}
+
+const BAD_ATOMIC: &str =
+    r#"atomic: expected up to 256 paths of 1 to 8 names, such as [["state"], ["price", "net"]]"#;
 /// Source: RFC 7396 §4.
 const MERGE_PATCH: &str = "application/merge-patch+json";
 /// A patch may take this many bytes more than its text without a reservation, which costs a message

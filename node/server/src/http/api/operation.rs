@@ -16,7 +16,7 @@ use serde::de::{DeserializeOwned, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer as _};
 use serde_json::value::RawValue;
 use shoal_client::nested::wrap;
-use shoal_protocol::document::whole_write;
+use shoal_protocol::document::split_field;
 use shoal_protocol::object::{
     DEPTH_MAX, Element, Operation, OperationKind, PATCH_PARTS_MAX, Patch, PatchError, Path, Value,
 };
@@ -74,11 +74,12 @@ pub(super) fn read(members: JsonMembers) -> Result<Operation, String> {
     Ok(wrap(&path, operation))
 }
 
-/// Reads a list of operations with paths as one patch.
+/// Reads a list of operations with paths as one patch. A put of an object writes each of its
+/// fields, so that later patches can change them singly, unless the object is `atomic`.
 ///
 /// # Errors
 /// As for `read`.
-pub(super) fn patch(list: &[u8]) -> Result<Operation, String> {
+pub(super) fn patch(list: &[u8], atomic: &[Path]) -> Result<Patch, String> {
     if minify::items_count(list).is_ok_and(|count| count > PATCH_PARTS_MAX) {
         return Err(PatchError::TooManyParts.to_string());
     }
@@ -90,8 +91,11 @@ pub(super) fn patch(list: &[u8]) -> Result<Operation, String> {
         let members = members(item.get().as_bytes()).map_err(|error| error.to_string());
         let (path, operation) =
             members.and_then(part).map_err(|error| format!("patch[{at}]: {error}"))?;
-        if let Operation::Replace { value } = operation {
-            parts.extend(puts(path, value).map_err(|error| format!("patch[{at}]: {error}"))?);
+        if let Operation::Replace { value } = &operation
+            && !path.is_empty()
+        {
+            let puts = split_field(path, &String::from_utf8_lossy(&value.bytes), atomic);
+            parts.extend(puts.map_err(|error| format!("patch[{at}]: {error}"))?);
         } else {
             parts.push((path, operation));
         }
@@ -99,25 +103,7 @@ pub(super) fn patch(list: &[u8]) -> Result<Operation, String> {
             break;
         }
     }
-    Patch::new(parts).map(Operation::Patch).map_err(|error| error.to_string())
-}
-
-/// Returns the parts that write a JSON value: one for each field of an object, so that later
-/// patches can change them singly.
-fn puts(path: Path, value: Value) -> Result<Vec<(Path, Operation)>, String> {
-    if path.is_empty() || !value.bytes.starts_with(b"{\"") {
-        return Ok(vec![(path, Operation::Put { value })]);
-    }
-
-    // Inside a document, the path is checked before each field copies it.
-    let mut json = String::from_utf8_lossy(&value.bytes).into_owned();
-    for field in path.into_iter().rev() {
-        json = format!("{{{}:{json}}}", serde_json::Value::String(field));
-    }
-    let Operation::Patch(fields) = whole_write(&json).map_err(|error| error.to_string())? else {
-        return Ok(Vec::new());
-    };
-    Ok(fields.parts().map(|(path, operation)| (path.clone(), operation.clone())).collect())
+    Patch::new(parts).map_err(|error| error.to_string())
 }
 
 /// Reads a path, and the operation at its end.
@@ -223,9 +209,9 @@ mod tests {
     #[test]
     fn a_part_that_puts_an_object_writes_each_of_its_fields() {
         let fields =
-            patch(br#"[{"path": ["c", "a"], "put": null}, {"path": ["c", "b"], "put": {}}]"#)
+            patch(br#"[{"path": ["c", "a"], "put": null}, {"path": ["c", "b"], "put": {}}]"#, &[])
                 .unwrap();
-        assert_eq!(patch(br#"[{"path": ["c"], "put": { "a": null, "b": {} }}]"#), Ok(fields));
+        assert_eq!(patch(br#"[{"path": ["c"], "put": { "a": null, "b": {} }}]"#, &[]), Ok(fields));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use shoal_protocol::time::WallTime;
 
 use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
-use super::documents::{DocumentWrite, keep_lifetime, read_lifetime};
+use super::documents::{DocumentForm, DocumentWrite, keep_lifetime, read_lifetime};
 use super::parameters::{QuorumParameter, ReadParameters, Representation, WriteParameters};
 use super::sessions::WriteNumber;
 use super::{HttpCaller, Problem, context, keyspaces};
@@ -135,7 +135,7 @@ impl AddressedObject {
         let SentWrite { mut change, terms, mut seen, numbered, lifetime: kept } = sent;
         if writing.r#as == Representation::Document {
             if let RequestedChange::Operation(Operation::Replace { value }) = change {
-                change = RequestedChange::Document(DocumentWrite::Whole(value));
+                change = RequestedChange::Document(DocumentWrite::new(DocumentForm::Whole, value));
             } else if matches!(seen, SeenContext::Unsaid) {
                 seen = SeenContext::Nothing;
             }

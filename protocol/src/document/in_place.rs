@@ -1,0 +1,266 @@
+//! The parts of a patch, applied to one JSON value. So a consistent keyspace takes the same patches
+//! as a keyspace that merges.
+//!
+//! Source: docs/reference/rules/documents.md#in-a-consistent-keyspace.
+//! Invariant: each object or array on the paths of a patch is read once, however many parts it has.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::plain::members;
+use super::{apply_merge_patch, element_json};
+use crate::conditional::Unmet;
+use crate::error::RequestError;
+use crate::object::{ContentType, Operation, Patch, PatchError, Path, Value};
+use crate::query::Term;
+use crate::{codec, json};
+
+/// The patch in a `Change::Patch`, which carries it as a `Value`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ValuePatch<'a> {
+    /// A JSON merge patch (RFC 7396). Its content type is JSON.
+    Merge(&'a str),
+    /// Operations on fields. Its content type is MessagePack.
+    Parts(Patch),
+}
+
+impl<'a> ValuePatch<'a> {
+    /// Returns the value that carries a patch of parts.
+    #[must_use]
+    pub fn encode_parts(patch: &Patch) -> Value {
+        let bytes = codec::encode(patch).into();
+        Value { content_type: ContentType::MessagePack, bytes, expires_at: None }
+    }
+
+    /// Reads the patch that a value carries.
+    ///
+    /// # Errors
+    /// `BadRequest`: it has neither form.
+    pub fn decode(value: &'a Value) -> Result<Self, RequestError> {
+        let patch = match value.content_type {
+            ContentType::Json => str::from_utf8(&value.bytes).ok().map(Self::Merge),
+            ContentType::MessagePack => codec::decode(&value.bytes).ok().map(Self::Parts),
+            ContentType::Bytes | ContentType::Other(_) => None,
+        };
+        patch.ok_or_else(not_json)
+    }
+
+    /// Checks what needs no stored value.
+    ///
+    /// # Errors
+    /// `BadRequest`: a value is not JSON, objects nest too deeply, or parts overlap.
+    pub fn check(&self) -> Result<(), RequestError> {
+        let patch = match self {
+            Self::Merge(text) => return apply_merge_patch(b"null", text).map(drop),
+            Self::Parts(patch) => patch,
+        };
+        patch.check()?;
+        if patch.is_whole() {
+            return Err(PatchError::InvalidPart.into());
+        }
+        for value in patch.parts().filter_map(|(_, part)| part.value()) {
+            let text = value.json_text().ok_or_else(not_json)?;
+            if !json::compact(text).is_ok_and(|compact| compact == text) {
+                return Err(not_json());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the JSON text `target` with a checked patch applied. With `keeps_parents`, a write does
+/// not replace a value on its path that is no object.
+///
+/// # Errors
+/// `NotJson`, `NotAnObject`, or a field has another type or size than its edit needs.
+pub fn apply_parts(target: &[u8], patch: &Patch, keeps_parents: bool) -> Result<String, Unmet> {
+    let target = str::from_utf8(target).ok().and_then(|text| json::compact(text).ok());
+    let target = target.ok_or(Unmet::NotJson)?;
+    let parts: Vec<_> = patch.parts().collect();
+    let patched = InPlace { keeps_parents }.object(Some(&target), &parts, 0)?;
+    Ok(patched.unwrap_or_else(|| "{}".into()))
+}
+
+type PartRef<'a> = (&'a Path, &'a Operation);
+
+/// The settings of one application. In its methods, `None` is an absent field.
+struct InPlace {
+    keeps_parents: bool,
+}
+
+impl InPlace {
+    /// Applies parts whose first `depth` names lead to `stored`, and that continue inside it.
+    fn object(
+        &self,
+        stored: Option<&str>,
+        parts: &[PartRef<'_>],
+        depth: usize,
+    ) -> Result<Option<String>, Unmet> {
+        let mut fields = match stored {
+            Some(object) if object.starts_with('{') => {
+                members(object).map_err(|_| Unmet::NotJson)?
+            }
+            // A removal creates no parents, and changes no type.
+            _ if parts.iter().all(|(_, part)| !part.brings_content()) => {
+                return Ok(stored.map(str::to_owned));
+            }
+            None | Some("null") => BTreeMap::new(),
+            Some(_) if self.keeps_parents => return Err(Unmet::NotAnObject),
+            Some(_) if parts.iter().any(|(_, part)| part.value().is_some()) => BTreeMap::new(),
+            Some(_) => return Err(Unmet::WrongType),
+        };
+
+        for parts in parts.chunk_by(|a, b| a.0[depth] == b.0[depth]) {
+            let name = &parts[0].0[depth];
+            let mut field = fields.remove(name).map(Cow::into_owned);
+
+            // A field that is replaced has its removal first, and then the parts inside it.
+            let own_count = parts.iter().take_while(|(path, _)| path.len() == depth + 1).count();
+            let (own, inner) = parts.split_at(own_count);
+            if !own.is_empty() {
+                field = change_field(field, own)?;
+            }
+            if !inner.is_empty() {
+                field = self.object(field.as_deref(), inner, depth + 1)?;
+            }
+            if let Some(field) = field {
+                fields.insert(name.clone(), field.into());
+            }
+        }
+        Ok(Some(json::object(fields)))
+    }
+}
+
+/// Applies the parts of one field: one, or several that edit its elements.
+fn change_field(stored: Option<String>, parts: &[PartRef<'_>]) -> Result<Option<String>, Unmet> {
+    match parts[0].1 {
+        Operation::Put { value }
+        | Operation::Replace { value }
+        | Operation::AddSibling { value } => Ok(value.json_text().map(str::to_owned)),
+        Operation::Enable => Ok(Some("true".into())),
+        Operation::Delete | Operation::Disable | Operation::CounterReset => Ok(None),
+        Operation::CounterAdd { by: 0 } => Ok(stored),
+        Operation::CounterAdd { by } => add(stored.as_deref(), *by).map(Some),
+        Operation::SetClear => edit_elements(None, parts),
+        Operation::SetAdd { .. } | Operation::SetRemove { .. } => edit_elements(stored, parts),
+        // `Patch::check` refuses these.
+        Operation::MapUpdate { .. } | Operation::MapRemove { .. } | Operation::Patch(_) => {
+            Ok(stored)
+        }
+    }
+}
+
+fn add(stored: Option<&str>, by: i64) -> Result<String, Unmet> {
+    let number: i64 = match stored {
+        None | Some("null" | "{}") => 0,
+        Some(text) => text.parse().map_err(|_| Unmet::NotANumber)?,
+    };
+    let overflow = if by < 0 { Unmet::TooLittle { number } } else { Unmet::TooMuch { number } };
+    Ok(number.checked_add(by).ok_or(overflow)?.to_string())
+}
+
+/// Appends the added elements that an array lacks, and takes out all copies of the removed ones.
+fn edit_elements(stored: Option<String>, parts: &[PartRef<'_>]) -> Result<Option<String>, Unmet> {
+    let mut added = Vec::new();
+    let mut removed = BTreeSet::new();
+    for (_, part) in parts {
+        if let Operation::SetAdd { element } = part {
+            added.push(element_json(element));
+        } else if let Operation::SetRemove { element } = part {
+            removed.extend(Term::from_json(&element_json(element)));
+        }
+    }
+
+    let array = match stored.as_deref() {
+        Some(array) if array.starts_with('[') => array,
+        _ if added.is_empty() => return Ok(stored),
+        None | Some("null" | "{}") => "[]",
+        Some(_) => return Err(Unmet::WrongType),
+    };
+
+    // Terms are compared, because one text can be written with different escapes.
+    let mut missing: BTreeSet<_> = added.iter().map(|json| Term::from_json(json)).collect();
+    let mut elements = Vec::new();
+    let mut visit = |json: &str| {
+        let term = Term::from_json(json);
+        if term.is_some() {
+            missing.remove(&term);
+        }
+        if !term.is_some_and(|term| removed.contains(&term)) {
+            elements.push(json.to_owned());
+        }
+    };
+    json::each_element(array, &mut visit).map_err(|_| Unmet::NotJson)?;
+    elements.extend(added.into_iter().filter(|json| missing.contains(&Term::from_json(json))));
+    Ok(Some(json::array(elements)))
+}
+
+fn not_json() -> RequestError {
+    RequestError::BadRequest { reason: "a patch must be JSON".into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object::Element;
+
+    fn path(text: &str) -> Path {
+        text.split('.').map(String::from).collect()
+    }
+
+    fn put(json: &'static str) -> Operation {
+        Operation::Put { value: Value::json(json) }
+    }
+
+    fn applied(target: &str, parts: &[(&str, Operation)]) -> Result<String, Unmet> {
+        let parts = parts.iter().map(|(text, part)| (path(text), part.clone())).collect();
+        let value = ValuePatch::encode_parts(&Patch::new(parts).unwrap());
+        let decoded = ValuePatch::decode(&value).unwrap();
+        decoded.check().unwrap();
+        let ValuePatch::Parts(patch) = decoded else { panic!("{decoded:?}") };
+        apply_parts(target.as_bytes(), &patch, false)
+    }
+
+    #[test]
+    fn parts_change_a_json_value_as_they_change_a_document() {
+        let parts = [
+            ("gone", Operation::Delete),
+            ("new.n", Operation::CounterAdd { by: 2 }),
+            ("none.x", Operation::Delete),
+            ("note", put("null")),
+            ("state", put(r#"{"Paid":{"by":null}}"#)),
+            ("stock", Operation::CounterAdd { by: -3 }),
+            ("tags", Operation::SetRemove { element: Element::Text("a".into()) }),
+            ("tags", Operation::SetAdd { element: Element::Int(7) }),
+            ("tags", Operation::SetAdd { element: Element::Text("b".into()) }),
+        ];
+        let before = r#"{"gone":1,"state":{"Open":1},"stock":10,"tags":["a","\u0062","a"]}"#;
+        let after = r#"{"new":{"n":2},"note":null,"state":{"Paid":{"by":null}},"stock":7,"tags":["\u0062",7]}"#;
+        assert_eq!(applied(before, &parts).as_deref(), Ok(after));
+    }
+
+    #[test]
+    fn an_edit_of_another_type_is_refused() {
+        let add = Operation::CounterAdd { by: 1 };
+        let insert = Operation::SetAdd { element: Element::Int(1) };
+        assert_eq!(applied(r#"{"a":1.5}"#, &[("a", add.clone())]), Err(Unmet::NotANumber));
+        assert_eq!(applied(r#"{"a":"x"}"#, &[("a", insert)]), Err(Unmet::WrongType));
+        assert_eq!(applied(r#"{"a":[1]}"#, &[("a.b", add.clone())]), Err(Unmet::WrongType));
+        let full = format!(r#"{{"a":{}}}"#, i64::MAX);
+        assert_eq!(applied(&full, &[("a", add)]), Err(Unmet::TooMuch { number: i64::MAX }));
+    }
+
+    #[test]
+    fn a_replaced_field_keeps_none_of_its_members() {
+        let patch = Patch::replacing(vec![(path("a.y"), put("2"))], vec![path("a")]).unwrap();
+        let after = apply_parts(br#"{"a":{"x":1},"b":1}"#, &patch, false);
+        assert_eq!(after.as_deref(), Ok(r#"{"a":{"y":2},"b":1}"#));
+    }
+
+    #[test]
+    fn a_restricted_write_replaces_no_parent() {
+        let patch = Patch::new(vec![(path("a.y"), put("2"))]).unwrap();
+        assert_eq!(apply_parts(br#"{"a":"x"}"#, &patch, true), Err(Unmet::NotAnObject));
+        assert_eq!(apply_parts(br#"{"a":"x"}"#, &patch, false).as_deref(), Ok(r#"{"a":{"y":2}}"#));
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps an atomic value whole when a writer that does not know of it replaces its document.
+//!
+//! Why: a read shows plain JSON. A client that puts it back sends a part for each member, and two
+//! such puts would merge two variants of an enum.
+//! Shape: if the field holds a JSON object as one value, the parts inside it are joined again. The
+//! value gets the dot of the first of them, and the other dots stay unused.
+//! Source: docs/design/fields.md#atomic-values.
+
+use super::Binding;
+use crate::json;
+use crate::object::body::Body;
+use crate::object::{Operation, Path, Value};
+
+impl Binding<'_> {
+    /// Binds the `parts` inside the current place as one value, if they replace an atomic one.
+    pub(super) fn kept_atomic(&mut self, parts: &[(Path, Operation)]) -> Option<Body> {
+        if !self.is_replacing {
+            return None;
+        }
+        let stored = self.whole.body.at(&self.path)?;
+        if !stored.written().any(|(_, entry)| entry.value.has_members()) {
+            return None;
+        }
+
+        // An atomic value has no counters or sets inside, and one expiry.
+        let expires_at = parts[0].1.value()?.expires_at;
+        let has_one_expiry = parts
+            .iter()
+            .all(|(_, part)| part.value().is_some_and(|value| value.expires_at == expires_at));
+        if !has_one_expiry {
+            return None;
+        }
+        let value = Value { expires_at, ..Value::json(joined(parts, self.path.len())?) };
+
+        let register = self.write(&value);
+        self.mint.dot.n = self.mint.dot.n.saturating_add(parts.len() as u64);
+        Some(Body { register, ..Body::default() })
+    }
+}
+
+/// Returns the JSON that the parts write below their first `depth` names; `None` if a value is not
+/// JSON.
+fn joined(parts: &[(Path, Operation)], depth: usize) -> Option<String> {
+    let (path, first) = &parts[0];
+    if path.len() == depth {
+        return first.value()?.json_text().map(str::to_owned);
+    }
+    let mut members = Vec::new();
+    for parts in parts.chunk_by(|a, b| a.0[depth] == b.0[depth]) {
+        members.push((&parts[0].0[depth], joined(parts, depth + 1)?));
+    }
+    Some(json::object(members))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::causality::Dot;
+    use crate::document::{Document, Nulls, merge_patch, split, split_field, whole_write};
+    use crate::id::Actor;
+    use crate::object::{BindError, Conflict, Mint, Object, Operation, Patch, bind, merge};
+    use crate::time::{Hlc, WallTime};
+
+    fn delta(writer: u64, operation: &Operation, read: &Object) -> Result<Object, BindError> {
+        let dot = Dot { actor: Actor(writer), n: operation.dots_count() };
+        bind(operation, &Mint { dot, prev: 0, hlc: Hlc(writer), total: None }, read)
+    }
+
+    fn after(writer: u64, operation: &Operation, read: &Object) -> Object {
+        merge(read, &delta(writer, operation, read).unwrap())
+    }
+
+    fn shown(object: &Object) -> String {
+        Document::of(&object.view(Conflict::DeleteWins, WallTime(0))).unwrap().json
+    }
+
+    fn created(json: &str, atomic: &[Vec<String>]) -> Object {
+        let put = Patch::whole(split(json, Nulls::Store, atomic).unwrap()).unwrap();
+        after(1, &Operation::Patch(put), &Object::default())
+    }
+
+    fn replacement(field: &str, json: &str) -> Operation {
+        let path = vec![field.to_owned()];
+        let parts = split_field(path.clone(), json, &[]).unwrap();
+        Operation::Patch(Patch::replacing(parts, vec![path]).unwrap())
+    }
+
+    #[test]
+    fn writers_without_marks_do_not_merge_the_variants_of_an_atomic_value() {
+        let read = created(r#"{"state":{"Open":{"until":1}},"z":0}"#, &[vec!["state".into()]]);
+        let paid = whole_write(r#"{"state":{"Paid":{"at":2,"by":null}},"z":1}"#).unwrap();
+        let lost = replacement("state", r#"{"Lost":{"where":{}}}"#);
+
+        let both = merge(&after(2, &paid, &read), &after(3, &lost, &read));
+        assert_eq!(shown(&both), r#"{"state":{"Lost":{"where":{}}},"z":1}"#);
+        let both = merge(&after(3, &paid, &read), &after(2, &lost, &read));
+        assert_eq!(shown(&both), r#"{"state":{"Paid":{"at":2,"by":null}},"z":1}"#);
+
+        let inside = merge_patch(r#"{"state":{"Open":{"until":5}}}"#).unwrap();
+        assert_eq!(delta(4, &inside, &both), Err(BindError::InsideValue));
+    }
+
+    #[test]
+    fn a_replaced_field_loses_the_members_that_were_read_and_keeps_concurrent_ones() {
+        let read = created(r#"{"a":{"x":1},"b":1}"#, &[]);
+        let concurrent = after(2, &merge_patch(r#"{"a":{"z":3}}"#).unwrap(), &read);
+        let replaced = after(3, &replacement("a", r#"{"y":2}"#), &read);
+        assert_eq!(shown(&replaced), r#"{"a":{"y":2},"b":1}"#);
+        assert_eq!(shown(&merge(&replaced, &concurrent)), r#"{"a":{"y":2,"z":3},"b":1}"#);
+    }
+}
