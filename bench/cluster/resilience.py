@@ -32,6 +32,7 @@ CHOICE_SECONDS = 1
 #: The calls go on so much longer, because busy nodes are slow to send their counts.
 LEAD_SECONDS = 3
 DELAY = "200ms"
+LEARNING_RUNS = 4
 #: The labels `operation` under which nodes count gets and puts, and queries.
 KEY_OPERATIONS = "get|write|operate|batch"
 QUERY_OPERATIONS = "scan"
@@ -166,6 +167,11 @@ def late_node(cluster, target, seconds):
             op: None if phase["errors"] else phase["latency_us"]["p50"]
             for op, phase in phases.items()
         }
+
+    # The other nodes must first learn which replica is late. Otherwise the first client would pay
+    # for that alone.
+    for _ in range(LEARNING_RUNS):
+        medians(RUST, healthy)
 
     for runtime in RUNTIMES:
         at_late = medians(runtime, late)

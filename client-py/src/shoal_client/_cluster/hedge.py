@@ -133,7 +133,8 @@ class Race(Generic[T]):
         # All calls must get away from a node that was found bad. That moves load and adds none.
         is_free = late.node.breaker.is_open and not node.breaker.is_open
         if not is_free and not self._cluster.hedge_budget.take(now):
-            self._hedge_at = now + delay
+            # The hedges of other calls may open the breaker at any moment.
+            self._hedge_at = now + DELAY_SECONDS_MIN
             return
 
         self._retries.was_hedged = True

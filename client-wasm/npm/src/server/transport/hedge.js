@@ -37,14 +37,14 @@ export class Hedging {
     this.#budget.deposit();
     const attempts = new Attempts(plan, call, this.#latencies);
     attempts.start(plan.node);
-    this.#hedgeLater(attempts, plan);
+    this.#hedgeAfter(this.#delayMs(plan), attempts, plan);
     return attempts.outcomes;
   }
 
-  #hedgeLater(attempts, plan) {
+  #hedgeAfter(delayMs, attempts, plan) {
     // If this process was busy, the response has arrived long ago. It is read before the turn ends.
     const hedgeSoon = () => atEndOfTurn(() => this.#hedge(attempts, plan));
-    attempts.timer = setTimeout(hedgeSoon, this.#delayMs(plan));
+    attempts.timer = setTimeout(hedgeSoon, delayMs);
   }
 
   #delayMs({ node, kind }) {
@@ -60,8 +60,12 @@ export class Hedging {
     // Calls leave a bad node for free. Otherwise most of a batch would wait for its timeout.
     const isFree = this.#health.breakerOf(plan.node).isOpen;
     const second = plan.secondNode();
-    if (second && (isFree || this.#budget.withdraw())) attempts.start(second);
-    else this.#hedgeLater(attempts, plan);
+    if (second && (isFree || this.#budget.withdraw())) {
+      attempts.start(second);
+    } else {
+      // The call is late already, and the hedges of others may open the breaker at any moment.
+      this.#hedgeAfter(DELAY_MS_MIN, attempts, plan);
+    }
   }
 }
 
