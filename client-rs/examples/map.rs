@@ -16,7 +16,7 @@ async fn main() -> Result<(), Error> {
     room.map("settings").flag("muted").enable().await?;
     println!("fields: {:?}", room.read().await?.keys().collect::<Vec<_>>());
     room.remove("settings").await?;
-    println!("members: {:?}", room.set("members").read().await?);
+    println!("members: {:?}", room.set("members").read::<String>().await?);
     println!("messages: {}", room.counter("messages").read().await?);
     Ok(())
 }

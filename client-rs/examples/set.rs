@@ -16,6 +16,6 @@ async fn main() -> Result<(), Error> {
     basket.add(7).await?;
     basket.remove("pears").await?;
     println!("apples in it: {}", basket.contains("apples").await?);
-    println!("basket: {:?}", basket.read().await?);
+    println!("basket: {:?}", basket.read::<String>().await?);
     Ok(())
 }

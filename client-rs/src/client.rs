@@ -14,16 +14,20 @@ mod builder;
 mod collections;
 mod digits;
 mod document;
+mod documents;
 mod engine;
 mod entry;
+mod files;
 mod filter;
 mod first_attempt;
 mod groups;
 mod key;
 mod keyspace;
+mod known_keyspace;
 mod lock;
 mod operate;
 mod own_writes;
+mod patch;
 mod policy;
 mod proposing;
 mod queues;
@@ -31,10 +35,12 @@ mod routing;
 mod scan;
 mod shared_session;
 pub mod signing;
+mod spans;
 mod sticky_keys;
 #[cfg(test)]
 mod tests;
 mod typed;
+mod users;
 mod versioned;
 mod watch;
 
@@ -48,12 +54,15 @@ pub use backup::{BackupPosition, PartitionChanges, PartitionReader};
 pub use batch::{Batch, BatchResponse};
 pub use builder::Builder;
 pub use collections::CollectionList;
-pub use document::{Document, Patch};
+pub use document::Document;
+pub use documents::{Changes, Documents, Find, Stored};
 pub use entry::{Entry, Snapshot};
+pub use files::{Download, FileInfo, Files, NewFile};
 pub use filter::Filter;
 pub use key::Key;
 pub use keyspace::{Collection, Keyspace, Subtree};
 pub use lock::{Lease, Lock};
+pub use patch::Patch;
 pub use scan::{Aggregates, Count, Page, Row, Rows, Scan, Select, SelectedRow};
 pub use typed::{Counter, Flag, Map, Register, Set};
 pub use versioned::{Action, Current, Transaction, Versioned};
@@ -66,6 +75,16 @@ use crate::session::{BoundOperation, StoredSession};
 use engine::Engine;
 
 /// A client of one cluster. Clones share connections and session.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// // One client serves the whole program. Give each task a clone.
+/// let clone = client.clone();
+/// let names = tokio::spawn(async move { clone.list_keyspaces().await }).await??;
+/// assert!(names.iter().any(|keyspace| keyspace.name.as_str() == "docs"));
+/// client.close().await;
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Client {
     engine: Arc<Engine>,
@@ -87,8 +106,11 @@ impl Client {
         Builder::default()
     }
 
-    /// Returns the keyspace with this name. The client looks it up once, and again after it was
-    /// dropped.
+    /// Returns the keyspace with this name. The client looks it up once.
+    ///
+    /// If the keyspace is dropped and another one gets its name, as in a restore, new calls on all
+    /// its handles go to that one. Repetitions, earlier reads, positions and leases fail with
+    /// `keyspace_gone`.
     ///
     /// # Errors
     /// `unknown_keyspace`, or no node responded.
@@ -117,11 +139,11 @@ impl Client {
     /// `unknown` as long as no node confirms the operation. Never a refusal, because an earlier
     /// attempt may have been stored.
     pub async fn repeat(&self, operation: &BoundOperation) -> Result<Written, Error> {
-        self.engine.send_bound(operation, true).await
+        spans::traced(spans::of_cluster("repeat"), self.engine.send_bound(operation, true)).await
     }
 
-    /// Like `repeat`, but returns the refusal if a node refuses the operation now. So the caller
-    /// can tell whether a further attempt is of use.
+    /// Like [`repeat`](Self::repeat), but returns the refusal if a node refuses the operation now.
+    /// So the caller can tell whether a further attempt is of use.
     ///
     /// # Errors
     /// A refusal says nothing about earlier calls with this operation: it may be stored
@@ -143,9 +165,18 @@ impl Client {
         Batch::new(self.clone())
     }
 
-    /// Takes the session out of this client, to continue it in another process (see `StoredSession`
-    /// for the rules). This client gets a new session when it needs one. Returns `None` if there is
-    /// no session.
+    /// Closes the connections of this client and all its clones. Later calls fail with `closed`.
+    /// So do calls in flight, or with `unknown` if they have sent a write: await them first.
+    ///
+    /// Dropping the last clone closes the connections, too, but only while the runtime still runs.
+    /// Otherwise nodes keep them for ten seconds.
+    pub async fn close(&self) {
+        self.engine.pool.close().await;
+    }
+
+    /// Takes the session out of this client, to continue it in another process (see
+    /// [`StoredSession`] for the rules). This client gets a new session when it needs one. Returns
+    /// `None` if there is no session.
     #[must_use]
     pub fn suspend(&self) -> Option<StoredSession> {
         self.engine.suspend()

@@ -5,6 +5,9 @@
 //! exit code of the command line. A test keeps that list equal to this file.
 //! Invariant: `unknown` is never reported as success or as failure.
 
+use std::fmt;
+
+use bytes::Bytes;
 use shoal_protocol::address::AddressError;
 use shoal_protocol::conditional::Unmet;
 use shoal_protocol::error::RequestError;
@@ -12,7 +15,28 @@ use shoal_protocol::object::TypeTag;
 
 use crate::session::BoundOperation;
 
-/// Why an operation did not return its result.
+/// Why a call did not return its result.
+///
+/// Programs ask three things: [`is_retryable`](Self::is_retryable),
+/// [`may_have_happened`](Self::may_have_happened), and the stable [`code`](Self::code), which is
+/// the same in all clients. Any call can fail with these:
+///
+/// | code | meaning | what to do |
+/// |---|---|---|
+/// | `unavailable`, `overloaded`, `timeout`, `connect` | Nothing was stored. | Call again later. |
+/// | `unknown` | A write may have been stored. | Read, or repeat its [`operation`](Self::operation). |
+/// | `unauthenticated`, `forbidden` | The token is invalid, or lacks a right. | Get another token. |
+/// | `bad_request`, `limit`, `config`, `value` | The call is wrong, or too large. | Change the call. |
+/// | `keyspace_gone` | The keyspace was dropped. | Begin again, without earlier reads. |
+///
+/// [`RequestError`] and [`Unmet`] list all refusals of nodes.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let error = client.keyspace("nowhere").await.unwrap_err();
+/// assert_eq!((error.code(), error.is_retryable()), ("unknown_keyspace", false));
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -75,7 +99,16 @@ pub enum Error {
         /// The types.
         types: Vec<TypeTag>,
     },
-    /// A value cannot be converted to or from the requested type. Nothing was sent.
+    /// A stored value cannot be read as the requested type. The code is `value`.
+    #[error(transparent)]
+    Decode(Box<DecodeError>),
+    /// A file cannot be read or stored.
+    #[error(transparent)]
+    File(FileError),
+    /// `Client::close` was called. Nothing was stored.
+    #[error("the client is closed")]
+    Closed,
+    /// A value cannot be encoded. Nothing was sent.
     #[error("value: {reason}")]
     Value {
         /// The reason.
@@ -86,6 +119,62 @@ pub enum Error {
     #[error("cannot read the response of a node: {reason}")]
     Protocol {
         /// Description of the problem.
+        reason: String,
+    },
+}
+
+/// Why a stored value cannot be read as the requested type. The message adds the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub struct DecodeError {
+    /// The collection of the value; empty in a keyspace with layout `key`.
+    pub collection: Bytes,
+    /// The key of the value; empty if it was decoded without its key.
+    pub key: Bytes,
+    /// The field, such as `items[2].state`; empty for the whole value.
+    pub path: String,
+    /// What is wrong there. It can quote the stored value.
+    pub reason: String,
+    pub(crate) remedy: &'static str,
+}
+
+impl fmt::Display for DecodeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let collection = String::from_utf8_lossy(&self.collection);
+        let key = String::from_utf8_lossy(&self.key);
+        match (collection.is_empty(), key.is_empty()) {
+            (_, true) => write!(f, "cannot decode the value")?,
+            (true, false) => write!(f, "cannot decode `{key}`")?,
+            (false, false) => write!(f, "cannot decode `{collection}/{key}`")?,
+        }
+        if !self.path.is_empty() {
+            write!(f, " at `{}`", self.path)?;
+        }
+        write!(f, ": {}; {}", self.reason, self.remedy)
+    }
+}
+
+/// Why a file cannot be read or stored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FileError {
+    /// The file is deleted, or its upload has not finished. The code is `not_found`.
+    #[error("the file {id} is deleted, or its upload has not finished")]
+    NotFound {
+        /// The requested id.
+        id: String,
+    },
+    /// The key of the file has other content. The code is `wrong_type`.
+    #[error("other content has taken the place of the file {id}")]
+    Replaced {
+        /// The requested id.
+        id: String,
+    },
+    /// A chunk is missing or wrong, or an upload has taken too long. Upload the file again. The
+    /// code is `incomplete`.
+    #[error("{reason}")]
+    Incomplete {
+        /// What is missing.
         reason: String,
     },
 }
@@ -119,12 +208,59 @@ impl Error {
             Self::Config { .. } => "config",
             Self::Siblings { .. } => "siblings",
             Self::TypeConflict { .. } => "type_conflict",
-            Self::Value { .. } => "value",
+            Self::Value { .. } | Self::Decode(_) => "value",
+            Self::File(FileError::NotFound { .. }) => "not_found",
+            Self::File(FileError::Replaced { .. }) => "wrong_type",
+            Self::File(FileError::Incomplete { .. }) => "incomplete",
+            Self::Closed => "closed",
             Self::Protocol { .. } => "protocol",
         }
     }
 
-    /// The exit code of the command line for this error (docs/reference/cli.md#exit-codes).
+    /// Returns whether the same call may succeed later, and is safe to make again: nothing was
+    /// stored, and the cause can pass. A web service would respond with status 503.
+    ///
+    /// The client has already retried until its deadline. An `unknown` outcome is not retryable,
+    /// because a new call could count twice; see [`may_have_happened`](Self::may_have_happened).
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        match self {
+            Self::Timeout | Self::Connect { .. } => true,
+            // The next call has a new session, or meets other transactions.
+            Self::Request(
+                RequestError::SessionExpired
+                | RequestError::ForeignSession
+                | RequestError::Conflict,
+            ) => true,
+            Self::Request(error) => error.is_retryable() && !error.may_have_happened(),
+            #[cfg(feature = "quic")]
+            Self::Refused(_) => false,
+            Self::Unknown { .. }
+            | Self::Unmet(_)
+            | Self::Untrusted { .. }
+            | Self::Config { .. }
+            | Self::Siblings { .. }
+            | Self::TypeConflict { .. }
+            | Self::Decode(_)
+            | Self::File(_)
+            | Self::Closed
+            | Self::Value { .. }
+            | Self::Protocol { .. } => false,
+        }
+    }
+
+    /// Names the key whose value cannot be decoded. Other errors stay as they are.
+    #[cfg(feature = "quic")]
+    pub(crate) fn in_key(mut self, collection: &Bytes, key: &Bytes) -> Self {
+        if let Self::Decode(error) = &mut self {
+            error.collection = collection.clone();
+            error.key = key.clone();
+        }
+        self
+    }
+
+    /// Returns the exit code of the command line for this error.
+    #[doc(hidden)]
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         exit_code(self.code())
@@ -145,6 +281,9 @@ impl Error {
             | Self::Config { .. }
             | Self::Siblings { .. }
             | Self::TypeConflict { .. }
+            | Self::Decode(_)
+            | Self::File(_)
+            | Self::Closed
             | Self::Value { .. } => false,
         }
     }
@@ -152,10 +291,7 @@ impl Error {
     /// Creates the error for an operation that may have happened. `last` is the result of its last
     /// attempt.
     #[cfg(feature = "quic")]
-    pub(crate) fn unknown(
-        operation: Option<&BoundOperation>,
-        last: &impl std::fmt::Display,
-    ) -> Self {
+    pub(crate) fn unknown(operation: Option<&BoundOperation>, last: &impl fmt::Display) -> Self {
         let reason = last.to_string().trim_start_matches("unknown outcome: ").into();
         Self::Unknown { operation: operation.cloned().map(Box::new), reason }
     }
@@ -263,6 +399,8 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("siblings", 5),
     ("type_conflict", 5),
     ("value", 1),
+    ("incomplete", 1),
+    ("closed", 1),
     ("protocol", 1),
 ];
 

@@ -15,11 +15,13 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{
-    ClientConfig, Connection, Endpoint, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
+    ClientConfig, ConnectError, Connection, Endpoint, IdleTimeout, MtuDiscoveryConfig,
+    TransportConfig, VarInt,
 };
 use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;
@@ -41,6 +43,14 @@ pub(crate) struct QuicDial {
 struct Endpoints {
     v4: Option<Endpoint>,
     v6: Option<Endpoint>,
+}
+
+impl Endpoints {
+    fn close(&self) {
+        for endpoint in self.v4.iter().chain(&self.v6) {
+            endpoint.close(VarInt::from_u32(0), b"");
+        }
+    }
 }
 
 impl QuicDial {
@@ -123,8 +133,16 @@ impl QuicDial {
     }
 
     async fn connect(&self, to: SocketAddr) -> Result<Connection, String> {
-        let endpoint = self.endpoint(to).map_err(|error| error.to_string())?;
-        let connecting = endpoint.connect_with(self.config.clone(), to, NODE_SERVER_NAME);
+        let start = || -> Result<_, String> {
+            let endpoint = self.endpoint(to).map_err(|error| error.to_string())?;
+            Ok(endpoint.connect_with(self.config.clone(), to, NODE_SERVER_NAME))
+        };
+        let mut connecting = start()?;
+        // An endpoint ends with the runtime in which it was created.
+        if matches!(connecting, Err(ConnectError::EndpointStopping)) {
+            *locked(&self.endpoints) = Endpoints::default();
+            connecting = start()?;
+        }
         let connecting = connecting.map_err(|error| error.to_string())?;
         tokio::select! {
             end = connecting => end.map_err(|error| error.to_string()),
@@ -142,14 +160,14 @@ pub async fn close_all_connections() {
         return;
     }
     for endpoints in all.iter().filter_map(Weak::upgrade) {
-        let endpoints = locked(&endpoints);
-        for endpoint in endpoints.v4.iter().chain(&endpoints.v6) {
-            endpoint.close(VarInt::from_u32(0), b"");
-        }
+        locked(&endpoints).close();
     }
+    until_last_packets_are_sent().await;
+}
 
-    // Other tasks send the packets, also for dropped clients. `Endpoint::wait_idle` would take
-    // about 100 ms.
+/// Other tasks send the packets, also for dropped clients. `Endpoint::wait_idle` would take about
+/// 100 ms.
+async fn until_last_packets_are_sent() {
     sleep(CLOSE_PAUSE).await;
     tokio::task::yield_now().await;
 }
@@ -177,6 +195,11 @@ async fn refusal(to: SocketAddr) {
 impl Dial for QuicDial {
     fn dial<'a>(&'a self, address: &'a str) -> Dialing<'a> {
         Box::pin(self.dial_at(address))
+    }
+
+    fn close(&self) -> BoxFuture<'_, ()> {
+        locked(&self.endpoints).close();
+        Box::pin(until_last_packets_are_sent())
     }
 }
 

@@ -4,6 +4,8 @@
 //! content type. So a value that one client wrote as MessagePack can be read into the same type as
 //! JSON.
 
+pub(crate) mod atomic;
+mod decoding;
 mod finite;
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use shoal_protocol::document::Document;
 use shoal_protocol::object::{ContentType, Element, Value, View};
 use shoal_protocol::time::WallTime;
 
+use self::decoding::{from_json, from_merged_json, undecodable};
 use crate::error::Error;
 
 /// Returns when the last of a register's values expires; `None` if one of them never does, or if
@@ -25,7 +28,7 @@ pub fn latest_expiry(values: &[Value]) -> Option<WallTime> {
 /// Encodes `value` as JSON.
 ///
 /// # Errors
-/// `Error::Value` if it cannot be encoded, for example because it contains NaN or an infinity.
+/// [`Error::Value`] if it cannot be encoded, for example because it contains NaN or an infinity.
 pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
     json_text(value).map(Value::json)
 }
@@ -41,7 +44,7 @@ pub(crate) fn json_text<T: Serialize + ?Sized>(value: &T) -> Result<String, Erro
 /// Encodes `value` as MessagePack; structs have field names.
 ///
 /// # Errors
-/// `Error::Value` if it cannot be encoded.
+/// [`Error::Value`] if it cannot be encoded.
 pub fn message_pack<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
     let bytes = rmp_serde::to_vec_named(value).map_err(wrong)?;
     Ok(Value { content_type: ContentType::MessagePack, bytes: bytes.into(), expires_at: None })
@@ -66,30 +69,30 @@ pub fn text(value: impl Into<String>) -> Result<Value, Error> {
 /// other content types use `Value::bytes`.
 ///
 /// # Errors
-/// `Error::Value` if the value cannot be read as `T`.
+/// [`Error::Decode`] if the value cannot be read as `T`.
 pub fn decode<T: DeserializeOwned>(value: &Value) -> Result<T, Error> {
     match &value.content_type {
-        ContentType::Json => serde_json::from_slice(&value.bytes).map_err(wrong),
-        ContentType::MessagePack => rmp_serde::from_slice(&value.bytes).map_err(wrong),
+        ContentType::Json => from_json(&value.bytes),
+        ContentType::MessagePack => rmp_serde::from_slice(&value.bytes).map_err(undecodable),
         ContentType::Other(_) if value.content_type.name().starts_with("text/") => {
-            let text = str::from_utf8(&value.bytes).map_err(wrong)?;
-            serde_json::from_value(serde_json::Value::String(text.into())).map_err(wrong)
+            let text = str::from_utf8(&value.bytes).map_err(undecodable)?;
+            serde_json::from_value(serde_json::Value::String(text.into())).map_err(undecodable)
         }
-        other @ (ContentType::Bytes | ContentType::Other(_)) => Err(Error::Value {
-            reason: format!("a value of type {other} can only be read as bytes"),
-        }),
+        other @ (ContentType::Bytes | ContentType::Other(_)) => {
+            Err(undecodable(format!("a value of type {other} can only be read as bytes")))
+        }
     }
 }
 
 /// Reads any content into a Rust type, as `plain` shows it; `None` if it is absent.
 ///
 /// # Errors
-/// `Error::Value` if the content cannot be read as `T`.
+/// [`Error::Decode`] if the content cannot be read as `T`.
 pub fn decode_document<T: DeserializeOwned>(view: &View) -> Result<Option<T>, Error> {
     if let View::Register { values } = view {
         return values.last().map(decode).transpose();
     }
-    plain(view).map(|document| serde_json::from_str(&document.json).map_err(wrong)).transpose()
+    plain(view).map(|document| from_merged_json(document.json)).transpose()
 }
 
 /// Returns any content as JSON text, with the siblings of each field that has some; `None` if it is
@@ -118,46 +121,38 @@ fn in_json(view: &View) -> View {
     }
 }
 
-/// Types that can be elements of a set.
-pub trait IntoElement {
-    /// Converts to an element.
-    fn into_element(self) -> Element;
+/// Converts a text, a whole number or bytes to an element of a set.
+///
+/// # Errors
+/// [`Error::Value`] for any other value.
+pub fn element<T: Serialize + ?Sized>(value: &T) -> Result<Element, Error> {
+    let json = json_text(value)?;
+    let element = match json.as_bytes().first() {
+        Some(b'"') => serde_json::from_str(&json).map(Element::Text),
+        // JSON has bytes as an array of numbers.
+        Some(b'[') => {
+            serde_json::from_str(&json).map(|bytes: Vec<u8>| Element::Bytes(bytes.into()))
+        }
+        // An `Element` itself, as a read has returned it.
+        Some(b'{') => serde_json::from_str(&json),
+        _ => serde_json::from_str(&json).map(Element::Int),
+    };
+    element
+        .map_err(|_| wrong("an element of a set must be a text, bytes, or an integer of 64 bits"))
 }
 
-impl IntoElement for Element {
-    fn into_element(self) -> Element {
-        self
-    }
-}
-
-impl IntoElement for &Element {
-    fn into_element(self) -> Element {
-        self.clone()
-    }
-}
-
-impl IntoElement for &str {
-    fn into_element(self) -> Element {
-        Element::Text(self.into())
-    }
-}
-
-impl IntoElement for String {
-    fn into_element(self) -> Element {
-        Element::Text(self)
-    }
-}
-
-impl IntoElement for i64 {
-    fn into_element(self) -> Element {
-        Element::Int(self)
-    }
-}
-
-impl IntoElement for Bytes {
-    fn into_element(self) -> Element {
-        Element::Bytes(self)
-    }
+/// Reads an element of a set into a Rust type.
+///
+/// # Errors
+/// [`Error::Decode`] if it cannot be read as `T`.
+pub fn decode_element<T: DeserializeOwned>(element: &Element) -> Result<T, Error> {
+    let plain = match element {
+        Element::Text(text) => json(text)?,
+        Element::Int(number) => json(number)?,
+        Element::Bytes(bytes) => json(bytes)?,
+    };
+    // `T` can also be `Element` itself.
+    decode(&plain).or_else(|error| decode(&json(element)?).map_err(|_| error))
 }
 
 pub(crate) fn wrong(error: impl ToString) -> Error {
@@ -227,7 +222,7 @@ mod tests {
 
     #[test]
     fn bytes_and_values_of_another_shape_cannot_be_read_as_a_struct() {
-        assert!(matches!(decode::<Profile>(&bytes(&b"x"[..])), Err(Error::Value { .. })));
-        assert!(matches!(decode::<Profile>(&json("x").unwrap()), Err(Error::Value { .. })));
+        assert!(matches!(decode::<Profile>(&bytes(&b"x"[..])), Err(Error::Decode(_))));
+        assert!(matches!(decode::<Profile>(&json("x").unwrap()), Err(Error::Decode(_))));
     }
 }

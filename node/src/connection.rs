@@ -250,7 +250,7 @@ impl Connect {
     }
 
     fn builder(&self, url: &ClusterUrl) -> Result<shoal_client::Builder, Failure> {
-        let builder = Client::builder().deadline(self.timeout).software(SOFTWARE);
+        let builder = Client::builder().deadline(self.timeout).software(SOFTWARE).pin_keyspaces();
         let is_given =
             ["SHOAL_TOKEN", "SHOAL_TOKEN_FILE"].iter().any(|name| variable(name).is_some());
         let token = if is_given { None } else { self.operator_token(url)? };

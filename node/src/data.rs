@@ -2,6 +2,7 @@
 
 pub(crate) mod clear;
 pub(crate) mod conditional;
+pub(crate) mod file;
 mod filter;
 pub(crate) mod group;
 pub(crate) mod index;

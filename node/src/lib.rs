@@ -90,6 +90,9 @@ enum Command {
     /// Print changes to a keyspace, a collection or a key as they happen; a state may be printed
     /// twice.
     Watch(data::watch::Args),
+    /// Store, fetch, list or delete files of up to 1 GiB.
+    #[command(subcommand)]
+    File(data::file::Command),
     /// Add to a number in a consistent keyspace, within bounds.
     Add(data::conditional::AddArgs),
     /// Take numbers of a sequence in a consistent keyspace.
@@ -240,6 +243,7 @@ fn dispatch<'a>(
         Command::Ls(args) => Box::pin(data::ls::run(args, connect, out)),
         Command::Clear(args) => Box::pin(data::clear::run(args, connect, out)),
         Command::Watch(args) => Box::pin(data::watch::run(args, connect, out)),
+        Command::File(command) => Box::pin(data::file::run(command, connect, out)),
         Command::Add(args) => Box::pin(data::conditional::add(args, connect, out)),
         Command::Next(args) => Box::pin(data::conditional::next(args, connect, out)),
         Command::Transaction(args) => Box::pin(data::transaction::run(args, connect, out)),

@@ -88,7 +88,7 @@ fn allocations(connections: &mut [Connection], request: &str) -> usize {
 #[tokio::test]
 async fn a_get_takes_80_allocations_at_most_and_a_small_write_does_not_pay_for_a_large_set() {
     tracing_subscriber::fmt().with_writer(std::io::sink).init();
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = Cluster::start_empty(3).await.unwrap();
     let node = cluster.address(0);
     call(node, "PUT /v1/keyspaces/app", &json!({ "conflict": "lww" }));
     call(node, "PUT /v1/data/app/users/ada", &json!("x".repeat(254)));

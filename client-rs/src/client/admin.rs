@@ -11,7 +11,7 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::cluster::{LayoutChange, Layouts};
 use shoal_protocol::healing::{Explanation, RateOverride, RepairView};
-use shoal_protocol::id::{CredentialId, KeyspaceId, NodeId, ReplicationClass};
+use shoal_protocol::id::{CredentialId, NodeId, ReplicationClass};
 use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec};
 use shoal_protocol::quota::{QuotaInfo, QuotaRequest, QuotaScope};
 use shoal_protocol::region::{Area, RegionSync, RegionView};
@@ -19,10 +19,9 @@ use shoal_protocol::time::WallTime;
 
 use super::engine::{Call, Engine};
 use super::operate::not_a;
-use super::{Client, Keyspace};
+use super::{Client, Keyspace, spans};
 use crate::error::Error;
 use crate::retry::Repeat;
-use crate::transport::locked;
 
 impl Client {
     /// Creates a keyspace.
@@ -155,8 +154,8 @@ impl Client {
         layouts(self.engine.ask_cluster(ClusterRequest::Layouts).await?)
     }
 
-    /// Like `layouts`, with the amount of data in bytes. Every node first updates the sizes of its
-    /// partitions, so do not call this every second.
+    /// Like [`layouts`](Self::layouts), with the amount of data in bytes. Every node first updates
+    /// the sizes of its partitions, so do not call this every second.
     ///
     /// # Errors
     /// No node responded.
@@ -288,7 +287,7 @@ impl Client {
     }
 
     /// Changes the layout. Returns once a majority has stored the change; data moves afterwards,
-    /// see `layouts`.
+    /// see [`layouts`](Self::layouts).
     ///
     /// # Errors
     /// `layout_refused`, `bad_request`, `unknown` (then call `layouts`), or no node responded.
@@ -388,8 +387,7 @@ impl Client {
     }
 
     /// Changes the weight or the quotas of all tokens and signing keys with this name, and returns
-    /// the new limits. Every reachable node then applies them, also to open connections
-    /// (docs/operations/tenants.md).
+    /// the new limits. Every reachable node then applies them, also to open connections.
     ///
     /// # Errors
     /// `bad_request`: no credential has this name, or a value is out of range. `forbidden` without
@@ -428,7 +426,7 @@ impl Client {
         request: ClientRequest,
         repeat: Repeat,
     ) -> Result<KeyspaceInfo, Error> {
-        let info = keyspace(self.engine.cluster_request(request, repeat).await?)?;
+        let info = keyspace_in(self.engine.cluster_request(request, repeat).await?)?;
         self.engine.forget_keyspace(&info.name);
         Ok(info)
     }
@@ -436,7 +434,7 @@ impl Client {
 
 impl Keyspace {
     /// Creates an index, or returns the one with this name and definition. Nodes build it
-    /// afterwards; see `indexes`. The name has 1 to 64 of `A-Z a-z 0-9 _ - .`.
+    /// afterwards; see [`indexes`](Self::indexes). The name has 1 to 64 of `A-Z a-z 0-9 _ - .`.
     ///
     /// # Errors
     /// `bad_request`: the paths or the name are invalid, or the name is taken. `limit`: there are 8
@@ -488,30 +486,6 @@ impl Keyspace {
 }
 
 impl Engine {
-    /// Returns a keyspace from the cache, or looks it up.
-    pub(super) async fn keyspace(&self, name: &KeyspaceName) -> Result<Arc<KeyspaceInfo>, Error> {
-        if let Some(known) = locked(&self.keyspaces).get(name) {
-            return Ok(Arc::clone(known));
-        }
-        let request = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
-        let info = Arc::new(keyspace(self.cluster_request(request, Repeat::Reads).await?)?);
-        Box::pin(self.choose_region(&info)).await?;
-        locked(&self.keyspaces).insert(name.clone(), Arc::clone(&info));
-        Ok(info)
-    }
-
-    pub(super) fn forget_keyspace(&self, name: &KeyspaceName) {
-        locked(&self.keyspaces).remove(name);
-    }
-
-    /// Returns the replication class of a keyspace that was looked up before.
-    pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Option<ReplicationClass> {
-        locked(&self.keyspaces)
-            .values()
-            .find(|info| info.id == keyspace)
-            .map(|info| info.spec.class)
-    }
-
     pub(super) async fn fetch_routes(&self, class: ReplicationClass) -> Result<Arc<Routes>, Error> {
         let response = self.ask_cluster(ClusterRequest::Routes { class }).await?;
         let ClientResponse::Routes(routes) = response else { return Err(not_a("table of routes")) };
@@ -536,10 +510,24 @@ impl Engine {
         request: ClientRequest,
         repeat: Repeat,
     ) -> Result<ClientResponse, Error> {
-        let deadline = self.deadline(None);
-        let session = self.session(deadline).await?;
-        let call = Call::new(request, repeat, None, deadline);
-        self.send_request(session.grant(), call).await.map_err(|failure| failure.into_error(None))
+        let span = match &request {
+            // The client fetches routes for itself, not as a call of the application.
+            ClientRequest::Cluster(ClusterRequest::Routes { .. }) => tracing::Span::none(),
+            ClientRequest::Keyspace(_) => spans::of_cluster("keyspace"),
+            ClientRequest::Access(_) => spans::of_cluster("access"),
+            ClientRequest::Cluster(_)
+            | ClientRequest::Data(_)
+            | ClientRequest::Batch(_)
+            | ClientRequest::Transaction(_) => spans::of_cluster("cluster"),
+        };
+        spans::traced(span, async {
+            let deadline = self.deadline(None);
+            let session = self.session(deadline).await?;
+            let call = Call::new(request, repeat, None, deadline);
+            let response = self.send_request(session.grant(), call).await;
+            response.map_err(|failure| failure.into_error(None))
+        })
+        .await
     }
 }
 
@@ -559,6 +547,6 @@ fn credentials(response: ClientResponse) -> Result<Vec<Credential>, Error> {
     }
 }
 
-fn keyspace(response: ClientResponse) -> Result<KeyspaceInfo, Error> {
+pub(super) fn keyspace_in(response: ClientResponse) -> Result<KeyspaceInfo, Error> {
     if let ClientResponse::Keyspace(info) = response { Ok(info) } else { Err(not_a("keyspace")) }
 }

@@ -24,7 +24,7 @@ use crate::error::Error;
 ///
 /// The first backup takes the `position`, and then runs a `scan` with it. The next one asks for the
 /// `changes` since that position, and reads each of these keys with `get`. All errors are listed in
-/// docs/reference/errors.md.
+/// [`Error`].
 #[derive(Clone, Debug)]
 pub struct PartitionReader {
     scan: Scan,

@@ -23,13 +23,27 @@ use super::engine::{Call, Reply};
 use super::key::{is_cured_by_read, lacks_quorum};
 use super::operate::{minted, not_a, read, written};
 use super::shared_session::{OpenGuard, SharedSession};
-use super::{Client, Key, Snapshot};
+use super::{Client, Key, Snapshot, spans};
 use crate::error::Error;
 use crate::retry::{End, Repeat};
 use crate::session::{BindError, Intent, Observed, Verdict};
 use crate::write::{fallback, operate};
 
 /// Operations to be sent together. The results have the order in which the operations were added.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let todos = client.keyspace("docs").await?.collection("todos")?;
+/// let mut batch = client.batch();
+/// for title in ["Milk", "Eggs"] {
+///     batch.put(&todos.document(title)?, &serde_json::json!({ "title": title }))?;
+/// }
+/// // A batch is not atomic: each operation has its own result.
+/// for result in batch.send().await? {
+///     result?;
+/// }
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Batch {
     client: Client,
@@ -69,7 +83,7 @@ impl Batch {
 
     /// Adds a read.
     pub fn read(&mut self, key: &Key) {
-        self.items.push(Item { key: key.clone(), operation: None, observed: None });
+        self.items.push(Item { key: key.latest(), operation: None, observed: None });
     }
 
     /// Adds an operation. If it depends on the current state, the key is read first.
@@ -77,13 +91,16 @@ impl Batch {
         let must_read = operation.observes() || operation.needs_document(key.info.spec.conflict());
         let observed = if must_read { None } else { Some(Arc::default()) };
         let operation = Some(key.timed(operation));
-        self.items.push(Item { key: key.clone(), operation, observed });
+        self.items.push(Item { key: key.latest(), operation, observed });
     }
 
     /// Adds an operation that is based on `snapshot`, and keeps its lifetime as
     /// [`Snapshot::operate`] does.
     pub fn operate_on(&mut self, key: &Key, snapshot: &Snapshot, operation: Operation) {
         let observed = Some(Arc::clone(snapshot.observed()));
+        // The operation belongs to the keyspace of its read.
+        let mut key = key.latest().pinned();
+        key.place.keyspace = snapshot.key().place.keyspace;
         self.items.push(Item {
             key: key.clone(),
             operation: Some(key.timed_after(snapshot, operation)),
@@ -107,7 +124,51 @@ impl Batch {
     ///
     /// # Errors
     /// Fails only if the client cannot get a session. Otherwise each operation has its own result.
-    pub async fn send(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
+    pub async fn send(self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
+        spans::traced(spans::of_cluster("batch"), self.send_following()).await
+    }
+
+    /// Sends the operations. Those that meet a dropped keyspace are sent again, to its successor.
+    async fn send_following(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
+        let mut results = self.send_items().await?;
+
+        let mut followed = Vec::new();
+        let mut again = Self { client: self.client.clone(), items: Vec::new(), ..self };
+        // One lookup for each keyspace, also if it finds no successor.
+        let mut has_successor = BTreeMap::new();
+        for (at, (Item { key, operation, .. }, result)) in
+            self.items.iter().zip(&results).enumerate()
+        {
+            let Err(error) = result else { continue };
+            if key.options.is_pinned || !key.info.is_gone_by(error) {
+                continue;
+            }
+            let can_follow = match has_successor.get(&key.info.id) {
+                Some(known) => *known,
+                None => key.can_follow(error).await,
+            };
+            has_successor.insert(key.info.id, can_follow);
+            if can_follow {
+                followed.push(at);
+                match operation {
+                    Some(operation) => again.operate(key, operation.clone()),
+                    None => again.read(key),
+                }
+            }
+        }
+
+        // If this fails, the first results still hold.
+        if !again.is_empty()
+            && let Ok(later) = Box::pin(again.send_items()).await
+        {
+            for (at, result) in followed.into_iter().zip(later) {
+                results[at] = result;
+            }
+        }
+        Ok(results)
+    }
+
+    async fn send_items(&mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
         if let Some(Item { key, .. }) = self.items.first() {
             self.client.engine.learn_members(key.info.spec.class).await;
         }

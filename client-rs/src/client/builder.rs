@@ -21,10 +21,23 @@ use crate::retry::RetryBudget;
 use crate::session::StoredSession;
 use crate::transport::{
     Clock, Dial, Fetching, Greeting, Pool, RegionOrder, RouteTable, TokenSource, Tokens,
+    TraceSource,
 };
 use crate::url::ClusterUrl;
 
-/// Settings of a client; `Client::builder()` creates them.
+/// Settings of a client; [`Client::builder`] creates them.
+///
+/// ```
+/// # use std::time::Duration;
+/// # use shoal_client::Client;
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let cluster = shoal_server::testing::Cluster::start(1).await?;
+/// # let url = cluster.url();
+/// let builder = Client::builder().deadline(Duration::from_secs(30)).software("shop/1.0");
+/// let client = builder.connect(&url).await?;
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 pub struct Builder {
     access_token: Option<TokenSource>,
@@ -33,6 +46,8 @@ pub struct Builder {
     sessionless: bool,
     restoring: bool,
     unrouted: bool,
+    pins_keyspaces: bool,
+    trace_source: Option<TraceSource>,
     software: String,
     regions: RegionOrder,
     level: Option<Level>,
@@ -47,6 +62,8 @@ impl Default for Builder {
             sessionless: false,
             restoring: false,
             unrouted: false,
+            pins_keyspaces: false,
+            trace_source: None,
             regions: RegionOrder::default(),
             level: None,
             software: concat!("shoal-client/", env!("CARGO_PKG_VERSION")).into(),
@@ -66,7 +83,7 @@ impl Builder {
     /// backend. The client calls it at the start, before a token with a known end expires, and
     /// after a refusal. If it fails, requests fail with `unauthenticated` and its error.
     ///
-    /// ```no_run
+    /// ```
     /// # async fn ask_backend() -> Result<String, std::io::Error> { Ok(String::new()) }
     /// let builder =
     ///     shoal_client::Client::builder().access_tokens(|| async { ask_backend().await });
@@ -120,8 +137,8 @@ impl Builder {
     }
 
     /// Uses this region instead of the nearest one, for the keyspaces that are stored in it. If the
-    /// cluster has no such region, the client logs a warning; without failover, `Client::keyspace`
-    /// fails with `config`. It has no effect with `unrouted`.
+    /// cluster has no such region, the client logs a warning; without failover,
+    /// [`Client::keyspace`] fails with `config`. It has no effect with `unrouted`.
     #[must_use]
     pub fn region(mut self, name: impl Into<String>) -> Self {
         self.regions.preferred = Some(name.into());
@@ -129,8 +146,8 @@ impl Builder {
     }
 
     /// Sets whether the client moves to another region when all replicas of a key in its own have
-    /// failed; by default it does. After a move, reads at `Level::Local` can miss recent writes of
-    /// other clients.
+    /// failed; by default it does. After a move, reads at [`Level::Local`] can miss recent writes
+    /// of other clients.
     #[must_use]
     pub fn failover(mut self, is_allowed: bool) -> Self {
         self.regions.is_fixed = !is_allowed;
@@ -142,6 +159,33 @@ impl Builder {
     #[must_use]
     pub fn level(self, level: Level) -> Self {
         Self { level: Some(level), ..self }
+    }
+
+    /// Lets the trace of each call continue in the nodes. The client calls `current` inside the
+    /// call's span, and sends the W3C `traceparent` that it returns.
+    ///
+    /// With the crates `opentelemetry`, `opentelemetry_sdk` and `tracing-opentelemetry`:
+    ///
+    /// ```text
+    /// Client::builder().traceparent(|| {
+    ///     let mut headers = HashMap::new();
+    ///     TraceContextPropagator::new().inject_context(&Span::current().context(), &mut headers);
+    ///     headers.remove("traceparent")
+    /// })
+    /// ```
+    ///
+    /// It is a function, so that the client does not tie you to one version of these crates.
+    #[must_use]
+    pub fn traceparent(self, current: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { trace_source: Some(TraceSource(Box::new(current))), ..self }
+    }
+
+    /// Keeps handles with their keyspace after its drop. A backup or an import must not go on in
+    /// another keyspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pin_keyspaces(self) -> Self {
+        Self { pins_keyspaces: true, ..self }
     }
 
     /// Sets the program's name in the logs of the nodes.
@@ -189,15 +233,19 @@ impl Builder {
                 sessionless: self.sessionless,
                 restoring: self.restoring,
                 unrouted: self.unrouted,
+                pins_keyspaces: self.pins_keyspaces,
                 level: self.level,
             },
-            pool: Pool::new(dial, Greeting { tokens, software: self.software }, clock.clone()),
+            pool: Pool::new(dial, Greeting { tokens, software: self.software }, clock.clone())
+                .traced_by(self.trace_source),
             clock,
             slots: SequenceSlots::new(rng.next_u64()),
+            turn: (rng.next_u32() as usize).into(),
             rng: Mutex::new(rng),
             budget: Mutex::new(RetryBudget::default()),
             read_latency: Mutex::default(),
             write_latency: Mutex::default(),
+            scan_latency: Mutex::default(),
             sticky_keys: StickyKeys::default(),
             routes: RouteTable::new(&addresses),
             own_writes: OwnWrites::default(),

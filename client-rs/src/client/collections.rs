@@ -8,6 +8,7 @@ use shoal_protocol::client::{Cursor, KeyspaceLayout, ScanScope};
 use shoal_protocol::id::PARTITIONS_COUNT;
 
 use super::{Keyspace, Scan, Subtree};
+use crate::ToKey;
 use crate::error::Error;
 use crate::listing::{CollectionListing, CollectionSize, LISTING_PAGE_ROWS};
 
@@ -25,11 +26,11 @@ impl Subtree {
     /// sizes. This reads all of their content.
     ///
     /// # Errors
-    /// `forbidden`: the token may not read the root. For others see docs/reference/errors.md.
-    pub async fn collections(&self, prefix: impl Into<Bytes>) -> Result<CollectionList, Error> {
+    /// `forbidden`: the token may not read the root. For others see [`Error`].
+    pub async fn collections(&self, prefix: impl ToKey) -> Result<CollectionList, Error> {
         self.root()
             .keyspace()
-            .collections_below(Some(self.root().name().clone()), prefix.into())
+            .collections_below(Some(self.root().name().clone()), prefix.to_key())
             .await
     }
 }
@@ -40,10 +41,10 @@ impl Keyspace {
     ///
     /// # Errors
     /// `config`: the layout is `key`. `forbidden`: the token may not read the whole keyspace. For
-    /// others see docs/reference/errors.md.
-    pub async fn collections(&self, prefix: impl Into<Bytes>) -> Result<CollectionList, Error> {
+    /// others see [`Error`].
+    pub async fn collections(&self, prefix: impl ToKey) -> Result<CollectionList, Error> {
         self.expect_layout(KeyspaceLayout::Collection)?;
-        self.collections_below(None, prefix.into()).await
+        self.collections_below(None, prefix.to_key()).await
     }
 
     async fn collections_below(
@@ -72,7 +73,7 @@ impl Keyspace {
         let mut listing = CollectionListing::from_partition(partition, prefix);
         let mut list = CollectionList { collections: Vec::new(), complete: true };
         while let Some((_, cursor)) = listing.next_scan().filter(|(next, _)| *next == partition) {
-            let scan = Scan::new(client.clone(), Arc::clone(info), scope.clone())
+            let mut scan = Scan::new(client.clone(), Arc::clone(info), scope.clone())
                 .page_rows(LISTING_PAGE_ROWS)
                 .cursor(Cursor(cursor));
             let page = scan.fetch_page(false).await?;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
@@ -26,10 +26,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep_until, timeout, timeout_at};
 
 use super::first_attempt::FirstAttempt;
+use super::known_keyspace::KnownKeyspace;
 use super::own_writes::OwnWrites;
 use super::proposing::SequenceSlots;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
+use super::spans::TARGET;
 use super::sticky_keys::StickyKeys;
 use crate::error::Error;
 use crate::retry::{Attempts, End, GiveUp, Repeat, RetryBudget, Step, UsualLatency};
@@ -46,9 +48,12 @@ pub(crate) struct Engine {
     /// The latencies of the calls that can be hedged.
     pub(super) read_latency: Mutex<UsualLatency>,
     pub(super) write_latency: Mutex<UsualLatency>,
+    pub(super) scan_latency: Mutex<UsualLatency>,
     pub(super) sticky_keys: StickyKeys,
     pub(super) routes: RouteTable,
-    pub(super) keyspaces: Mutex<BTreeMap<KeyspaceName, Arc<KeyspaceInfo>>>,
+    /// Counts the requests that any node can take. It begins at random, so that clients differ.
+    pub(super) turn: AtomicUsize,
+    pub(super) keyspaces: Mutex<BTreeMap<KeyspaceName, Arc<KnownKeyspace>>>,
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
     pub(super) counter_queues: CounterQueues,
     pub(super) slots: SequenceSlots,
@@ -71,6 +76,8 @@ pub(super) struct Settings {
     pub(super) restoring: bool,
     /// Whether only the configured nodes are used.
     pub(super) unrouted: bool,
+    /// Whether handles stay with a keyspace that was dropped.
+    pub(super) pins_keyspaces: bool,
     pub(super) level: Option<Level>,
 }
 
@@ -145,6 +152,8 @@ pub(super) struct Failure {
     /// Whether two attempts were in flight at the same time.
     pub(super) was_hedged: bool,
     connect: Option<DialError>,
+    /// Whether the client was closed.
+    is_closed: bool,
 }
 
 impl Failure {
@@ -157,6 +166,9 @@ impl Failure {
                 |response| response.to_string(),
             );
             return Error::unknown(operation, &reason);
+        }
+        if self.is_closed {
+            return Error::Closed;
         }
         match (response, self.connect) {
             (Some(response), _) => Error::Request(response),
@@ -326,6 +338,7 @@ impl Engine {
                 && target.region != targets[0].region
                 && area.contains(&target.region)
             {
+                tracing::warn!(target: TARGET, region = target.region, "failover to another region");
                 self.pool.regions().move_to(&target.region, targets, self.clock.instant());
             }
             result
@@ -346,7 +359,14 @@ impl Engine {
     }
 
     const fn latency_of(&self, call: &Call) -> &Mutex<UsualLatency> {
-        if matches!(call.repeat, Repeat::Reads) { &self.read_latency } else { &self.write_latency }
+        if matches!(call.request, ClientRequest::Data(DataRequest::Scan(_) | DataRequest::Find(_)))
+        {
+            &self.scan_latency
+        } else if matches!(call.repeat, Repeat::Reads) {
+            &self.read_latency
+        } else {
+            &self.write_latency
+        }
     }
 
     /// Learns from the response to an attempt, for the later requests.
@@ -418,11 +438,11 @@ impl Engine {
         if self.settings.unrouted || !self.routes.wants(class, self.clock.instant()) {
             return None;
         }
-        let engine = Arc::clone(self);
+        let mut refresh = RouteRefresh { engine: Arc::clone(self), class, is_learned: false };
         Some(tokio::spawn(async move {
-            if engine.fetch_routes(class).await.is_err() {
-                engine.routes.not_learned(class);
-            }
+            refresh.is_learned = refresh.engine.fetch_routes(class).await.is_ok();
+            let engine = Arc::clone(&refresh.engine);
+            drop(refresh);
             engine.measure_regions(class).await;
         }))
     }
@@ -451,6 +471,7 @@ impl Engine {
         let mut running = Vec::new();
         let mut started_count = 0;
         let mut was_hedged = false;
+        let mut failed = None;
         if let Some(FirstAttempt { target, left, began, result }) = first {
             let step = attempts.step(began, &mut locked(&self.budget));
             debug_assert_eq!(step, Step::Start);
@@ -475,6 +496,9 @@ impl Engine {
                     started_count += 1;
                     let target = self.pool.pick(targets, &mut tried, now, &mut locked(&self.rng));
                     let target = target.unwrap_or_default();
+                    if started_count > 1 {
+                        report_attempt(started_count, &target, failed.take());
+                    }
                     let left = Left::default();
                     let attempt = start(Arc::clone(&target), Arc::clone(&left));
                     open.push(OpenAttempt { number: started_count, target, left });
@@ -506,12 +530,17 @@ impl Engine {
                                 has_rival: is_open || attempts.may_have_happened(),
                             });
                         }
-                        Err(end) => self.note_end(&mut attempts, &ended.target, end),
+                        Err(end) => {
+                            failed = Some((Arc::clone(&ended.target), end.code()));
+                            self.note_end(&mut attempts, &ended.target, end);
+                        }
                     }
                 }
                 Step::GiveUp(give_up) => {
                     self.note_silence(&open, now);
-                    return Err(Failure { give_up, was_hedged, connect: self.pool.failure() });
+                    let connect = self.pool.failure();
+                    let is_closed = self.pool.is_closed();
+                    return Err(Failure { give_up, was_hedged, connect, is_closed });
                 }
             }
         }
@@ -568,6 +597,37 @@ impl Engine {
         let left = deadline.since(self.clock.instant());
         let left = left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
         u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1)
+    }
+}
+
+/// A request for routes in the background. Dropping it allows the next one, also if its task was
+/// dropped with its runtime.
+struct RouteRefresh {
+    engine: Arc<Engine>,
+    class: ReplicationClass,
+    is_learned: bool,
+}
+
+impl Drop for RouteRefresh {
+    fn drop(&mut self) {
+        if !self.is_learned {
+            self.engine.routes.not_learned(self.class);
+        }
+    }
+}
+
+/// Emits the event for an attempt after the first. `failed` has the node and the reason of the
+/// attempt before it; `None` if that still runs.
+fn report_attempt(number: u32, target: &Target, failed: Option<(Arc<Target>, &'static str)>) {
+    let address = target.name();
+    match failed {
+        None => {
+            tracing::debug!(target: TARGET, attempt = number, server.address = address, "hedge")
+        }
+        Some((node, reason)) => {
+            let kind = if *node == *target { "retry" } else { "failover" };
+            tracing::info!(target: TARGET, attempt = number, server.address = address, reason, "{kind}");
+        }
     }
 }
 

@@ -12,15 +12,30 @@ use shoal_protocol::conditional::Version;
 use shoal_protocol::object::{LeaseTerms, Operation, Path, TypeTag, Value, View};
 use shoal_protocol::time::WallTime;
 
-use super::Key;
 use super::digits::json_after;
 use super::operate::{Read, version_in};
+use super::{Key, spans};
 use crate::error::Error;
 use crate::lifetime::Lifetime;
 use crate::session::Observed;
 use crate::{nested, value};
 
 /// The state of a key when it was read.
+///
+/// ```
+/// # use serde_json::{Value, json};
+/// # use shoal_client::Patch;
+/// # shoal_server::testing::example(async |client| {
+/// let post = client.keyspace("docs").await?.collection("posts")?.document("1")?;
+/// post.put(&json!({ "title": "Draft", "likes": 0 })).await?;
+/// let read = post.key().read().await?;
+///
+/// // An addition after the read counts, although the put replaces the whole document.
+/// post.patch(Patch::new().add("likes", 1)).await?;
+/// read.put_document(&json!({ "title": "Final", "likes": 0 })).await?;
+/// assert_eq!(post.get::<Value>().await?, Some(json!({ "title": "Final", "likes": 1 })));
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     key: Key,
@@ -115,20 +130,22 @@ impl Snapshot {
     /// they or the handle name another.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation. Under `delete_wins`,
+    /// See [`Error`]; `unknown` contains the bound operation. Under `delete_wins`,
     /// `not_found` if it changes fields of a document that was absent.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
         if self.is_absent() {
             self.key.check_target(self, &operation)?;
         }
         self.key.check_lifetime(self, &operation)?;
-        self.key.apply(self.key.timed_after(self, operation), &self.observed).await
+        let operation = self.key.timed_after(self, operation);
+        let span = self.key.span(spans::name_of(&operation));
+        spans::traced(span, self.key.apply(operation, &self.observed)).await
     }
 
     /// Removes everything that was read.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation.
+    /// See [`Error`]; `unknown` contains the bound operation.
     pub async fn delete(&self) -> Result<Written, Error> {
         self.operate(Operation::Delete).await
     }
@@ -138,12 +155,29 @@ impl Snapshot {
         nested::typed_at(self.view.clone(), path, wanted)
     }
 
+    pub(super) const fn key(&self) -> &Key {
+        &self.key
+    }
+
     pub(super) const fn observed(&self) -> &Arc<Observed> {
         &self.observed
     }
 }
 
 /// The state of a register when it was read.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let users = client.keyspace("app").await?.collection("users")?;
+/// let city = users.register("ada:city")?;
+/// city.add_sibling("London").await?;
+/// city.add_sibling("Turin").await?;
+///
+/// let entry = city.read().await?;
+/// assert_eq!(entry.siblings::<String>()?.len(), 2);
+/// entry.replace("Turin").await?;
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Entry {
     snapshot: Snapshot,
@@ -173,7 +207,7 @@ impl Entry {
     pub fn value<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         match &self.values[..] {
             [] => Ok(None),
-            [one] => value::decode(one).map(Some),
+            [one] => self.decode(one).map(Some),
             several => Err(Error::Siblings { count: several.len() }),
         }
     }
@@ -183,7 +217,11 @@ impl Entry {
     /// # Errors
     /// `value` if a value cannot be read as `T`.
     pub fn siblings<T: DeserializeOwned>(&self) -> Result<Vec<T>, Error> {
-        self.values.iter().map(value::decode).collect()
+        self.values.iter().map(|one| self.decode(one)).collect()
+    }
+
+    fn decode<T: DeserializeOwned>(&self, one: &Value) -> Result<T, Error> {
+        value::decode(one).map_err(|error| self.snapshot.key.named_in(error))
     }
 
     /// Returns all concurrent values as stored.
@@ -214,15 +252,16 @@ impl Entry {
     /// the handle has `expires_in`.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation.
+    /// See [`Error`]; `unknown` contains the bound operation.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Written, Error> {
         self.replace_value(Value::json(json_after(&self.values, value)?)).await
     }
 
-    /// Like `replace`, with a value of any content type, which can have its own expiry.
+    /// Like [`replace`](Self::replace), with a value of any content type, which can have its own
+    /// expiry.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation.
+    /// See [`Error`]; `unknown` contains the bound operation.
     pub async fn replace_value(&self, value: Value) -> Result<Written, Error> {
         self.snapshot.operate(nested::wrap(&self.path, Operation::Replace { value })).await
     }
@@ -230,7 +269,7 @@ impl Entry {
     /// Removes the values that were read.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation.
+    /// See [`Error`]; `unknown` contains the bound operation.
     pub async fn delete(&self) -> Result<Written, Error> {
         self.snapshot.operate(nested::wrap(&self.path, Operation::Delete)).await
     }

@@ -21,7 +21,8 @@ impl Client {
     /// which needs `write:access`, has no members.
     ///
     /// # Errors
-    /// `forbidden` or `limit`, by the policy's `create`. After `unknown`, see `my_groups`.
+    /// `forbidden` or `limit`, by the policy's `create`. After `unknown`, see
+    /// [`my_groups`](Self::my_groups).
     pub async fn create_group(&self, kind: &str) -> Result<Membership, Error> {
         let response = self
             .group_request(GroupRequest::Create { kind: kind.into(), nonce: Nonce(random()?) })
@@ -60,11 +61,11 @@ impl Client {
         }
     }
 
-    /// Returns a new secret, with which one user can join within 7 days by `GroupChange::Accept`.
+    /// Returns a new secret, with which one user can join within 7 days by [`GroupChange::Accept`].
     /// With `email`, the user must have that verified address.
     ///
     /// # Errors
-    /// As for `change_group`.
+    /// As for [`change_group`](Self::change_group).
     pub async fn invite(
         &self,
         group: GroupId,
@@ -87,7 +88,8 @@ impl Client {
     /// `write:access`.
     ///
     /// # Errors
-    /// As for `change_group`. The admin of a group gets `unknown_member`, and must invite the user.
+    /// As for [`change_group`](Self::change_group). The admin of a group gets `unknown_member`, and
+    /// must invite the user.
     pub async fn add_member(&self, group: GroupId, user: UserId, role: &str) -> Result<(), Error> {
         self.change_group(group, GroupChange::SetRole { user, role: role.into() }).await
     }
@@ -95,8 +97,8 @@ impl Client {
     /// Changes a group. New rights apply at once; old ones end within the policy's `revoke_within`.
     ///
     /// # Errors
-    /// Those of `GroupRefusal`, or `bad_request` for an unknown role. After `unknown`, call it
-    /// again.
+    /// Those of [`GroupRefusal`](crate::GroupRefusal), or `bad_request` for an unknown role. After
+    /// `unknown`, call it again.
     pub async fn change_group(&self, group: GroupId, change: GroupChange) -> Result<(), Error> {
         let key = IdempotencyKey {
             slot: u64::from_le_bytes(random()?),

@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
-use shoal_protocol::client::{KeyspaceInfo, NodeEndpoint, Written};
+use shoal_protocol::client::{NodeEndpoint, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Partition;
 use shoal_protocol::object::{Conflict, Operation};
 use shoal_protocol::time::WallTime;
+use tracing::Span;
 
+use super::known_keyspace::KnownKeyspace;
 use super::operate::Options;
-use super::{Client, Counter, Document, Flag, Lock, Map, Register, Set, Snapshot, Versioned};
+use super::{
+    Client, Counter, Document, Flag, Lock, Map, Register, Set, Snapshot, Versioned, spans,
+};
 use crate::error::Error;
 use crate::lifetime::check_within;
 use crate::session::{Intent, Observed};
@@ -20,10 +24,21 @@ use crate::transport::locked;
 
 /// A key. Clones share the latest context: a read through one clone includes everything that
 /// another has read or written.
+///
+/// ```
+/// # use shoal_client::View;
+/// # shoal_server::testing::example(async |client| {
+/// let users = client.keyspace("app").await?.collection("users")?;
+/// let key = users.key("visits")?;
+/// key.counter().add(3).await?;
+/// assert_eq!(*key.read().await?.view(), View::Counter(3));
+/// key.delete().await?;
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Key {
     pub(super) client: Client,
-    pub(super) info: Arc<KeyspaceInfo>,
+    pub(super) info: Arc<KnownKeyspace>,
     pub(super) place: Place,
     pub(super) options: Options,
     shared: Arc<KeyState>,
@@ -36,16 +51,89 @@ struct KeyState {
     partition: OnceLock<Partition>,
     /// Context of the latest read or write.
     seen: Mutex<Option<EncodedContext>>,
+    /// The state of the key in the successor of its keyspace.
+    successor: OnceLock<Arc<Self>>,
+}
+
+impl KeyState {
+    fn new(address: Address) -> Arc<Self> {
+        let (partition, seen, successor) = Default::default();
+        Arc::new(Self { address, partition, seen, successor })
+    }
 }
 
 impl Key {
-    pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, address: Address) -> Self {
+    pub(super) fn new(client: Client, info: Arc<KnownKeyspace>, address: Address) -> Self {
         let place = address.place(info.id);
-        let shared =
-            Arc::new(KeyState { address, partition: OnceLock::new(), seen: Mutex::default() });
-        let options =
-            Options { level: client.engine.settings.level_in(&info), ..Options::default() };
-        Self { client, info, place, options, shared }
+        let options = Options::of(&client, &info);
+        Self { client, info, place, options, shared: KeyState::new(address) }
+    }
+
+    /// Returns the same key in the keyspace that has the name now, as far as this client knows.
+    pub(super) fn latest(&self) -> Self {
+        let mut key = self.clone();
+        while let Some(info) = key.info.successor().filter(|_| !key.options.is_pinned).cloned() {
+            let address = key.address().clone();
+            key.place = address.place(info.id);
+            key.shared = Arc::clone(key.shared.successor.get_or_init(|| KeyState::new(address)));
+            key.info = info;
+        }
+        key
+    }
+
+    /// Returns a handle whose calls stay in this keyspace after its drop.
+    pub(super) fn pinned(&self) -> Self {
+        self.changed(|options| options.is_pinned = true)
+    }
+
+    /// Returns whether a call that has failed with `error` can be made again with `latest`.
+    pub(super) async fn can_follow(&self, error: &Error) -> bool {
+        !self.options.is_pinned && self.client.engine.can_follow(&self.info, error).await
+    }
+
+    /// Makes one call of the application: in its span, and in the keyspace that has the name now.
+    pub(super) async fn call<T, F>(
+        &self,
+        name: &'static str,
+        run: impl Fn(Self) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let following = async {
+            loop {
+                let key = self.latest();
+                let info = Arc::clone(&key.info);
+                let error = match run(key).await {
+                    Ok(value) => return Ok(value),
+                    Err(error) => error,
+                };
+                if self.options.is_pinned || !self.client.engine.can_follow(&info, &error).await {
+                    return Err(error);
+                }
+            }
+        };
+        spans::traced(self.span(name), following).await
+    }
+
+    pub(super) fn span(&self, name: &'static str) -> Span {
+        spans::of_data(name, self.info.name.as_str(), &self.place.collection)
+    }
+
+    /// Names this key in an error of decoding.
+    pub(super) fn named_in(&self, error: Error) -> Error {
+        error.in_key(&self.place.collection, &self.place.key)
+    }
+
+    /// A context names its keyspace only in a hash. So a node takes one from before a drop for that
+    /// of another key.
+    fn explain_mismatch(&self, error: Error) -> Error {
+        match (error, self.info.predecessor()) {
+            (Error::Request(RequestError::ContextMismatch), Some(predecessor)) => {
+                RequestError::KeyspaceGone { id: predecessor.id }.into()
+            }
+            (error, _) => error,
+        }
     }
 
     /// Returns the address.
@@ -105,8 +193,13 @@ impl Key {
     /// Reads the content, of any type.
     ///
     /// # Errors
-    /// `stale`, `unavailable` and others: see docs/reference/errors.md.
+    /// `stale`, `unavailable` and others: see [`Error`].
     pub async fn read(&self) -> Result<Snapshot, Error> {
+        self.call("get", |key| async move { key.read_here().await }).await
+    }
+
+    /// Reads the key as a part of a call.
+    pub(super) async fn read_here(&self) -> Result<Snapshot, Error> {
         self.read_with(self.options.clone()).await
     }
 
@@ -116,24 +209,30 @@ impl Key {
             let seen = locked(&self.shared.seen).clone();
             options.min_ctx = self.with_own_write(seen);
         }
-        let read =
-            engine.get(self, &options).await.inspect_err(|error| self.note_failed_read(error))?;
+        let read = engine.get(self, &options).await.map_err(|error| {
+            self.note_failed_read(&error);
+            self.explain_mismatch(error)
+        })?;
         *locked(&self.shared.seen) = Some(read.got.context.clone());
         Ok(Snapshot::new(self.clone(), read, engine.clock.now().wall))
     }
 
     /// Reads the key and removes its content, of all types. To remove what an earlier read
-    /// returned, use `Snapshot::delete`.
+    /// returned, use [`Snapshot::delete`].
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation.
+    /// See [`Error`]; `unknown` contains the bound operation.
     pub async fn delete(&self) -> Result<Written, Error> {
+        self.call("delete", |key| async move { key.delete_here().await }).await
+    }
+
+    async fn delete_here(&self) -> Result<Written, Error> {
         match self.read_before_write().await {
             // An object that is too large to be read must not stay for ever.
             Err(Error::Request(error)) if error.is_frame_limit() => {
                 self.client.engine.apply_unread(self, &Operation::Delete).await
             }
-            Ok(Some(read)) => self.operate_on_current(&read, Operation::Delete).await,
+            Ok(Some(read)) => self.operate_on_current(&read, &Operation::Delete).await,
             Ok(None) => self.operate_unread(Operation::Delete).await,
             Err(error) => Err(error),
         }
@@ -143,22 +242,23 @@ impl Key {
     /// meets another type in one of its fields is repeated after a read.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation. Under `delete_wins`,
+    /// See [`Error`]; `unknown` contains the bound operation. Under `delete_wins`,
     /// `not_found` if the operation changes fields of an absent document.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
+        let operation = &operation;
+        let name = spans::name_of(operation);
+        self.call(name, |key| async move { key.operate_here(operation).await }).await
+    }
+
+    async fn operate_here(&self, operation: &Operation) -> Result<Written, Error> {
         let conflict = self.info.spec.conflict();
         let is_patch = matches!(operation, Operation::Patch(_));
         let needs_read =
             if is_patch { operation.needs_read(conflict) } else { operation.observes() };
-        if !needs_read
-            && !operation.needs_document(conflict)
-            && !self.adds_with_lifetime(&operation)
+        if !needs_read && !operation.needs_document(conflict) && !self.adds_with_lifetime(operation)
         {
-            if !is_patch && !matches!(operation, Operation::MapUpdate { .. }) {
-                return self.apply(operation, &Observed::default()).await;
-            }
             match self.apply(operation.clone(), &Observed::default()).await {
-                Err(Error::Request(error)) if is_cured_by_read(&operation, &error) => {}
+                Err(Error::Request(error)) if is_cured_by_read(operation, &error) => {}
                 verdict => return verdict,
             }
         }
@@ -175,9 +275,9 @@ impl Key {
             read => read?,
         };
         let Some(read) = read else {
-            return self.operate_unread(operation).await;
+            return self.operate_unread(operation.clone()).await;
         };
-        self.check_target(&read, &operation)?;
+        self.check_target(&read, operation)?;
         self.operate_on_current(&read, operation).await
     }
 
@@ -185,7 +285,7 @@ impl Key {
     /// it lacks a quorum, or after half of its deadline.
     ///
     /// # Errors
-    /// As for `read`.
+    /// As for [`read`](Self::read).
     pub async fn read_before_write(&self) -> Result<Option<Snapshot>, Error> {
         let options = Options { is_for_write: true, ..self.options.clone() };
         if !self.is_relaxed() {
@@ -244,11 +344,11 @@ impl Key {
     async fn operate_on_current(
         &self,
         read: &Snapshot,
-        operation: Operation,
+        operation: &Operation,
     ) -> Result<Written, Error> {
         match self.apply(operation.clone(), read.observed()).await {
-            Err(Error::Request(error)) if is_outdated(&operation, &error) => {
-                let operation = self.timed(operation);
+            Err(Error::Request(error)) if is_outdated(operation, &error) => {
+                let operation = self.timed(operation.clone());
                 let written = Box::pin(self.client.engine.apply_unread(self, &operation)).await?;
                 *locked(&self.shared.seen) = Some(written.context.clone());
                 Ok(written)

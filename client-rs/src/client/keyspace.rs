@@ -6,38 +6,49 @@ use bytes::Bytes;
 use shoal_protocol::address::Address;
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout, ScanScope};
 
+use super::known_keyspace::KnownKeyspace;
 use super::typed::typed_keys;
 use super::{Client, Counter, Document, Flag, Key, Lock, Map, Register, Scan, Set, Versioned};
+use crate::ToKey;
 use crate::error::Error;
 
 /// A keyspace, as it was looked up.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let cache = client.keyspace("cache").await?;
+/// cache.register("greeting")?.put("hello").await?;
+/// assert_eq!(cache.scan().count().await?.rows, 1);
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Keyspace {
     client: Client,
-    info: Arc<KeyspaceInfo>,
+    info: Arc<KnownKeyspace>,
 }
 
 impl Keyspace {
-    pub(super) const fn new(client: Client, info: Arc<KeyspaceInfo>) -> Self {
+    pub(super) const fn new(client: Client, info: Arc<KnownKeyspace>) -> Self {
         Self { client, info }
     }
 
-    pub(super) const fn parts(&self) -> (&Client, &Arc<KeyspaceInfo>) {
-        (&self.client, &self.info)
+    /// Returns the client, and the keyspace that has the name now.
+    pub(super) fn parts(&self) -> (&Client, &Arc<KnownKeyspace>) {
+        (&self.client, self.info.latest())
     }
 
     /// Returns id, name and settings.
     #[must_use]
     pub fn info(&self) -> &KeyspaceInfo {
-        &self.info
+        self.info.latest()
     }
 
     /// Returns a collection of a keyspace with layout `collection`.
     ///
     /// # Errors
     /// `config`: the layout is `key`, or the name is empty or too long.
-    pub fn collection(&self, name: impl Into<Bytes>) -> Result<Collection, Error> {
-        let name = name.into();
+    pub fn collection(&self, name: impl ToKey) -> Result<Collection, Error> {
+        let name = name.to_key();
         self.expect_layout(KeyspaceLayout::Collection)?;
         // An address also needs a key; `k` is always valid.
         Address::in_collection(self.info.name.clone(), name.clone(), &b"k"[..])?;
@@ -48,10 +59,10 @@ impl Keyspace {
     ///
     /// # Errors
     /// `config`: the layout is `collection`, or the key is empty or too long.
-    pub fn key(&self, key: impl Into<Bytes>) -> Result<Key, Error> {
+    pub fn key(&self, key: impl ToKey) -> Result<Key, Error> {
         self.expect_layout(KeyspaceLayout::Key)?;
-        let address = Address::in_keyspace(self.info.name.clone(), key)?;
-        Ok(Key::new(self.client.clone(), Arc::clone(&self.info), address))
+        let address = Address::in_keyspace(self.info.name.clone(), key.to_key())?;
+        Ok(Key::new(self.client.clone(), Arc::clone(self.info.latest()), address))
     }
 
     typed_keys!();
@@ -71,7 +82,7 @@ impl Keyspace {
     }
 
     pub(super) fn expect_layout(&self, layout: KeyspaceLayout) -> Result<(), Error> {
-        if self.info.spec.layout == layout {
+        if self.info().spec.layout == layout {
             return Ok(());
         }
         let name = &self.info.name;
@@ -88,6 +99,15 @@ impl Keyspace {
 }
 
 /// A collection: keys that are stored together, in order.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let users = client.keyspace("app").await?.collection("users")?;
+/// users.counter("ada:visits")?.add(1).await?;
+/// users.flag("ada:admin")?.enable().await?;
+/// assert_eq!(users.scan().prefix("ada:").count().await?.rows, 2);
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Collection {
     keyspace: Keyspace,
@@ -111,9 +131,9 @@ impl Collection {
     ///
     /// # Errors
     /// `config`: the key is empty or too long.
-    pub fn key(&self, key: impl Into<Bytes>) -> Result<Key, Error> {
-        let Keyspace { client, info } = &self.keyspace;
-        let address = Address::in_collection(info.name.clone(), self.name.clone(), key)?;
+    pub fn key(&self, key: impl ToKey) -> Result<Key, Error> {
+        let (client, info) = self.keyspace.parts();
+        let address = Address::in_collection(info.name.clone(), self.name.clone(), key.to_key())?;
         Ok(Key::new(client.clone(), Arc::clone(info), address))
     }
 
@@ -135,6 +155,16 @@ impl Collection {
 
 /// What a grant to read a collection covers: `site:1` has itself, `site:1:ada` and `site:1/old`,
 /// but not `site:10`.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let app = client.keyspace("app").await?;
+/// for name in ["site:1", "site:1:ada", "site:10"] {
+///     app.collection(name)?.flag("open")?.enable().await?;
+/// }
+/// assert_eq!(app.collection("site:1")?.below().scan().count().await?.rows, 2);
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Subtree {
     root: Collection,

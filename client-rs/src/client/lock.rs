@@ -18,14 +18,24 @@ use shoal_protocol::object::Value;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tracing::Instrument;
 
-use super::watch::is_passing;
 use super::{Versioned, WatchFrom};
 use crate::error::Error;
 use crate::value;
 
 /// A lock, with the settings of its leases. To elect one of several processes, let each `acquire`
 /// it with its address as `holder`.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let shop = client.keyspace("core").await?.collection("shop")?;
+/// let lock = shop.lock("report")?;
+/// let lease = lock.acquire().await?;
+/// assert_eq!(lock.try_acquire().await.unwrap_err().code(), "held");
+/// lease.release().await?;
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Lock {
     key: Versioned,
@@ -37,7 +47,16 @@ pub struct Lock {
 /// as the runtime runs. So call `release` before the program ends.
 ///
 /// A process can stand still between a check of its lease and its next write. So pass `fence` with
-/// everything that the lock protects, for example with `Versioned::fenced`.
+/// everything that the lock protects, for example with [`Versioned::fenced`].
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let shop = client.keyspace("core").await?.collection("shop")?;
+/// let lease = shop.lock("report")?.acquire().await?;
+/// shop.versioned("today")?.fenced(lease.fence()).put("all is well").await?;
+/// lease.release().await?;
+/// # Ok(()) });
+/// ```
 #[derive(Debug)]
 pub struct Lease {
     key: Versioned,
@@ -82,23 +101,20 @@ impl Lock {
         let lease_ms = u32::try_from(self.length.as_millis()).unwrap_or(u32::MAX);
         let length = Duration::from_millis(lease_ms.into());
         let mut requested_at = Instant::now();
-        let fence =
-            self.key.apply(Change::Acquire { value: self.holder.clone(), lease_ms }).await?.version;
+        let acquire = Change::Acquire { value: self.holder.clone(), lease_ms };
+        let (key, done) = self.key.apply_and_pin(acquire).await?;
+        let fence = done.version;
         let (sender, until) = watch::channel(requested_at + length);
-        let mut lease =
-            Lease { key: self.key.clone(), fence, until, renewal: None, is_released: false };
+        let mut lease = Lease { key: key.clone(), fence, until, renewal: None, is_released: false };
 
         // A slow response has used up much of the lease.
         if requested_at.elapsed() > length / 2 {
             requested_at = Instant::now();
-            self.key
-                .deadline(length.min(RENEWAL_TIMEOUT_MAX))
-                .apply(Change::Renew { fence })
-                .await?;
+            key.deadline(length.min(RENEWAL_TIMEOUT_MAX)).apply(Change::Renew { fence }).await?;
             sender.send_replace(requested_at + length);
         }
 
-        lease.renewal = Some(tokio::spawn(renew(self.key, fence, length, sender)));
+        lease.renewal = Some(tokio::spawn(renew(key, fence, length, sender)));
         Ok(lease)
     }
 
@@ -112,12 +128,13 @@ impl Lock {
         self.acquire_until(pending()).await
     }
 
-    /// Does the same as `acquire`, but stops waiting when `stop` completes. A request that is in
-    /// flight is finished first, and can still get the lock. So a program that is about to end can
-    /// release it.
+    /// Does the same as [`acquire`](Self::acquire), but stops waiting when `stop` completes. A
+    /// request that is in flight is finished first, and can still get the lock. So a program that
+    /// is about to end can release it.
     ///
     /// # Errors
-    /// As for `acquire`. After `stop`, the error of the last attempt, such as `held`.
+    /// As for [`acquire`](Self::acquire). After `stop`, the error of the last attempt, such as
+    /// `held`.
     pub async fn acquire_until(&self, stop: impl Future<Output = ()>) -> Result<Lease, Error> {
         let mut stop = pin!(stop);
         loop {
@@ -232,7 +249,7 @@ async fn release(key: Versioned, fence: Version) -> Result<(), Error> {
 async fn detached<T: Send + 'static>(
     request: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::spawn(request)
+    tokio::spawn(request.in_current_span())
         .await
         .unwrap_or_else(|error| Err(Error::unknown(None, &error.to_string())))
 }
@@ -261,7 +278,7 @@ async fn renew(key: Versioned, fence: Version, length: Duration, until: watch::S
 }
 
 fn may_pass(error: &Error) -> bool {
-    is_passing(error) || matches!(error, Error::Unknown { .. })
+    error.is_retryable() || matches!(error, Error::Unknown { .. })
 }
 
 /// Guess: longer than the usual pauses of processes and networks.

@@ -17,11 +17,12 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{LeaseTerms, Object, Operation, SeenTotals, Versioned};
 use shoal_protocol::region::Level;
 use shoal_protocol::time::Instant;
+use tracing::Instrument;
 
-use super::Key;
 use super::engine::{Call, Engine};
 use super::queues::Called;
 use super::shared_session::{BindFailure, SharedSession};
+use super::{Client, Key};
 use crate::error::Error;
 use crate::retry::{End, Repeat};
 use crate::session::{BoundOperation, Intent, Observed, Verdict};
@@ -46,6 +47,15 @@ pub(super) struct Options {
     pub(super) is_for_write: bool,
     /// Context that reads must include.
     pub(super) min_ctx: Option<EncodedContext>,
+    /// Whether calls stay with the keyspace after its drop, because they rest on what it held.
+    pub(super) is_pinned: bool,
+}
+
+impl Options {
+    /// Returns the options of a new handle.
+    pub(super) fn of(client: &Client, info: &KeyspaceInfo) -> Self {
+        Self { level: client.engine.settings.level_in(info), ..Self::default() }
+    }
 }
 
 /// An object as a node returned it.
@@ -172,14 +182,15 @@ impl Engine {
         // The riders need their verdict even if this caller stops waiting.
         let engine = Arc::clone(self);
         let key = key.clone();
-        let sending = tokio::spawn(async move {
+        let sending = async move {
             let verdict = engine
                 .apply_in_session(&key, &key.intent(&sum, &Observed::default()), deadline)
                 .await;
             riders.end(&verdict);
             drop(permit);
             verdict
-        });
+        };
+        let sending = tokio::spawn(sending.in_current_span());
         sending.await.unwrap_or_else(|ended| {
             Err(Error::Unknown { operation: None, reason: ended.to_string() })
         })
@@ -298,8 +309,8 @@ impl Engine {
         session: &Arc<SharedSession>,
         error: Error,
     ) -> Error {
-        if let Error::Request(RequestError::KeyspaceGone { .. }) = &error {
-            self.forget_keyspace(&info.name);
+        if matches!(&error, Error::Request(RequestError::KeyspaceGone { id }) if *id == info.id) {
+            self.forget_dropped(info);
         }
         if let Error::Request(RequestError::SessionExpired | RequestError::ForeignSession) = &error
         {

@@ -3,10 +3,11 @@
 //! Source: docs/design/requests.md#nearest-replicas, docs/design/regions.md#clients.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use rand_core::Rng as _;
+
 use shoal_protocol::client::{ClientRequest, ClusterRequest, DataRequest, KeyspaceInfo};
 use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
 use shoal_protocol::time::Instant;
@@ -82,11 +83,12 @@ impl Engine {
         (candidates, home_count)
     }
 
-    /// Puts the nearest nodes first, and of those the one with the fewest open requests. Chance
-    /// decides between equals.
+    /// Puts the nearest nodes first, and of those the one with the fewest open requests. Equals
+    /// take turns.
     fn spread(&self, targets: &mut [Arc<Target>], actor: Actor) {
-        let mut rng = locked(&self.rng);
-        targets.sort_by_cached_key(|target| (self.pool.cost(target, actor), rng.next_u32()));
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        targets.rotate_left(turn.checked_rem(targets.len()).unwrap_or(0));
+        targets.sort_by_cached_key(|target| self.pool.cost(target, actor));
     }
 
     /// Returns the nodes for a request to a keyspace, its replicas and the home region first.

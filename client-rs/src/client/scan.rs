@@ -16,27 +16,29 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::future::try_join_all;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shoal_protocol::address::Place;
+use shoal_protocol::address::{Address, Place};
 use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    self, ClientRequest, ClientResponse, Cursor, DataRequest, Find, KeyspaceInfo, SCAN_LIMIT_MAX,
-    ScanScope,
+    self, ClientRequest, ClientResponse, Cursor, DataRequest, Find, SCAN_LIMIT_MAX, ScanScope,
 };
 use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::object::{DocumentLifetime, Element, LeaseTerms, Operation, Skim, Value, View};
-use shoal_protocol::query::{Aggregate, FieldPath, Query, Term, Test};
+use shoal_protocol::query::{Aggregate, FieldPath, Query};
 use shoal_protocol::region::Level;
 
 pub use self::aggregate::Aggregates;
 pub use self::select::{Select, SelectedRow};
 use super::engine::Call;
-use super::filter::{Filter, conditions};
-use super::operate::{decode, not_a, version_in};
-use super::{Client, Key, Keyspace};
+use super::filter::{FieldTest, Filter, conditions};
+use super::known_keyspace::KnownKeyspace;
+use super::operate::{Options, decode, not_a, version_in};
+use super::{Client, Key, spans};
+use crate::ToKey;
 use crate::error::Error;
 use crate::retry::Repeat;
 use crate::value;
@@ -46,10 +48,22 @@ use crate::value;
 ///
 /// Rows come in the order of the field of `order`, else of the only field with a range condition,
 /// else of the bytes of collection and key.
+///
+/// ```
+/// # use shoal_client::TryStreamExt;
+/// # shoal_server::testing::example(async |client| {
+/// let todos = client.keyspace("docs").await?.collection("todos")?;
+/// # for (key, due) in [("a", 30), ("b", 10), ("c", 20)] {
+/// #     todos.document(key)?.put(&serde_json::json!({ "due": due })).await?;
+/// # }
+/// let mut rows = todos.find().lt("due", 25).order("due").rows();
+/// assert_eq!(rows.try_next().await?.unwrap().key, "b");
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Scan {
     client: Client,
-    info: Arc<KeyspaceInfo>,
+    info: Arc<KnownKeyspace>,
     /// The request for the next page, whose `limit` is that of a page.
     request: client::Scan,
     filter: Filter,
@@ -62,9 +76,20 @@ pub struct Scan {
     deadline: Option<Duration>,
     /// The replicas that the scan of a backup must read.
     pinned: Option<Vec<NodeId>>,
+    /// Whether a page was read. The rest must come from the same keyspace, also after its drop.
+    has_begun: bool,
 }
 
 /// One row.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let users = client.keyspace("app").await?.collection("users")?;
+/// users.counter("visits")?.add(3).await?;
+/// let row = users.scan().page().await?.rows.remove(0);
+/// assert_eq!((&row.key[..], row.counter()), (&b"visits"[..], Some(3)));
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     /// The collection; empty in a keyspace with layout `key`.
@@ -91,7 +116,7 @@ impl Row {
     pub fn value<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         match &self.view {
             Some(View::Register { values }) => match &values[..] {
-                [one] => value::decode(one).map(Some),
+                [one] => value::decode(one).map(Some).map_err(|error| self.named_in(error)),
                 several => Err(Error::Siblings { count: several.len() }),
             },
             _ => Ok(None),
@@ -103,8 +128,13 @@ impl Row {
     /// # Errors
     /// `value` if it cannot be read as `T`. A row without content reads as `null`.
     pub fn document<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        let document = value::decode_document(self.view.as_ref().unwrap_or(&View::Absent))?;
-        document.map_or_else(|| value::decode(&Value::json("null")), Ok)
+        let document = value::decode_document(self.view.as_ref().unwrap_or(&View::Absent));
+        let document = document.transpose().unwrap_or_else(|| value::decode(&Value::json("null")));
+        document.map_err(|error| self.named_in(error))
+    }
+
+    fn named_in(&self, error: Error) -> Error {
+        error.in_key(&self.collection, &self.key)
     }
 
     /// Returns the value of a counter; `None` for any other type and in a scan of keys only.
@@ -127,6 +157,26 @@ impl Row {
 }
 
 /// Some rows of a scan.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let todos = client.keyspace("docs").await?.collection("todos")?;
+/// # for (key, due) in [("a", 30), ("b", 10), ("c", 20)] {
+/// #     todos.document(key)?.put(&serde_json::json!({ "due": due })).await?;
+/// # }
+/// let mut count = 0;
+/// let mut cursor = None;
+/// loop {
+///     let page = todos.scan().page_rows(2).cursor(cursor).page().await?;
+///     count += page.rows.len();
+///     cursor = page.cursor;
+///     if cursor.is_none() {
+///         break;
+///     }
+/// }
+/// assert_eq!(count, 3);
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<R = Row> {
     /// The rows in scan order.
@@ -143,6 +193,15 @@ pub struct Page<R = Row> {
     pub examined: u32,
 }
 
+impl<R> Page<R> {
+    /// Converts the rows, and leaves out those for which `convert` returns `None`.
+    pub(super) fn with_rows<T>(self, convert: impl FnMut(R) -> Option<T>) -> Page<T> {
+        let Self { rows, cursor, complete, left_out, index, examined } = self;
+        let rows = rows.into_iter().filter_map(convert).collect();
+        Page { rows, cursor, complete, left_out, index, examined }
+    }
+}
+
 /// Result of counting rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Count {
@@ -153,7 +212,7 @@ pub struct Count {
 }
 
 impl Scan {
-    pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, scope: ScanScope) -> Self {
+    pub(super) fn new(client: Client, info: Arc<KnownKeyspace>, scope: ScanScope) -> Self {
         let page_rows =
             if scope.spans_partitions() { KEYSPACE_PAGE_ROWS } else { PAGE_ROWS_DEFAULT };
         let level = client.engine.settings.level_in(&info);
@@ -169,25 +228,26 @@ impl Scan {
             limit: None,
             deadline: None,
             pinned: None,
+            has_begun: false,
         }
     }
 
     /// Returns only keys with this prefix.
     #[must_use]
-    pub fn prefix(self, prefix: impl Into<Bytes>) -> Self {
-        self.with(|request| request.prefix = prefix.into())
+    pub fn prefix(self, prefix: impl ToKey) -> Self {
+        self.with(|request| request.prefix = prefix.to_key())
     }
 
     /// Returns only this key and greater ones, by their bytes, also with `reverse`.
     #[must_use]
-    pub fn from(self, key: impl Into<Bytes>) -> Self {
-        self.with(|request| request.from = Some(key.into()))
+    pub fn from(self, key: impl ToKey) -> Self {
+        self.with(|request| request.from = Some(key.to_key()))
     }
 
     /// Returns only keys that are less than this one, by their bytes, also with `reverse`.
     #[must_use]
-    pub fn to(self, key: impl Into<Bytes>) -> Self {
-        self.with(|request| request.to = Some(key.into()))
+    pub fn to(self, key: impl ToKey) -> Self {
+        self.with(|request| request.to = Some(key.to_key()))
     }
 
     conditions!();
@@ -230,10 +290,10 @@ impl Scan {
     }
 
     /// Continues where another scan with the same settings stopped, in any client. A cursor can be
-    /// stored as text.
+    /// stored as text. `None` begins at the start.
     #[must_use]
-    pub fn cursor(self, cursor: Cursor) -> Self {
-        self.with(|request| request.cursor = Some(cursor.0))
+    pub fn cursor(self, cursor: impl Into<Option<Cursor>>) -> Self {
+        self.with(|request| request.cursor = cursor.into().map(|cursor| cursor.0))
     }
 
     /// Returns keys without their content.
@@ -260,8 +320,16 @@ impl Scan {
         Self { deadline: Some(deadline), ..self }
     }
 
+    /// Takes over the options of a handle that concern reads.
+    pub(super) fn with_options(mut self, options: &Options) -> Self {
+        self.request.r = options.r;
+        self.request.level = options.level;
+        self.deadline = options.deadline;
+        self
+    }
+
     pub(super) fn pinned(self, replicas: Vec<NodeId>) -> Self {
-        Self { pinned: Some(replicas), ..self }
+        Self { pinned: Some(replicas), has_begun: true, ..self }
     }
 
     /// Returns the next rows, from one request. A page may be empty although the scan is not
@@ -269,20 +337,41 @@ impl Scan {
     ///
     /// # Errors
     /// `bad_query`; `unavailable` without `r` replicas; `needs_index` if there are too many rows to
-    /// sort. For others see docs/reference/errors.md.
+    /// sort. For others see [`Error`].
     pub async fn page(&self) -> Result<Page, Error> {
-        let Page { rows, cursor, complete, left_out, index, examined } =
-            self.encoded_page().await?;
-        let rows = rows.into_iter().filter_map(|row| self.decode(row)).collect::<Result<_, _>>()?;
+        let mut scan = self.clone();
+        let Page { rows, cursor, complete, left_out, index, examined } = scan.next_page().await?;
+        let rows = rows.into_iter().filter_map(|row| scan.decode(row)).collect::<Result<_, _>>()?;
         Ok(Page { rows, cursor, complete, left_out, index, examined })
     }
 
-    /// Like `page`, but leaves it to the caller to `decode` one row at a time. Decoded maps take
-    /// many times their bytes.
+    /// Like [`page`](Self::page), but leaves it to the caller to `decode` one row at a time.
+    /// Decoded maps take many times their bytes.
     ///
     /// # Errors
-    /// As for `page`.
+    /// As for [`page`](Self::page).
+    #[doc(hidden)]
     pub async fn encoded_page(&self) -> Result<Page<client::Row>, Error> {
+        self.clone().next_page().await
+    }
+
+    /// Requests pages until they have the rows of the `limit`, and returns them as one.
+    pub(super) async fn filled_page(&mut self) -> Result<Page<client::Row>, Error> {
+        let mut filled = self.next_page().await?;
+        let mut last_count = filled.rows.len();
+        while self.limit.is_some() && self.advance(last_count, filled.cursor.clone()) {
+            let page = self.next_page().await?;
+            last_count = page.rows.len();
+            filled.rows.extend(page.rows);
+            filled.cursor = page.cursor;
+            filled.left_out = if filled.complete { page.left_out } else { None };
+            filled.complete &= page.complete;
+            filled.examined = filled.examined.saturating_add(page.examined);
+        }
+        Ok(filled)
+    }
+
+    async fn next_page(&mut self) -> Result<Page<client::Row>, Error> {
         let client::Page { rows, cursor, complete, left_out, index, examined, .. } =
             self.fetch_page(false).await?;
         Ok(Page { rows, cursor: cursor.map(Cursor), complete, left_out, index, examined })
@@ -290,6 +379,7 @@ impl Scan {
 
     /// Decodes a row of `encoded_page`. Returns `None` if it has expired since, and the error
     /// `protocol` if it is damaged.
+    #[doc(hidden)]
     #[must_use]
     pub fn decode(&self, row: client::Row) -> Option<Result<Row, Error>> {
         self.row(row).map(|row| Some(row).filter(|row| row.view != Some(View::Absent))).transpose()
@@ -306,7 +396,7 @@ impl Scan {
     ///
     /// # Errors
     /// `config` for a query, because its rows can stop matching before they are deleted.
-    /// For others see docs/reference/errors.md. Some rows may be deleted then; call it again to
+    /// For others see [`Error`]. Some rows may be deleted then; call it again to
     /// delete the rest. If a key is refused for its size or its cost, the keys after it are still
     /// deleted.
     pub async fn delete(self) -> Result<Count, Error> {
@@ -316,17 +406,13 @@ impl Scan {
             });
         }
 
-        let keyspace = Keyspace::new(self.client.clone(), Arc::clone(&self.info));
         let mut scan = self.keys_only();
         let mut count = Count { rows: 0, complete: true };
         let mut refused = None;
         loop {
-            let page = scan.page().await?;
-            let key = |row: &Row| match row.collection.clone() {
-                collection if collection.is_empty() => keyspace.key(row.key.clone()),
-                collection => keyspace.collection(collection)?.key(row.key.clone()),
-            };
-            let keys = page.rows.iter().map(key).collect::<Result<Vec<_>, _>>()?;
+            let page = scan.next_page().await?;
+            let keys =
+                page.rows.iter().map(|row| scan.key_of(row)).collect::<Result<Vec<_>, _>>()?;
 
             if scan.info.spec.kind.has_versions() {
                 let keys: Vec<_> = keys.iter().map(Key::versioned).collect();
@@ -356,12 +442,23 @@ impl Scan {
         }
     }
 
+    /// Returns the key of a row, in the keyspace that has listed it.
+    fn key_of(&self, row: &client::Row) -> Result<Key, Error> {
+        let name = self.info.name.clone();
+        let address = if row.collection.is_empty() {
+            Address::in_keyspace(name, row.key.clone())?
+        } else {
+            Address::in_collection(name, row.collection.clone(), row.key.clone())?
+        };
+        Ok(Key::new(self.client.clone(), Arc::clone(&self.info), address).pinned())
+    }
+
     fn with(mut self, change: impl FnOnce(&mut client::Scan)) -> Self {
         change(&mut self.request);
         self
     }
 
-    fn test(self, path: &str, test: Test) -> Self {
+    fn test(self, path: &str, test: FieldTest) -> Self {
         Self { filter: self.filter.test(path, test), ..self }
     }
 
@@ -390,7 +487,36 @@ impl Scan {
     }
 
     /// Requests the next page, or with `count` only the number of its rows.
-    pub(super) async fn fetch_page(&self, count: bool) -> Result<client::Page, Error> {
+    pub(super) async fn fetch_page(&mut self, count: bool) -> Result<client::Page, Error> {
+        let collection = match &self.request.scope {
+            ScanScope::Collection(name)
+            | ScanScope::Subtree(name)
+            | ScanScope::SubtreeInPartition(name, _) => &name[..],
+            ScanScope::Keyspace | ScanScope::Partition(_) => &[],
+        };
+        let name = if count { "count" } else { "find" };
+        let span = spans::of_data(name, self.info.name.as_str(), collection);
+
+        spans::traced(span, async {
+            let is_first = !std::mem::replace(&mut self.has_begun, true);
+            loop {
+                if is_first {
+                    self.info = Arc::clone(self.info.latest());
+                    self.request.keyspace = self.info.id;
+                }
+                let error = match self.request_page(count).await {
+                    Ok(page) => return Ok(page),
+                    Err(error) => error,
+                };
+                if !is_first || !self.client.engine.can_follow(&self.info, &error).await {
+                    return Err(error);
+                }
+            }
+        })
+        .await
+    }
+
+    async fn request_page(&self, count: bool) -> Result<client::Page, Error> {
         let query = self.query()?;
         let limit = self
             .limit
@@ -442,10 +568,14 @@ impl Scan {
             engine.learn_members(class).await;
         }
         engine.revive_lost();
+        // A page of many partitions is too costly to be requested twice for a short delay.
+        let is_hedged_early = matches!(self.request.scope, ScanScope::Collection(_))
+            && matches!(request, DataRequest::Scan(_) | DataRequest::Find(_));
         let request = ClientRequest::Data(request);
         let deadline = engine.deadline(self.deadline);
         let session = engine.session(deadline).await?;
-        let call = Call::new(request, Repeat::Reads, partition, deadline);
+        let call =
+            Call { is_hedged_early, ..Call::new(request, Repeat::Reads, partition, deadline) };
         let response = engine.send_request(session.grant(), call).await;
         response.map_err(|failure| engine.noticed(&self.info, &session, failure.into_error(None)))
     }
@@ -484,6 +614,18 @@ impl Scan {
 }
 
 /// A stream of rows. It requests the next page when all rows of the last one were taken.
+///
+/// ```
+/// # use shoal_client::TryStreamExt;
+/// # shoal_server::testing::example(async |client| {
+/// let todos = client.keyspace("docs").await?.collection("todos")?;
+/// # for (key, due) in [("a", 30), ("b", 10), ("c", 20)] {
+/// #     todos.document(key)?.put(&serde_json::json!({ "due": due })).await?;
+/// # }
+/// let rows: Vec<_> = todos.scan().keys_only().rows().try_collect().await?;
+/// assert_eq!(rows.len(), 3);
+/// # Ok(()) });
+/// ```
 pub struct Rows<R = Row> {
     scan: Scan,
     decode: DecodeRow<R>,
@@ -496,10 +638,10 @@ pub struct Rows<R = Row> {
 }
 
 type DecodeRow<R> = fn(&Scan, client::Row) -> Option<Result<R, Error>>;
-type PageFuture = Pin<Box<dyn Future<Output = Result<Page<client::Row>, Error>> + Send>>;
+type PageFuture = Pin<Box<dyn Future<Output = (Scan, Result<Page<client::Row>, Error>)> + Send>>;
 
 impl<R> Rows<R> {
-    fn new(scan: Scan, decode: DecodeRow<R>) -> Self {
+    pub(super) fn new(scan: Scan, decode: DecodeRow<R>) -> Self {
         let ready = VecDeque::new();
         Self {
             scan,
@@ -561,7 +703,8 @@ impl<R> Stream for Rows<R> {
                     this.ended = this.scan.request.cursor.is_none();
                     continue;
                 };
-                if row.is_err() {
+                // One row of another type does not hide the rows after it.
+                if row.as_ref().is_err_and(|error| !matches!(error, Error::Decode(_))) {
                     this.ended = true;
                     this.ready = VecDeque::new();
                 }
@@ -572,10 +715,14 @@ impl<R> Stream for Rows<R> {
             }
 
             let in_flight = this.in_flight.get_or_insert_with(|| {
-                let scan = this.scan.clone();
-                Box::pin(async move { scan.encoded_page().await })
+                let mut scan = this.scan.clone();
+                Box::pin(async move {
+                    let page = scan.next_page().await;
+                    (scan, page)
+                })
             });
-            let page = ready!(in_flight.as_mut().poll(cx));
+            let (scan, page) = ready!(in_flight.as_mut().poll(cx));
+            this.scan = scan;
             this.in_flight = None;
 
             match page {

@@ -13,6 +13,7 @@ mod patches;
 mod queues;
 mod regions;
 mod transactions;
+mod user_types;
 mod watching;
 mod weak_writes;
 

@@ -33,7 +33,7 @@ macro_rules! typed_keys {
         ///
         /// # Errors
         /// See `key`.
-        pub fn document(&self, key: impl Into<Bytes>) -> Result<Document, Error> {
+        pub fn document(&self, key: impl ToKey) -> Result<Document, Error> {
             Ok(self.key(key)?.document())
         }
 
@@ -41,7 +41,7 @@ macro_rules! typed_keys {
         ///
         /// # Errors
         /// See `key`.
-        pub fn register(&self, key: impl Into<Bytes>) -> Result<Register, Error> {
+        pub fn register(&self, key: impl ToKey) -> Result<Register, Error> {
             Ok(self.key(key)?.register())
         }
 
@@ -49,7 +49,7 @@ macro_rules! typed_keys {
         ///
         /// # Errors
         /// See `key`.
-        pub fn counter(&self, key: impl Into<Bytes>) -> Result<Counter, Error> {
+        pub fn counter(&self, key: impl ToKey) -> Result<Counter, Error> {
             Ok(self.key(key)?.counter())
         }
 
@@ -57,7 +57,7 @@ macro_rules! typed_keys {
         ///
         /// # Errors
         /// See `key`.
-        pub fn set(&self, key: impl Into<Bytes>) -> Result<Set, Error> {
+        pub fn set(&self, key: impl ToKey) -> Result<Set, Error> {
             Ok(self.key(key)?.set())
         }
 
@@ -65,7 +65,7 @@ macro_rules! typed_keys {
         ///
         /// # Errors
         /// See `key`.
-        pub fn flag(&self, key: impl Into<Bytes>) -> Result<Flag, Error> {
+        pub fn flag(&self, key: impl ToKey) -> Result<Flag, Error> {
             Ok(self.key(key)?.flag())
         }
 
@@ -73,7 +73,7 @@ macro_rules! typed_keys {
         ///
         /// # Errors
         /// See `key`.
-        pub fn map(&self, key: impl Into<Bytes>) -> Result<Map, Error> {
+        pub fn map(&self, key: impl ToKey) -> Result<Map, Error> {
             Ok(self.key(key)?.map())
         }
 
@@ -81,7 +81,7 @@ macro_rules! typed_keys {
         ///
         /// # Errors
         /// See `key`.
-        pub fn versioned(&self, key: impl Into<Bytes>) -> Result<Versioned, Error> {
+        pub fn versioned(&self, key: impl ToKey) -> Result<Versioned, Error> {
             Ok(self.key(key)?.versioned())
         }
 
@@ -89,7 +89,7 @@ macro_rules! typed_keys {
         ///
         /// # Errors
         /// See `key`.
-        pub fn lock(&self, key: impl Into<Bytes>) -> Result<Lock, Error> {
+        pub fn lock(&self, key: impl ToKey) -> Result<Lock, Error> {
             Ok(self.key(key)?.lock())
         }
     };

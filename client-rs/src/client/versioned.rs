@@ -24,7 +24,7 @@ use tokio::time::sleep;
 pub use self::action::Action;
 pub use self::transaction::Transaction;
 use super::digits::json_after;
-use super::{Filter, Key, WatchFrom};
+use super::{Filter, Key, Patch, WatchFrom};
 use crate::error::Error;
 use crate::retry::backoff;
 use crate::transport::locked;
@@ -33,9 +33,19 @@ use crate::watching::WatchEvent;
 
 /// A key of a consistent keyspace.
 ///
-/// Each write returns `Error::Unmet` if its condition does not hold, and then nothing has changed.
-/// The client repeats a write until its deadline, and it counts once. After `unknown`, read the key
-/// to see whether the write was made.
+/// Each write returns [`Error::Unmet`] if its condition does not hold, and then nothing has
+/// changed. The client repeats a write until its deadline, and it counts once. After `unknown`,
+/// read the key to see whether the write was made.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let shop = client.keyspace("core").await?.collection("shop")?;
+/// let owner = shop.versioned("owner")?;
+/// let version = owner.create("ada").await?;
+/// assert_eq!(owner.create("bob").await.unwrap_err().code(), "exists");
+/// owner.replace(version, "cy").await?;
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Versioned {
     key: Key,
@@ -43,6 +53,18 @@ pub struct Versioned {
 }
 
 /// The state of a versioned key when it was read.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let shop = client.keyspace("core").await?.collection("shop")?;
+/// let price = shop.versioned("price")?;
+/// let current = price.read().await?;
+/// price.put(&12).await?;
+///
+/// // The key has changed since it was read as absent.
+/// assert_eq!(current.replace(&10).await.unwrap_err().code(), "exists");
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Current {
     key: Versioned,
@@ -91,7 +113,7 @@ impl Versioned {
     /// Reads the newest value.
     ///
     /// # Errors
-    /// `unavailable` and others: see docs/reference/errors.md.
+    /// `unavailable` and others: see [`Error`].
     pub async fn read(&self) -> Result<Current, Error> {
         if !self.key.info.spec.kind.has_versions() {
             let reason = format!(
@@ -102,13 +124,14 @@ impl Versioned {
         }
 
         let snapshot = self.key.read().await?;
-        Ok(self.current(snapshot.view(), snapshot.version(), snapshot.lease()))
+        let read = Self { key: snapshot.key().clone(), fence: self.fence };
+        Ok(read.current(snapshot.view(), snapshot.version(), snapshot.lease()))
     }
 
     /// Writes `value` as JSON if the key is absent, and returns its version.
     ///
     /// # Errors
-    /// `exists`; see `Versioned` for others.
+    /// `exists`; see [`Versioned`] for others.
     pub async fn create<T: Serialize + ?Sized>(&self, value: &T) -> Result<Version, Error> {
         self.put_value(value::json(value)?, Condition::Absent).await
     }
@@ -116,7 +139,7 @@ impl Versioned {
     /// Writes `value` as JSON if the key still has `version`, and returns the new version.
     ///
     /// # Errors
-    /// `changed` or `absent`; see `Versioned` for others.
+    /// `changed` or `absent`; see [`Versioned`] for others.
     pub async fn replace<T: Serialize + ?Sized>(
         &self,
         version: Version,
@@ -128,7 +151,7 @@ impl Versioned {
     /// Writes `value` as JSON without a condition, and returns its version.
     ///
     /// # Errors
-    /// See `Versioned`.
+    /// See [`Versioned`].
     pub async fn put<T: Serialize + ?Sized>(&self, value: &T) -> Result<Version, Error> {
         self.put_value(value::json(value)?, Condition::Always).await
     }
@@ -136,45 +159,31 @@ impl Versioned {
     /// Writes a value of any content type if `condition` holds, and returns its version.
     ///
     /// # Errors
-    /// See `Versioned`.
+    /// See [`Versioned`].
     pub async fn put_value(&self, value: Value, condition: Condition) -> Result<Version, Error> {
         Ok(self.apply(Change::Put { value, condition }).await?.version)
     }
 
-    /// Applies a JSON merge patch (RFC 7396) if the value matches `filter`, and returns the new
-    /// version. With an empty filter, it creates an absent key.
+    /// Changes some fields, and returns the new version. This creates an absent key.
     ///
     /// # Errors
-    /// `unmatched`, `absent`, `not_json`, `too_large` or `bad_query`; see `Versioned` for others.
-    pub async fn patch<T: Serialize + ?Sized>(
-        &self,
-        patch: &T,
-        filter: &Filter,
-    ) -> Result<Version, Error> {
-        self.patch_when(patch, filter, Condition::Always).await
+    /// `not_json`, `not_a_number`, `wrong_type` or `too_large`; see [`Versioned`] for others.
+    pub async fn patch(&self, patch: Patch) -> Result<Version, Error> {
+        self.patch_if(patch, &Filter::new()).await
     }
 
-    /// Like `patch`, if `condition` holds, too.
+    /// Does the same if the key has a value that matches `filter`.
     ///
     /// # Errors
-    /// See `patch`.
-    pub async fn patch_when<T: Serialize + ?Sized>(
-        &self,
-        patch: &T,
-        filter: &Filter,
-        condition: Condition,
-    ) -> Result<Version, Error> {
-        let filter = filter.where_json()?;
-        Ok(self
-            .apply(Change::Patch { patch: value::json(patch)?, filter, condition, parents: None })
-            .await?
-            .version)
+    /// `unmatched`, `absent` or `bad_query`; see [`patch`](Self::patch) for others.
+    pub async fn patch_if(&self, patch: Patch, filter: &Filter) -> Result<Version, Error> {
+        Ok(self.apply(patch.into_change(filter, Condition::Always)?).await?.version)
     }
 
     /// Deletes the value if `condition` holds.
     ///
     /// # Errors
-    /// See `Versioned`.
+    /// See [`Versioned`].
     pub async fn delete(&self, condition: Condition) -> Result<(), Error> {
         self.apply(Change::Delete { condition }).await.map(drop)
     }
@@ -185,7 +194,7 @@ impl Versioned {
     ///
     /// # Errors
     /// `changed`, `exists` or `absent` if other writes came in between until the deadline; see
-    /// `Versioned` for others.
+    /// [`Versioned`] for others.
     pub async fn update<T: Serialize + DeserializeOwned>(
         &self,
         mut change: impl FnMut(Option<T>) -> T,
@@ -213,7 +222,7 @@ impl Versioned {
     /// additions never need a second attempt.
     ///
     /// # Errors
-    /// `too_little`, `too_much` or `not_a_number`; see `Versioned` for others.
+    /// `too_little`, `too_much` or `not_a_number`; see [`Versioned`] for others.
     pub async fn add(&self, by: i64, bounds: impl RangeBounds<i64>) -> Result<i64, Error> {
         let (least, most) = inclusive(&bounds);
         let done = self.apply(Change::Add { by, least, most }).await?;
@@ -224,7 +233,7 @@ impl Versioned {
     /// them.
     ///
     /// # Errors
-    /// See `add`.
+    /// See [`add`](Self::add).
     pub async fn next(&self, count: u32) -> Result<Range<i64>, Error> {
         let end = self.add(count.into(), ..i64::MAX).await? + 1;
         Ok(end - i64::from(count)..end)
@@ -243,10 +252,28 @@ impl Versioned {
     /// Applies any change.
     ///
     /// # Errors
-    /// See `Versioned`.
-    pub async fn apply(&self, mut change: Change) -> Result<Done, Error> {
+    /// See [`Versioned`].
+    pub async fn apply(&self, change: Change) -> Result<Done, Error> {
+        self.apply_and_pin(change).await.map(|(_, done)| done)
+    }
+
+    /// Does the same, and also returns a handle that stays in the keyspace of the change.
+    pub(super) async fn apply_and_pin(&self, mut change: Change) -> Result<(Self, Done), Error> {
         change.expire_by_default(self.key.expiry());
-        self.key.client.engine.decide(&self.key, change, self.fence).await
+        let change = &change;
+        let decide = |key: Key| async move {
+            let done = key.client.engine.decide(&key, change.clone(), self.fence).await?;
+            Ok((Self { key: key.pinned(), fence: self.fence }, done))
+        };
+        self.key.call(name_of(change), decide).await
+    }
+
+    fn latest(&self) -> Self {
+        Self { key: self.key.latest(), fence: self.fence }
+    }
+
+    fn pinned(&self) -> Self {
+        Self { key: self.key.pinned(), fence: self.fence }
     }
 
     /// Returns a stream of the current state and of later ones, in order. It may skip states, but
@@ -261,7 +288,7 @@ impl Versioned {
         let first = self.read().await?;
 
         // A refused write changes the stored row, too.
-        let this = self.clone();
+        let this = first.key.clone();
         let mut shown = first.version;
         let later = changes.filter_map(move |event| {
             ready(match event {
@@ -289,7 +316,7 @@ impl Versioned {
     fn current(&self, view: &View, version: Option<Version>, lease: Option<LeaseTerms>) -> Current {
         let value =
             if let View::Register { values } = view { values.first().cloned() } else { None };
-        Current { key: self.clone(), value, version, lease }
+        Current { key: self.pinned(), value, version, lease }
     }
 }
 
@@ -299,7 +326,11 @@ impl Current {
     /// # Errors
     /// `value` if the value cannot be read as `T`.
     pub fn value<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
-        self.value.as_ref().map(value::decode).transpose()
+        self.value
+            .as_ref()
+            .map(value::decode)
+            .transpose()
+            .map_err(|error| self.key.key.named_in(error))
     }
 
     /// Returns the value as stored.
@@ -330,7 +361,7 @@ impl Current {
     /// value keeps its expiry, unless the handle has `expires_in` or `new_lifetime`.
     ///
     /// # Errors
-    /// `changed`, `absent` or `exists`; see `Versioned` for others.
+    /// `changed`, `absent` or `exists`; see [`Versioned`] for others.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Version, Error> {
         let key = &self.key.key;
         let expires_at =
@@ -342,13 +373,27 @@ impl Current {
     /// Deletes the value if the key is still as it was read.
     ///
     /// # Errors
-    /// See `replace`.
+    /// See [`replace`](Self::replace).
     pub async fn delete(&self) -> Result<(), Error> {
         self.key.delete(self.condition()).await
     }
 
     fn condition(&self) -> Condition {
         self.version.map_or(Condition::Absent, Condition::Version)
+    }
+}
+
+/// Returns the name of the span of a change.
+const fn name_of(change: &Change) -> &'static str {
+    match change {
+        Change::Put { .. } => "put",
+        Change::Patch { .. } => "patch",
+        Change::Delete { .. } => "delete",
+        Change::Add { .. } => "add",
+        Change::Acquire { .. } => "acquire",
+        Change::Renew { .. } => "renew",
+        Change::Release { .. } => "release",
+        Change::Refence { .. } | Change::Group(_) | Change::Step(_) => "apply",
     }
 }
 

@@ -21,9 +21,10 @@ use shoal_protocol::id::Partition;
 use tokio::time::{Instant, sleep};
 
 use super::engine::Call;
+use super::known_keyspace::KnownKeyspace;
 use super::operate::{decode, version_in};
 use super::scan::Row;
-use super::{Client, Collection, Key, Keyspace, Subtree};
+use super::{Client, Collection, Key, Keyspace, Subtree, spans};
 use crate::error::Error;
 use crate::retry::{Repeat, backoff};
 use crate::transport::locked;
@@ -40,9 +41,26 @@ use crate::watching::watcher::{
 /// While no node can serve the watch, it yields the reason (such as `unavailable` or `connect`)
 /// once in each period of the client's deadline, and goes on if it is read further. It ends after
 /// any other error, such as `keyspace_gone` or `limit`.
+///
+/// ```
+/// # use shoal_client::{TryStreamExt, WatchEvent, WatchFrom};
+/// # shoal_server::testing::example(async |client| {
+/// let users = client.keyspace("app").await?.collection("users")?;
+/// users.counter("visits")?.add(1).await?;
+///
+/// let mut watch = users.watch(WatchFrom::Current).await?;
+/// while let Some(event) = watch.try_next().await? {
+///     match event {
+///         WatchEvent::Changed(row) => println!("{:?} is {:?}", row.key, row.counter()),
+///         WatchEvent::CaughtUp => break,
+///         WatchEvent::Restarted | WatchEvent::Progress => {}
+///     }
+/// }
+/// # Ok(()) });
+/// ```
 pub struct Watch {
     client: Client,
-    info: Arc<KeyspaceInfo>,
+    info: Arc<KnownKeyspace>,
     watcher: Watcher<NativeSender>,
     /// The events of the latest response that were not yielded yet.
     ready: VecDeque<(WatchEvent, Option<PartPosition>)>,
@@ -57,7 +75,7 @@ pub struct Watch {
 #[derive(Clone)]
 struct NativeSender {
     client: Client,
-    info: Arc<KeyspaceInfo>,
+    info: Arc<KnownKeyspace>,
     /// The partition of the watched key or collection.
     partition: Partition,
 }
@@ -119,7 +137,44 @@ impl Watch {
     /// even if it is read later.
     async fn begin(
         client: Client,
-        info: Arc<KeyspaceInfo>,
+        info: Arc<KnownKeyspace>,
+        place: Place,
+        below: bool,
+        from: WatchFrom,
+    ) -> Result<Self, Error> {
+        let span = spans::of_data("watch", info.name.as_str(), &place.collection);
+        spans::traced(span, async {
+            loop {
+                let info = Arc::clone(info.latest());
+                let place = Place { keyspace: info.id, ..place.clone() };
+                if let WatchFrom::Position(position) = &from
+                    && position.keyspace() != info.id
+                    && !client.engine.settings.pins_keyspaces
+                {
+                    // Either the handle or the position is of a former keyspace.
+                    if client.engine.find_successor(&info).await {
+                        continue;
+                    }
+                    return Err(RequestError::KeyspaceGone { id: position.keyspace() }.into());
+                }
+
+                let watch =
+                    Self::begin_in(client.clone(), Arc::clone(&info), place, below, from.clone());
+                let error = match watch.await {
+                    Ok(watch) => return Ok(watch),
+                    Err(error) => error,
+                };
+                if !client.engine.can_follow(&info, &error).await {
+                    return Err(error);
+                }
+            }
+        })
+        .await
+    }
+
+    async fn begin_in(
+        client: Client,
+        info: Arc<KnownKeyspace>,
         place: Place,
         below: bool,
         from: WatchFrom,
@@ -203,7 +258,7 @@ impl Stream for Watch {
                     this.ready = events.into();
                 }
                 Err(error) => {
-                    this.has_ended = !is_passing(&error);
+                    this.has_ended = !error.is_retryable();
                     return Poll::Ready(Some(Err(error)));
                 }
             }
@@ -235,30 +290,11 @@ impl WatchSender for NativeSender {
     }
 
     fn patience(&self, error: &Error) -> Duration {
-        if is_passing(error) { self.client.engine.settings.deadline } else { Duration::ZERO }
+        if error.is_retryable() { self.client.engine.settings.deadline } else { Duration::ZERO }
     }
 
     fn error_of(error: RequestError) -> Error {
         Error::Request(error)
-    }
-}
-
-/// Returns whether the same request may succeed later.
-pub(super) fn is_passing(error: &Error) -> bool {
-    match error {
-        Error::Timeout | Error::Connect { .. } => true,
-        // The next request uses a new session.
-        Error::Request(RequestError::SessionExpired | RequestError::ForeignSession) => true,
-        Error::Request(error) => error.is_retryable(),
-        Error::Unknown { .. }
-        | Error::Unmet(_)
-        | Error::Refused(_)
-        | Error::Untrusted { .. }
-        | Error::Config { .. }
-        | Error::Siblings { .. }
-        | Error::TypeConflict { .. }
-        | Error::Value { .. }
-        | Error::Protocol { .. } => false,
     }
 }
 

@@ -38,6 +38,18 @@ pub enum End {
     Responded(RequestError),
 }
 
+impl End {
+    /// Returns a word for logs, without any data of the request.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::NotSent => "connect",
+            Self::Lost => "connection_lost",
+            Self::Responded(error) => error.code(),
+        }
+    }
+}
+
 /// The next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {

@@ -20,6 +20,7 @@ use shoal_protocol::frame::{
     CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame,
 };
 use shoal_protocol::id::RequestId;
+use shoal_protocol::trace::TraceParent;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::AbortHandle;
@@ -67,6 +68,16 @@ struct State {
     closed: bool,
 }
 
+/// A task's share of the connection, which it closes when it ends. That includes the end of its
+/// runtime, after which a client in a `static` must connect again.
+struct Closing(Arc<Shared>);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
 type Response = Result<ClientResponse, RequestError>;
 
 impl Connection {
@@ -107,16 +118,15 @@ impl Connection {
         let capacity = Semaphore::new(IN_FLIGHT_KIB_MAX);
         let shared =
             Arc::new(Shared { state: Mutex::default(), wake_writer: Notify::new(), capacity });
-        let writer = tokio::spawn(write_all(Arc::clone(&shared), stream.writer)).abort_handle();
-        let reader =
-            tokio::spawn(read_all(Arc::clone(&shared), stream.reader, frames)).abort_handle();
+        let writer = tokio::spawn(write_all(Closing(Arc::clone(&shared)), stream.writer));
+        let reader = tokio::spawn(read_all(Closing(Arc::clone(&shared)), stream.reader, frames));
         Ok(Self {
             welcome,
             token: Token::default(),
             retired: AtomicBool::new(false),
             path: stream.path,
             shared,
-            tasks: [writer, reader],
+            tasks: [writer.abort_handle(), reader.abort_handle()],
         })
     }
 
@@ -133,6 +143,11 @@ impl Connection {
     /// Returns the node's welcome.
     pub(crate) const fn welcome(&self) -> &Welcome {
         &self.welcome
+    }
+
+    /// Ends all requests in flight.
+    pub(crate) fn close(&self) {
+        self.shared.close();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -163,6 +178,7 @@ impl Connection {
     pub(crate) async fn call(
         &self,
         call: &ClientCall,
+        parent: Option<TraceParent>,
         left: &AtomicBool,
     ) -> Result<ClientResponse, End> {
         let mut body = BytesMut::with_capacity(USUAL_REQUEST_BYTES);
@@ -176,7 +192,7 @@ impl Connection {
         // The length is at most 16 MiB, so the conversion works.
         let kib = u32::try_from(body.len().div_ceil(1024)).unwrap_or(u32::MAX).max(REQUEST_KIB_MIN);
         let _permit = self.shared.capacity.acquire_many(kib).await.map_err(|_| End::NotSent)?;
-        let mut pending = self.shared.enqueue(&body).ok_or(End::NotSent)?;
+        let mut pending = self.shared.enqueue(&body, parent).ok_or(End::NotSent)?;
         left.store(true, Ordering::Relaxed);
         match (&mut pending.response).await {
             Ok(Ok(response)) => Ok(response),
@@ -197,7 +213,7 @@ impl Drop for Connection {
 
 impl Shared {
     /// Adds a request to the buffer; `None` if the connection is closed.
-    fn enqueue(&self, body: &[u8]) -> Option<PendingRequest<'_>> {
+    fn enqueue(&self, body: &[u8], parent: Option<TraceParent>) -> Option<PendingRequest<'_>> {
         let (sender, response) = oneshot::channel();
         let mut state = locked(&self.state);
         if state.closed {
@@ -206,6 +222,12 @@ impl Shared {
         state.last_request += 1;
         let request = RequestId(state.last_request);
         state.waiting.insert(request, sender);
+        if let Some(parent) = parent {
+            let text = parent.to_string();
+            write_frame(&mut state.out, FrameKind::Trace, request, |out| {
+                codec::encode_to(&text, out)
+            });
+        }
         write_frame(&mut state.out, FrameKind::Request, request, |out| out.extend_from_slice(body));
         drop(state);
         self.wake_writer.notify_one();
@@ -249,7 +271,8 @@ impl Drop for PendingRequest<'_> {
     }
 }
 
-async fn write_all(shared: Arc<Shared>, mut writer: Box<dyn AsyncWrite + Send + Unpin>) {
+async fn write_all(closing: Closing, mut writer: Box<dyn AsyncWrite + Send + Unpin>) {
+    let shared = &closing.0;
     loop {
         let out = {
             let mut state = locked(&shared.state);
@@ -261,14 +284,13 @@ async fn write_all(shared: Arc<Shared>, mut writer: Box<dyn AsyncWrite + Send + 
         if out.is_empty() {
             shared.wake_writer.notified().await;
         } else if writer.write_all(&out).await.is_err() || writer.flush().await.is_err() {
-            shared.close();
             return;
         }
     }
 }
 
 async fn read_all(
-    shared: Arc<Shared>,
+    closing: Closing,
     mut reader: Box<dyn AsyncRead + Send + Unpin>,
     mut frames: FrameReader,
 ) {
@@ -280,7 +302,7 @@ async fn read_all(
         };
         match frame.kind {
             FrameKind::Response => {
-                if let Err(reason) = shared.deliver(&frame) {
+                if let Err(reason) = closing.0.deliver(&frame) {
                     break reason;
                 }
             }
@@ -300,7 +322,6 @@ async fn read_all(
     };
 
     tracing::debug!(%reason, "connection ended");
-    shared.close();
 }
 
 /// Reads the next frame; `None` if the stream ended between two frames.

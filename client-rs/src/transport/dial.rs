@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A bidirectional byte stream to a node. It is closed when both halves are dropped.
@@ -43,4 +44,9 @@ pub(crate) type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Stream, DialErr
 pub(crate) trait Dial: Send + Sync + 'static {
     /// Connects to the node at `address` (`host:port`). Resolves the name again each time.
     fn dial<'a>(&'a self, address: &'a str) -> Dialing<'a>;
+
+    /// Closes all streams, and tells their nodes.
+    fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }

@@ -9,7 +9,7 @@
 //! tried after the others.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::time::Instant;
+use shoal_protocol::trace::TraceParent;
 
 use super::connection::OpenError;
 use super::tokens::{Token, Tokens};
@@ -50,6 +51,15 @@ pub(crate) struct Greeting {
     pub(crate) software: String,
 }
 
+/// The application's function that returns the `traceparent` of the current span.
+pub(crate) struct TraceSource(pub(crate) Box<dyn Fn() -> Option<String> + Send + Sync>);
+
+impl std::fmt::Debug for TraceSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TraceSource")
+    }
+}
+
 /// The nodes of a client.
 pub(crate) struct Pool {
     dial: Arc<dyn Dial>,
@@ -60,6 +70,8 @@ pub(crate) struct Pool {
     regions: Mutex<RegionOrder>,
     /// Error of the latest connection attempt, reported if no node responds at all.
     failure: Mutex<Option<DialError>>,
+    trace_source: Option<TraceSource>,
+    is_closed: AtomicBool,
 }
 
 #[derive(Default)]
@@ -111,7 +123,34 @@ impl Pool {
             nodes: Mutex::default(),
             regions: Mutex::default(),
             failure: Mutex::default(),
+            trace_source: None,
+            is_closed: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn traced_by(self, trace_source: Option<TraceSource>) -> Self {
+        Self { trace_source, ..self }
+    }
+
+    /// Closes all connections, and opens no further ones.
+    pub(crate) async fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        let nodes = std::mem::take(&mut *locked(&self.nodes));
+        for slot in nodes.values().flat_map(|node| node.slots.values()) {
+            if let Some(connection) = locked(&slot.current).take() {
+                connection.close();
+            }
+        }
+        self.dial.close().await;
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the span in which a request is sent. An invalid text counts as none, as in HTTP.
+    fn trace_parent(&self) -> Option<TraceParent> {
+        self.trace_source.as_ref()?.0()?.parse().ok()
     }
 
     /// Locks the order of the regions, to which every new connection reports.
@@ -165,7 +204,8 @@ impl Pool {
         left: &AtomicBool,
     ) -> Result<ClientResponse, End> {
         let connection = self.connection(target, grant).await?;
-        match connection.call(&call(), left).await {
+        let parent = self.trace_parent();
+        match connection.call(&call(), parent, left).await {
             Err(End::Responded(RequestError::Unauthenticated { .. }))
                 if self.greeting.tokens.are_renewed() =>
             {
@@ -173,7 +213,7 @@ impl Pool {
                     .await
                     .map_err(End::Responded)?;
                 connection.retire();
-                self.connection(target, grant).await?.call(&call(), left).await
+                self.connection(target, grant).await?.call(&call(), parent, left).await
             }
             response => response,
         }
@@ -321,6 +361,10 @@ impl Pool {
         target: &Target,
         session: Option<SessionGrant>,
     ) -> Result<Connection, End> {
+        if self.is_closed() {
+            // A final refusal ends the attempts. `Failure` reports it as `closed`.
+            return Err(End::Responded(RequestError::BadRequest { reason: "closed".into() }));
+        }
         let tokens = &self.greeting.tokens;
         let token = tokens.present(None).await.map_err(End::Responded)?;
         match self.open_with(target, session, &token).await {

@@ -5,6 +5,7 @@
 //! base64url. A long one is compressed with zlib first, and marked by `COMPRESSED`.
 //! In a stream of events, `steps` can follow that text.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read;
@@ -14,10 +15,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use flate2::Compression;
 use flate2::read::{ZlibDecoder, ZlibEncoder};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::codec;
-use shoal_protocol::id::PARTITIONS_COUNT;
+use shoal_protocol::id::{KeyspaceId, PARTITIONS_COUNT};
 
 use super::part::{HandledRows, PartPosition};
 use super::{Stage, steps};
@@ -25,9 +26,9 @@ use crate::error::Error;
 
 /// The position of a watch, from which any client can continue it at any node.
 ///
-/// `to_string` and `parse` convert it to and from one word that is safe in URLs. That of a subtree
-/// or a keyspace is some kilobytes long.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// `to_string`, `parse` and serde convert it to and from one word that is safe in URLs. That of a
+/// subtree or a keyspace is some kilobytes long.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchPosition {
     name: KeyspaceName,
     /// Has neither collection nor key if the whole keyspace is watched.
@@ -35,11 +36,24 @@ pub struct WatchPosition {
     /// One for each part.
     pub(super) stages: Vec<Stage>,
     /// The parts that are in the middle of a response.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) handled: BTreeMap<u16, HandledRows>,
 }
 
+/// The fields of a position, as its text holds them.
+#[derive(Serialize, Deserialize)]
+struct EncodedPosition<'a> {
+    name: Cow<'a, KeyspaceName>,
+    place: Cow<'a, Place>,
+    stages: Cow<'a, [Stage]>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    handled: Cow<'a, BTreeMap<u16, HandledRows>>,
+}
+
 impl WatchPosition {
+    /// Returns the keyspace in which the watch has run.
+    pub(crate) const fn keyspace(&self) -> KeyspaceId {
+        self.place.keyspace
+    }
     /// Returns the position before the first request. With `wants_rows`, the watch reports the
     /// current content first.
     pub(super) fn new(name: KeyspaceName, place: Place, below: bool, wants_rows: bool) -> Self {
@@ -76,7 +90,25 @@ impl WatchPosition {
 
 impl fmt::Display for WatchPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&text_of(&codec::encode(self)))
+        let encoded = EncodedPosition {
+            name: Cow::Borrowed(&self.name),
+            place: Cow::Borrowed(&self.place),
+            stages: Cow::Borrowed(&self.stages),
+            handled: Cow::Borrowed(&self.handled),
+        };
+        f.write_str(&text_of(&codec::encode(&encoded)))
+    }
+}
+
+impl Serialize for WatchPosition {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for WatchPosition {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
 }
 
@@ -92,7 +124,13 @@ impl FromStr for WatchPosition {
 
 fn parse(text: &str) -> Option<WatchPosition> {
     let mut pieces = text.split(steps::SEPARATOR);
-    let mut position: WatchPosition = codec::decode(&bytes_of(pieces.next()?)?).ok()?;
+    let encoded: EncodedPosition<'_> = codec::decode(&bytes_of(pieces.next()?)?).ok()?;
+    let mut position = WatchPosition {
+        name: encoded.name.into_owned(),
+        place: encoded.place.into_owned(),
+        stages: encoded.stages.into_owned(),
+        handled: encoded.handled.into_owned(),
+    };
     // The entries of parts that do not exist would stay for ever.
     if position.handled.keys().any(|part| usize::from(*part) >= position.stages.len()) {
         return None;
@@ -133,8 +171,6 @@ const POSITION_BYTES_MAX: u64 = 128 << 10;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::KeyspaceId;
-
     use super::*;
 
     #[test]
@@ -142,6 +178,8 @@ mod tests {
         let place = Place { keyspace: KeyspaceId(7), collection: "".into(), key: "".into() };
         let position = WatchPosition::new(KeyspaceName::new("app").unwrap(), place, true, true);
         let text = position.to_string();
+        assert_eq!(serde_json::to_value(&position).unwrap(), text);
+        assert_eq!(serde_json::from_value(text.clone().into()).ok().as_ref(), Some(&position));
         assert_eq!(text.parse().ok(), Some(position));
         assert!(text[..text.len() / 8 * 4 + 2].parse::<WatchPosition>().is_err());
         assert!(text_of(&vec![0xdc; 8 << 20]).parse::<WatchPosition>().is_err());

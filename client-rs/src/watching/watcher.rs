@@ -40,8 +40,9 @@ pub enum WatchFrom {
     Now,
     /// First report the current content, then `CaughtUp`, then changes.
     Current,
-    /// Continue an earlier watch. It begins with `Restarted` if the position is too old, or of a
-    /// former keyspace with this name.
+    /// Continue an earlier watch. It begins with `Restarted` if the position is too old. The
+    /// position of a former keyspace with this name fails with `keyspace_gone`; over HTTP and in
+    /// `shoal watch`, it restarts, too.
     Position(WatchPosition),
 }
 

@@ -1,5 +1,22 @@
 //! A real cluster inside a test: `Cluster::start(3).await`.
 //!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let mut cluster = shoal_server::testing::Cluster::start(3).await?;
+//! let client = cluster.client().await?;
+//! let visits = client.keyspace("app").await?.collection("stats")?.counter("visits")?;
+//!
+//! cluster.kill(0).await;
+//! visits.add(1).await?;
+//! cluster.restart(0).await?;
+//!
+//! cluster.split(&[2]).await;
+//! assert_eq!(visits.read().await?, 1);
+//! cluster.heal_all().await;
+//! # Ok(()) }
+//! ```
+//!
 //! Shape: each node is the same server as that of `shoal server`. It runs on a thread of its own,
 //! with free loopback ports, a random secret, and data in a temporary directory. Nodes can be
 //! killed, restarted and cut off from each other. Dropping the `Cluster` ends the nodes and deletes
@@ -15,8 +32,9 @@ use std::time::Duration;
 
 use shoal_client::Client;
 use shoal_core::cluster::metadata::JoinMode;
-use shoal_protocol::client::Status;
+use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout, KeyspaceSpec, Status};
 use shoal_protocol::id::NodeId;
+use shoal_protocol::object::Conflict;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -69,6 +87,9 @@ pub enum ClusterError {
     /// The system had no temporary directory, port or randomness.
     #[error("cannot prepare a test cluster: {0}")]
     System(#[from] io::Error),
+    /// The keyspaces could not be created.
+    #[error("cannot create the keyspaces: {0}")]
+    Keyspaces(#[from] shoal_client::Error),
     /// Some nodes did not serve, or did not find each other, in time.
     #[error("not settled after {} s: {reason}", SETTLED_WITHIN.as_secs())]
     NotSettled {
@@ -78,11 +99,25 @@ pub enum ClusterError {
 }
 
 impl Cluster {
-    /// Starts `count` nodes and waits until they serve.
+    /// Starts `count` nodes with the keyspaces of `shoal dev`, which [`DEV_KEYSPACES`] lists.
     ///
     /// # Errors
     /// `ClusterError`.
     pub async fn start(count: u16) -> Result<Self, ClusterError> {
+        let cluster = Self::start_empty(count).await?;
+        let client = cluster.client().await?;
+        for (name, spec) in DEV_KEYSPACES {
+            client.create_keyspace(name, spec).await?;
+        }
+        client.close().await;
+        Ok(cluster)
+    }
+
+    /// Starts `count` nodes without keyspaces, and waits until they serve.
+    ///
+    /// # Errors
+    /// `ClusterError`.
+    pub async fn start_empty(count: u16) -> Result<Self, ClusterError> {
         Self::start_with(count, ServerLimits { disk: small_disk(), ..ServerLimits::default() })
             .await
     }
@@ -301,6 +336,23 @@ impl Cluster {
         self.apply_cuts(b).await;
     }
 
+    /// Splits the network: the nodes of `side` reach each other, but none of the others. Clients
+    /// still reach all nodes.
+    pub async fn split(&mut self, side: &[usize]) {
+        for inner in side {
+            for outer in (0..self.nodes.len()).filter(|index| !side.contains(index)) {
+                self.cut(*inner, outer).await;
+            }
+        }
+    }
+
+    /// Ends all cuts and splits.
+    pub async fn heal_all(&mut self) {
+        for (a, b) in self.cuts.clone() {
+            self.heal(a, b).await;
+        }
+    }
+
     /// Waits until every running node serves, and reaches exactly those running nodes that it is
     /// not cut off from. Restarts the nodes that end to set their files aside, as `shoal server`
     /// does.
@@ -402,6 +454,27 @@ impl Drop for Cluster {
     }
 }
 
+/// Runs an example of the client's documentation with a client of a new node. The example is
+/// spawned, as a handler of a web framework is, so its futures must be `Send`.
+///
+/// # Panics
+/// If the example fails.
+#[doc(hidden)]
+pub fn example<F>(run: impl FnOnce(Client) -> F)
+where
+    F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+{
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime starts").block_on(async {
+        let cluster = Cluster::start(1).await.expect("a node starts");
+        // A busy machine must not fail the example.
+        let builder = Client::builder().deadline(SETTLED_WITHIN);
+        let client = builder.connect(&cluster.url()).await.expect("the node serves");
+        let ended = tokio::spawn(run(client)).await.expect("the example does not panic");
+        ended.expect("the example succeeds");
+    });
+}
+
 fn is_alive(status: &Status, node: NodeId) -> bool {
     status.members.iter().any(|member| member.endpoint.node == node && member.is_reachable())
 }
@@ -416,6 +489,19 @@ fn random_secret() -> io::Result<ClusterSecret> {
     let mut bytes = [0; SECRET_BYTES];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;
     Ok(ClusterSecret::new(bytes))
+}
+
+/// The keyspaces of `shoal dev` and of [`Cluster::start`]: `cache` has keys without collections and
+/// keeps the last write, `core` is consistent, `docs` is for documents, and `app` keeps siblings.
+pub const DEV_KEYSPACES: [(&str, KeyspaceSpec); 4] = [
+    ("cache", KeyspaceSpec::new(KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww))),
+    ("core", with_collections(KeyspaceKind::Consistent)),
+    ("docs", with_collections(KeyspaceKind::merging(Conflict::DeleteWins))),
+    ("app", with_collections(KeyspaceKind::merging(Conflict::Siblings))),
+];
+
+const fn with_collections(kind: KeyspaceKind) -> KeyspaceSpec {
+    KeyspaceSpec::new(KeyspaceLayout::Collection, kind)
 }
 
 /// How long `settled` waits: far longer than any healthy start, link or detection of a loss takes.

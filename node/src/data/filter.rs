@@ -2,7 +2,8 @@
 //! clients use.
 
 use serde_json::json;
-use shoal_client::{Filter, RequestError, Term};
+use shoal_client::{Filter, RequestError};
+use shoal_protocol::query::Term;
 
 use crate::terminal::failure::Failure;
 

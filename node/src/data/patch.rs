@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::value::RawValue;
-use shoal_client::{Client, Element, Error, Patch};
+use shoal_client::{Change, Client, Element, Error, Filter, Patch};
 use shoal_protocol::address::Address;
 use shoal_protocol::error::RequestError;
 
@@ -72,20 +72,14 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
             return print_written(&args.address, &written.map_err(explained)?, out);
         };
 
-        let is_plain = args.add.is_empty() && args.set_add.is_empty() && args.set_remove.is_empty();
-        if !is_plain || args.acks.is_given() {
-            return Err(Failure::usage(
-                "a consistent keyspace takes only a merge patch, its conditions and its expiry",
-            ));
+        if args.acks.is_given() {
+            return Err(Failure::usage("a consistent keyspace takes neither --w nor --sloppy"));
         }
         let key = args
             .expires_in
             .map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds.into())));
-        print_version(
-            &key,
-            key.patch_when(&merge, &filter, args.conditions.condition(false)).await?,
-            out,
-        )
+        let change = args.change(&merge, &filter)?;
+        print_version(&key, key.apply(change).await?.version, out)
     };
     connect.in_session(patch).await.map_err(|failure| match failure.code() {
         "wrong_type" => failure,
@@ -95,6 +89,16 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 }
 
 impl Args {
+    /// Returns the change of a consistent key. A merge patch alone is sent as it is, because then
+    /// it can have any number of fields.
+    fn change(&self, merge: &RawValue, filter: &Filter) -> Result<Change, Error> {
+        let condition = self.conditions.condition(false);
+        if !(self.add.is_empty() && self.set_add.is_empty() && self.set_remove.is_empty()) {
+            return self.patch(merge).into_change(filter, condition);
+        }
+        let patch = shoal_client::value::json(merge)?;
+        Ok(Change::Patch { patch, filter: filter.where_json()?, condition, parents: None })
+    }
     fn patch(&self, merge: &RawValue) -> Patch {
         let patch = self
             .add

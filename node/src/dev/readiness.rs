@@ -6,7 +6,8 @@ use std::time::Duration;
 use shoal_client::url::ClusterUrl;
 use shoal_client::{Client, Error};
 use shoal_protocol::client::{KeyspaceKind, KeyspaceLayout, KeyspaceSpec, MemberStatus, Status};
-use shoal_protocol::object::Conflict;
+use shoal_server::testing::DEV_KEYSPACES;
+
 use tokio::time::{Instant, sleep};
 
 use super::POLL_EVERY;
@@ -26,12 +27,9 @@ pub(super) async fn of_cluster(
     }
 
     let client = Client::builder().access_token(token).connect(&url.to_string()).await?;
-    for (name, layout, kind) in [
-        ("cache", KeyspaceLayout::Key, KeyspaceKind::merging(Conflict::Lww)),
-        ("core", KeyspaceLayout::Collection, KeyspaceKind::Consistent),
-        ("docs", KeyspaceLayout::Collection, KeyspaceKind::merging(Conflict::DeleteWins)),
-    ] {
-        ensure_keyspace(&client, name, layout, kind).await?;
+    let [others @ .., (app, app_spec)] = DEV_KEYSPACES;
+    for (name, spec) in others {
+        ensure_keyspace(&client, name, spec.layout, spec.kind).await?;
     }
 
     if let Some(login) = login {
@@ -41,13 +39,7 @@ pub(super) async fn of_cluster(
         }
     }
     // A policy that names `app` has created it for documents.
-    ensure_keyspace(
-        &client,
-        "app",
-        KeyspaceLayout::Collection,
-        KeyspaceKind::merging(Conflict::Siblings),
-    )
-    .await
+    ensure_keyspace(&client, app, app_spec.layout, app_spec.kind).await
 }
 
 /// Creates a keyspace, unless one of this name exists.

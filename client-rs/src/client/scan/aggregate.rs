@@ -14,6 +14,18 @@ use crate::error::Error;
 use crate::value;
 
 /// The result of [`Scan::aggregate`].
+///
+/// ```
+/// use shoal_client::AggregateFunction::{Max, Sum};
+/// # shoal_server::testing::example(async |client| {
+/// let todos = client.keyspace("docs").await?.collection("todos")?;
+/// # for (key, due) in [("a", 30), ("b", 10), ("c", 20)] {
+/// #     todos.document(key)?.put(&serde_json::json!({ "due": due })).await?;
+/// # }
+/// let totals = todos.find().aggregate(&[(Sum, "due"), (Max, "due")]).await?;
+/// assert_eq!(totals.value::<i64>(Sum, "due")?, 60);
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Aggregates {
     /// The rows that matched, with or without the fields.
@@ -27,7 +39,7 @@ impl Scan {
     /// Counts the rows, up to the `limit`.
     ///
     /// # Errors
-    /// See docs/reference/errors.md.
+    /// See [`Error`].
     pub async fn count(self) -> Result<Count, Error> {
         Ok(self.aggregate(&[]).await?.count)
     }
@@ -38,7 +50,7 @@ impl Scan {
     /// # Errors
     /// `bad_query`, also with a `limit`, because the rows are read in any order. `limit` if a sum
     /// has more than 400 digits on one side of its point, or `Min` or `Max` meets a term of more
-    /// than 4 KiB. For others see docs/reference/errors.md.
+    /// than 4 KiB. For others see [`Error`].
     pub async fn aggregate(
         self,
         aggregates: &[(AggregateFunction, &str)],

@@ -13,6 +13,18 @@ use crate::error::Error;
 use crate::value;
 
 /// A query for some fields of each row; see [`Scan::select`].
+///
+/// ```
+/// # use serde_json::{Value, json};
+/// # shoal_server::testing::example(async |client| {
+/// let todos = client.keyspace("docs").await?.collection("todos")?;
+/// # for (key, due) in [("a", 30), ("b", 10), ("c", 20)] {
+/// #     todos.document(key)?.put(&serde_json::json!({ "due": due })).await?;
+/// # }
+/// let page = todos.find().select(["due"]).page().await?;
+/// assert_eq!(page.rows[0].fields::<Value>()?, json!({ "due": 30 }));
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Select(Scan);
 
@@ -42,16 +54,7 @@ impl Select {
     /// # Errors
     /// As for [`Scan::page`].
     pub async fn page(&self) -> Result<Page<SelectedRow>, Error> {
-        let Page { rows, cursor, complete, left_out, index, examined } =
-            self.0.encoded_page().await?;
-        Ok(Page {
-            rows: rows.into_iter().map(SelectedRow::of).collect(),
-            cursor,
-            complete,
-            left_out,
-            index,
-            examined,
-        })
+        Ok(self.0.encoded_page().await?.with_rows(|row| Some(SelectedRow::of(row))))
     }
 
     /// Returns a stream of all rows. It ends after an error of `page`.
@@ -68,6 +71,7 @@ impl SelectedRow {
     /// `value` if they cannot be read as `T`.
     pub fn fields<T: DeserializeOwned>(&self) -> Result<T, Error> {
         value::decode(&Value::json(self.json.clone()))
+            .map_err(|error| error.in_key(&self.collection, &self.key))
     }
 
     fn of(row: client::Row) -> Self {

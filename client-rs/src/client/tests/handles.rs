@@ -67,7 +67,7 @@ async fn typed_handles_also_work_inside_maps() {
     profile.remove("deep").await.unwrap();
     let fields = profile.read().await.unwrap();
     assert_eq!(fields.keys().collect::<Vec<_>>(), ["name", "visits"]);
-    assert_eq!(chat.set("ada").unwrap().read().await.unwrap_err().code(), "wrong_type");
+    assert_eq!(chat.set("ada").unwrap().elements().await.unwrap_err().code(), "wrong_type");
 
     profile.delete().await.unwrap();
     assert_eq!(profile.read().await.unwrap(), BTreeMap::new());
@@ -180,7 +180,7 @@ async fn scans_page_resume_and_count() {
         rows.iter().map(|row| row.as_ref().unwrap().value().unwrap().unwrap()).collect();
     assert_eq!(values, [0, 1, 2, 3, 4, 5, 6]);
     let page = chat.scan().limit(2).page().await.unwrap();
-    let cursor = page.cursor.unwrap().to_string().parse().unwrap();
+    let cursor: crate::Cursor = page.cursor.unwrap().to_string().parse().unwrap();
     let rest: Vec<_> =
         chat.scan().keys_only().page_rows(2).limit(3).cursor(cursor).rows().collect().await;
     let keys: Vec<_> = rest.into_iter().map(|row| row.unwrap().key).collect();

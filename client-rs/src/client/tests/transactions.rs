@@ -59,7 +59,7 @@ async fn the_function_runs_again_after_a_conflict_but_not_after_an_unknown_outco
     let (cluster, client, key) = start(1).await;
     cluster.script("a", &[CONFLICT, Act::ApplyThenSilence]);
     let spawned =
-        tokio::spawn(async move { client.transaction(async move |tx| tx.put(&key, &1)).await });
+        tokio::spawn(async move { client.transaction(async |tx| tx.put(&key, &1)).await });
     assert_eq!(spawned.await.unwrap().unwrap_err().code(), "unknown");
     assert!(matches!(idempotency_keys(&cluster)[..], [first, second] if first != second));
 }
@@ -82,7 +82,7 @@ async fn no_condition_or_write_is_silently_dropped() {
 #[tokio::test(start_paused = true)]
 async fn an_error_of_the_function_is_returned_and_nothing_is_sent() {
     let (cluster, client, key) = start(1).await;
-    let failed = client.try_transaction::<(), Box<dyn std::error::Error>>(async |tx| {
+    let failed = client.try_transaction::<(), Box<dyn std::error::Error>, _>(async |tx| {
         tx.put(&key, &1)?;
         Err("insufficient funds".into())
     });

@@ -11,6 +11,15 @@ use crate::error::Error;
 use crate::value;
 
 /// A register.
+///
+/// ```
+/// # shoal_server::testing::example(async |client| {
+/// let users = client.keyspace("app").await?.collection("users")?;
+/// let topic = users.register("topic")?;
+/// topic.update(|_siblings: Vec<String>| "fish".to_owned()).await?;
+/// assert_eq!(topic.read().await?.value::<String>()?.as_deref(), Some("fish"));
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Register {
     pub(super) key: Key,
@@ -21,7 +30,7 @@ impl Register {
     /// Reads the register. An absent register has no values.
     ///
     /// # Errors
-    /// `wrong_type`, `type_conflict`, or the read failed: see docs/reference/errors.md.
+    /// `wrong_type`, `type_conflict`, or the read failed: see [`Error`].
     pub async fn read(&self) -> Result<Entry, Error> {
         Entry::new(self.key.read().await?, self.path.clone())
     }
@@ -31,7 +40,7 @@ impl Register {
     ///
     /// # Errors
     /// `bad_request` in a `siblings` keyspace, where a write must say which values it replaces: use
-    /// `read` and `replace`, `update`, or `add_sibling`. For others see docs/reference/errors.md;
+    /// `read` and `replace`, `update`, or `add_sibling`. For others see [`Error`];
     /// `unknown` contains the bound operation.
     pub fn put<T: Serialize + ?Sized>(
         &self,
@@ -41,10 +50,10 @@ impl Register {
         async { put?.await }
     }
 
-    /// Like `put`, with a value of any content type.
+    /// Like [`put`](Self::put), with a value of any content type.
     ///
     /// # Errors
-    /// See `put`.
+    /// See [`put`](Self::put).
     pub fn put_value(&self, value: Value) -> impl Future<Output = Result<Written, Error>> + use<> {
         let put = match self.key.info.spec.kind {
             KeyspaceKind::Merging { conflict: Conflict::Siblings, .. } => None,
@@ -59,7 +68,7 @@ impl Register {
     /// Adds `value` as JSON, and keeps the existing values.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation.
+    /// See [`Error`]; `unknown` contains the bound operation.
     pub fn add_sibling<T: Serialize + ?Sized>(
         &self,
         value: &T,
@@ -68,10 +77,10 @@ impl Register {
         async { add?.await }
     }
 
-    /// Like `add_sibling`, with a value of any content type.
+    /// Like [`add_sibling`](Self::add_sibling), with a value of any content type.
     ///
     /// # Errors
-    /// See `add_sibling`.
+    /// See [`add_sibling`](Self::add_sibling).
     pub fn add_sibling_value(
         &self,
         value: Value,
@@ -84,7 +93,7 @@ impl Register {
     /// has `expires_in`.
     ///
     /// # Errors
-    /// `value` if a value cannot be read as `T`. For others see docs/reference/errors.md; `unknown`
+    /// `value` if a value cannot be read as `T`. For others see [`Error`]; `unknown`
     /// contains the bound operation.
     pub async fn update<T: Serialize + DeserializeOwned>(
         &self,
@@ -98,7 +107,7 @@ impl Register {
     /// Reads the register and removes its values.
     ///
     /// # Errors
-    /// See docs/reference/errors.md; `unknown` contains the bound operation.
+    /// See [`Error`]; `unknown` contains the bound operation.
     pub fn delete(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
         self.operate(Operation::Delete)
     }

@@ -9,7 +9,7 @@ use shoal_protocol::object::Value;
 use shoal_protocol::transaction::{ActionKind, KeyAction};
 
 use super::{Versioned, inclusive};
-use crate::client::Filter;
+use crate::client::{Filter, Patch};
 use crate::error::Error;
 use crate::value;
 
@@ -18,6 +18,19 @@ use crate::value;
 ///
 /// A put, patch, delete or check takes one `if_` condition. With any other use of them, the commit
 /// fails with `bad_request`.
+///
+/// ```
+/// # use shoal_client::Action;
+/// # shoal_server::testing::example(async |client| {
+/// let shop = client.keyspace("core").await?.collection("shop")?;
+/// let stock = shop.versioned("lamps")?;
+/// stock.put(&3).await?;
+///
+/// let order = Action::put(&shop.versioned("order:17")?, "lamp")?.if_absent();
+/// let results = client.commit([Action::add(&stock, -1, 0..), order]).await?;
+/// assert_eq!(results[0].number, Some(2));
+/// # Ok(()) });
+/// ```
 #[derive(Clone, Debug)]
 #[must_use = "an action does nothing until it is committed"]
 pub struct Action {
@@ -46,26 +59,22 @@ impl Action {
         Self::new(key, ActionKind::Write(Change::Put { value, condition: Condition::Always }))
     }
 
-    /// Applies a JSON merge patch if the value matches `filter`, as [`Versioned::patch`] does.
+    /// Changes some fields, as [`Versioned::patch`] does.
     ///
     /// # Errors
-    /// `value` or `bad_query`.
-    pub fn patch<T: Serialize + ?Sized>(
-        key: &Versioned,
-        patch: &T,
-        filter: &Filter,
-    ) -> Result<Self, Error> {
-        let patch = Value { expires_at: key.key.expiry(), ..value::json(patch)? };
-        let filter = filter.where_json()?;
-        Ok(Self::new(
-            key,
-            ActionKind::Write(Change::Patch {
-                patch,
-                filter,
-                condition: Condition::Always,
-                parents: None,
-            }),
-        ))
+    /// The patch is invalid.
+    pub fn patch(key: &Versioned, patch: Patch) -> Result<Self, Error> {
+        Self::patch_if(key, patch, &Filter::new())
+    }
+
+    /// Does the same if the key has a value that matches `filter`.
+    ///
+    /// # Errors
+    /// The patch or the filter is invalid.
+    pub fn patch_if(key: &Versioned, patch: Patch, filter: &Filter) -> Result<Self, Error> {
+        let mut change = patch.into_change(filter, Condition::Always)?;
+        change.expire_by_default(key.key.expiry());
+        Ok(Self::new(key, ActionKind::Write(change)))
     }
 
     /// Adds to a whole number within `bounds`, as [`Versioned::add`] does.

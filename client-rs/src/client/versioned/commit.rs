@@ -18,7 +18,7 @@ use super::action::misuse;
 use super::{Action, Current, Versioned};
 use crate::client::engine::{Engine, Left};
 use crate::client::operate::not_a;
-use crate::client::{Client, Key};
+use crate::client::{Client, Key, spans};
 use crate::error::{Error, RefusedAction};
 use crate::retry::{End, Repeat};
 use crate::transport::{Target, locked};
@@ -28,42 +28,34 @@ impl Client {
     ///
     /// A transaction has 1 to 100 actions on distinct keys of consistent keyspaces, and up to 4 MiB
     /// of values. The client repeats it until the shortest deadline of its keys, and it counts
-    /// once.
-    ///
-    /// ```no_run
-    /// # use shoal_client::{Action, Client, Error, Versioned};
-    /// # async fn example(client: Client, stock: Versioned, order: Versioned)
-    /// # -> Result<(), Error> {
-    /// let actions = [Action::add(&stock, -1, 0..), Action::put(&order, "lamp")?.if_absent()];
-    /// let results = client.commit(actions).await?;
-    /// println!("{:?} lamps are left", results[0].number);
-    /// # Ok(()) }
-    /// ```
+    /// once. [`Action`] has an example.
     ///
     /// # Errors
     /// `refused` names each action whose condition does not hold. `conflict`: other requests kept
-    /// the keys busy. After `unknown`, all actions or none have happened. See
-    /// docs/reference/errors.md for others.
-    pub async fn commit(
+    /// the keys busy. After `unknown`, all actions or none have happened. See [`Error`] for others.
+    pub fn commit(
         &self,
         actions: impl IntoIterator<Item = Action>,
-    ) -> Result<Vec<ActionResult>, Error> {
-        self.engine.commit(&Vec::from_iter(actions), None).await
+    ) -> impl Future<Output = Result<Vec<ActionResult>, Error>> + Send {
+        // The future holds no iterator, whose closures could keep it from being `Send`.
+        let mut actions = Vec::from_iter(actions);
+        async move { self.commit_latest("commit", &mut actions, None).await }
     }
 
-    /// Like `commit`, with an idempotency key that the caller keeps. After `unknown`, the same call
-    /// returns the outcome, also in another process, for as long as the cluster remembers it. Later
-    /// it returns `unknown`, and has no effect.
+    /// Like [`commit`](Self::commit), with an idempotency key that the caller keeps. After
+    /// `unknown`, the same call returns the outcome, also in another process, for as long as the
+    /// cluster remembers it. Later it returns `unknown`, and has no effect.
     ///
     /// # Errors
-    /// As for `commit`, and `idempotency_key_reused`. Only `refused` and `conflict` hold for
-    /// earlier calls, too.
-    pub async fn commit_once(
+    /// As for [`commit`](Self::commit), and `idempotency_key_reused`. Only `refused` and `conflict`
+    /// hold for earlier calls, too.
+    pub fn commit_once(
         &self,
         idempotency_key: IdempotencyKey,
         actions: impl IntoIterator<Item = Action>,
-    ) -> Result<Vec<ActionResult>, Error> {
-        self.engine.commit(&Vec::from_iter(actions), Some(idempotency_key)).await
+    ) -> impl Future<Output = Result<Vec<ActionResult>, Error>> + Send {
+        let mut actions = Vec::from_iter(actions);
+        async move { self.commit_latest("commit", &mut actions, Some(idempotency_key)).await }
     }
 
     /// Returns a new idempotency key for `commit_once`. It contains the time, so use it at once.
@@ -77,23 +69,72 @@ impl Client {
     ///
     /// # Errors
     /// `conflict` if the keys kept changing until the deadline; `limit` above 4 MiB of values.
-    pub async fn snapshot<'a>(
+    pub fn snapshot<'a>(
         &self,
         keys: impl IntoIterator<Item = &'a Versioned>,
-    ) -> Result<Vec<Current>, Error> {
-        let gets: Vec<Action> = keys.into_iter().map(Action::get).collect();
-        let results = self.engine.commit(&gets, None).await?;
-        Ok(gets
-            .into_iter()
-            .zip(results)
-            .map(|(get, result)| Current::of(get.key, result))
-            .collect())
+    ) -> impl Future<Output = Result<Vec<Current>, Error>> + Send {
+        let mut gets: Vec<Action> = keys.into_iter().map(Action::get).collect();
+        async move {
+            let results = self.commit_latest("snapshot", &mut gets, None).await?;
+            let read = gets.iter().zip(results);
+            Ok(read.map(|(get, result)| Current::of(&get.key, result)).collect())
+        }
+    }
+
+    /// Commits the actions in the keyspaces that have their names now.
+    async fn commit_latest(
+        &self,
+        name: &'static str,
+        actions: &mut [Action],
+        given: Option<IdempotencyKey>,
+    ) -> Result<Vec<ActionResult>, Error> {
+        spans::traced(spans::of_cluster(name), async {
+            loop {
+                for action in actions.iter_mut() {
+                    action.key = action.key.latest();
+                }
+                if let Some(given) = given {
+                    refuse_repetition_after_drop(actions, given)?;
+                }
+                let error = match self.engine.commit(actions, given).await {
+                    Ok(results) => return Ok(results),
+                    Err(error) => error,
+                };
+                if !can_follow(actions, &error).await {
+                    return Err(error);
+                }
+            }
+        })
+        .await
+    }
+}
+
+/// Returns whether `error` names a dropped keyspace of the actions that has a successor.
+pub(super) async fn can_follow(actions: &[Action], error: &Error) -> bool {
+    let gone =
+        actions.iter().map(|action| &action.key.key).filter(|key| key.info.is_gone_by(error));
+    let gone: Vec<&Key> = gone.collect();
+    for key in &gone {
+        if !key.can_follow(error).await {
+            return false;
+        }
+    }
+    !gone.is_empty()
+}
+
+/// An idempotency key from before a drop may have committed in the old keyspace. The restored one
+/// has the effects but not the key, so they would count twice.
+fn refuse_repetition_after_drop(actions: &[Action], given: IdempotencyKey) -> Result<(), Error> {
+    let mut predecessors = actions.iter().filter_map(|action| action.key.key.info.predecessor());
+    match predecessors.find(|predecessor| given.stamp <= Stamp::of(predecessor.left_at)) {
+        Some(predecessor) => Err(RequestError::KeyspaceGone { id: predecessor.id }.into()),
+        None => Ok(()),
     }
 }
 
 impl Current {
-    pub(super) fn of(key: Versioned, result: ActionResult) -> Self {
-        Self { key, value: result.value, version: result.version, lease: None }
+    pub(super) fn of(key: &Versioned, result: ActionResult) -> Self {
+        Self { key: key.pinned(), value: result.value, version: result.version, lease: None }
     }
 }
 

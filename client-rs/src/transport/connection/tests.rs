@@ -116,7 +116,7 @@ async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
 async fn responses_may_come_in_any_order_and_requests_are_sent_together() {
     let (connection, mut node, writes) = connected().await;
     let before = writes.load(Ordering::Relaxed);
-    let calls = join_all((0..100).map(|_| async { connection.call(&CALL, &LEFT).await }));
+    let calls = join_all((0..100).map(|_| async { connection.call(&CALL, None, &LEFT).await }));
     let (responses, ()) = tokio::join!(calls, async {
         let mut requests = Vec::new();
         for _ in 0..100 {
@@ -137,12 +137,12 @@ async fn responses_may_come_in_any_order_and_requests_are_sent_together() {
 #[tokio::test]
 async fn open_requests_are_lost_when_the_connection_ends_and_later_ones_are_not_sent() {
     let (connection, mut node, _) = connected().await;
-    let (lost, ()) = tokio::join!(connection.call(&CALL, &LEFT), async {
+    let (lost, ()) = tokio::join!(connection.call(&CALL, None, &LEFT), async {
         node.next().await;
         drop(node);
     });
     assert_eq!(lost, Err(End::Lost));
-    assert_eq!(connection.call(&CALL, &LEFT).await, Err(End::NotSent));
+    assert_eq!(connection.call(&CALL, None, &LEFT).await, Err(End::NotSent));
     assert!(connection.is_closed());
 }
 
@@ -150,7 +150,7 @@ async fn open_requests_are_lost_when_the_connection_ends_and_later_ones_are_not_
 async fn a_goodbye_or_an_invalid_frame_ends_the_connection_and_its_open_requests() {
     for kind in [FrameKind::Goodbye, FrameKind::Response, FrameKind::Hello] {
         let (connection, mut node, _) = connected().await;
-        let (lost, ()) = tokio::join!(connection.call(&CALL, &LEFT), async {
+        let (lost, ()) = tokio::join!(connection.call(&CALL, None, &LEFT), async {
             node.next().await;
             node.send(kind, 1, &7_u8).await;
         });
@@ -162,12 +162,12 @@ async fn a_goodbye_or_an_invalid_frame_ends_the_connection_and_its_open_requests
 async fn a_late_response_to_a_caller_that_gave_up_is_ignored() {
     let (connection, mut node, _) = connected().await;
     {
-        let mut given_up = std::pin::pin!(connection.call(&CALL, &LEFT));
+        let mut given_up = std::pin::pin!(connection.call(&CALL, None, &LEFT));
         assert!((&mut given_up).now_or_never().is_none());
         assert_eq!(connection.in_flight_count(), 1);
     }
     assert_eq!(connection.in_flight_count(), 0);
-    let (response, ()) = tokio::join!(connection.call(&CALL, &LEFT), async {
+    let (response, ()) = tokio::join!(connection.call(&CALL, None, &LEFT), async {
         let first = node.next().await.request.0;
         let second = node.next().await.request.0;
         node.respond(first, "late").await;
@@ -180,8 +180,9 @@ async fn a_late_response_to_a_caller_that_gave_up_is_ignored() {
 async fn requests_above_the_limit_wait_until_others_complete() {
     let (connection, mut node, _) = connected().await;
     let count = IN_FLIGHT_KIB_MAX / REQUEST_KIB_MIN as usize;
-    let mut calls =
-        Box::pin(join_all((0..=count).map(|_| async { connection.call(&CALL, &LEFT).await })));
+    let mut calls = Box::pin(join_all(
+        (0..=count).map(|_| async { connection.call(&CALL, None, &LEFT).await }),
+    ));
     // The runtime limits how much a task can do before it must yield.
     for _ in 0..count {
         assert!((&mut calls).now_or_never().is_none());

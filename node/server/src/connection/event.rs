@@ -65,6 +65,8 @@ pub(crate) enum Event {
     },
     /// The next request from this peer belongs to a trace.
     Trace { link: LinkId, request: RequestId, parent: TraceParent },
+    /// The call of a native client that belongs to a trace.
+    TracedCall { input: Box<Input>, parent: TraceParent },
     /// An HTTP client requests a session.
     Grant {
         credentials: PresentedCredentials,

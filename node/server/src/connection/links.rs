@@ -31,6 +31,7 @@ use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::peer::{
     PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
 };
+use shoal_protocol::trace::TraceParent;
 use shoal_protocol::watch::WatchRequest;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
@@ -91,15 +92,22 @@ where
             return Err(LinkEnd::Refused(error));
         }
         let caller = Caller { session: welcome.session.actor, principal, features };
+        let client = ConnectedClient { connection, caller };
         send_frame(&outbox, FrameKind::Welcome, &welcome)?;
 
         loop {
             outbox.until_responses_fit().await;
             // One read can bring thousands of requests.
             step().await;
-            let frame = frames.next_within(&outbox).await?;
+            let mut frame = frames.next_within(&outbox).await?;
+            // A request that belongs to a trace follows a frame with its `traceparent`.
+            let mut parent = None;
+            if frame.kind == FrameKind::Trace {
+                parent = Some(decode::<String>(&frame)?.parse().map_err(bad)?);
+                frame = frames.next_within(&outbox).await?;
+            }
             expect(&frame, FrameKind::Request)?;
-            take_client_call(frame, connection, &caller, &outbox, sender).await?;
+            take_client_call(frame, parent, &client, &outbox, sender).await?;
         }
     };
 
@@ -239,10 +247,16 @@ where
     end
 }
 
+/// A client whose hello was accepted.
+struct ConnectedClient {
+    connection: ConnectionId,
+    caller: Caller,
+}
+
 async fn take_client_call(
     frame: Frame,
-    connection: ConnectionId,
-    caller: &Caller,
+    parent: Option<TraceParent>,
+    ConnectedClient { connection, caller }: &ConnectedClient,
     outbox: &Outbox,
     sender: &EventSender,
 ) -> Result<(), LinkEnd> {
@@ -274,12 +288,16 @@ async fn take_client_call(
     let error = match decode_call(frame.body, caller.principal.tenant, &sender.decoder).await {
         Ok(call) if has_capacity(&call) => {
             let place = sender.reserve().await?;
-            place.send(Event::Input(Input::ClientCall {
-                connection,
+            let input = Input::ClientCall {
+                connection: *connection,
                 request,
                 caller: caller.clone(),
                 call,
-            }));
+            };
+            place.send(match parent {
+                Some(parent) => Event::TracedCall { input: Box::new(input), parent },
+                None => Event::Input(input),
+            });
             return Ok(());
         }
         Ok(_) => overloaded(Resource::Memory),

@@ -248,6 +248,10 @@ impl EventLoop<'_> {
         let now = self.node.now();
         match event {
             Event::Input(input) => self.input(now, input, None),
+            Event::TracedCall { input, parent } => {
+                let id = format!("{:032x}", parent.trace).into();
+                self.input(now, *input, Some(&RequestName { id, trace: Some(parent) }));
+            }
             Event::Drain => self.begin_drain(),
             Event::Trace { link, request, parent } => {
                 self.tracer.on_peer_request((link, request), parent, now.instant)
@@ -373,8 +377,8 @@ impl EventLoop<'_> {
         status
     }
 
-    /// Passes an input to the node. `name` is set for HTTP requests. A stopping node refuses
-    /// requests of clients and still responds to those of other nodes.
+    /// Passes an input to the node. `name` is set for HTTP requests and traced calls. A stopping
+    /// node refuses requests of clients and still responds to those of other nodes.
     fn input(&mut self, now: Now, input: Input, name: Option<&RequestName>) {
         if let Input::ClientCall { connection, request, caller, call } = &input {
             let of = (*connection, *request);

@@ -217,18 +217,24 @@ impl Teller {
         call.kind = "transfers by versions";
         call.added = vec![(chosen[0], -amount), (chosen[1], amount)];
         let receipt = self.receipt(call.receipt).await?;
+        // The checker needs the reads of the last run, also if its outcome is unknown.
+        let last_seen = std::sync::Mutex::new(Vec::new());
         let transfer = self.client.transaction(async |tx| {
-            call.seen.clear();
+            last_seen.lock().unwrap().clear();
+            let mut seen = Vec::new();
             for &account in chosen {
                 let balance = tx.get(&self.accounts[account]).await?.unwrap_or(0);
-                call.seen.push((account, balance));
+                seen.push((account, balance));
+                last_seen.lock().unwrap().clone_from(&seen);
             }
-            for (&(account, balance), &(_, by)) in call.seen.iter().zip(&call.added) {
+            for (&(account, balance), &(_, by)) in seen.iter().zip(&call.added) {
                 tx.put(&self.accounts[account], &(balance + by))?;
             }
             tx.add(&receipt, 1, ..CLOSED)
         });
-        transfer.await
+        let result = transfer.await;
+        call.seen = last_seen.into_inner().unwrap();
+        result
     }
 
     async fn snapshot(&self, call: &mut BankCall) -> Result<(), Error> {

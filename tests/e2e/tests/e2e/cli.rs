@@ -9,6 +9,7 @@ mod access;
 mod attacks;
 mod backup;
 mod certificates;
+mod clients_table;
 mod clocks;
 mod cluster;
 mod connect_info;

@@ -60,7 +60,7 @@ async fn values_of_every_type_are_the_same_through_another_node() {
     theirs.set("tags").unwrap().remove("a").await.unwrap();
     assert_eq!(ours.set("tags").unwrap().read().await.unwrap(), [Element::Text("b".into())].into());
     theirs.set("tags").unwrap().clear().await.unwrap();
-    assert_eq!(ours.set("tags").unwrap().read().await.unwrap(), BTreeSet::new());
+    assert_eq!(ours.set("tags").unwrap().elements().await.unwrap(), BTreeSet::new());
 
     ours.flag("on").unwrap().enable().await.unwrap();
     assert!(theirs.flag("on").unwrap().read().await.unwrap());
@@ -254,7 +254,7 @@ async fn a_stored_session_continues_in_the_next_process() {
 #[tokio::test]
 async fn each_kind_of_error_has_its_own_code() {
     let (cluster, client) = start().await;
-    let other = Cluster::start(1).await.unwrap();
+    let other = Cluster::start_empty(1).await.unwrap();
     let foreign = cluster.url().replace(cluster.ca_pin(), other.ca_pin());
     assert_eq!(code(Client::connect(&foreign).await), "untrusted");
     let nobody = format!("shoal://127.0.0.1:1/?ca={}", cluster.ca_pin());

@@ -12,7 +12,7 @@ use shoal_sim::cluster::stage::CONSISTENT;
 const LONG: Duration = Duration::from_secs(600);
 
 async fn start() -> (Cluster, Collection) {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = Cluster::start_empty(3).await.unwrap();
     let client = cluster.client().await.unwrap();
     client
         .create_keyspace("core", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..CONSISTENT })
@@ -108,14 +108,14 @@ async fn a_transaction_runs_again_if_a_key_that_it_has_read_changes() {
     client.commit([Action::put(&price, &10).unwrap(), Action::add(&stock, 1, ..)]).await.unwrap();
 
     // The price changes between two reads, and in the next run before the commit.
-    let mut seen = Vec::new();
+    let seen = std::sync::Mutex::new(Vec::new());
     let bought = client.transaction(async |tx| {
         let cents: i64 = tx.get(&price).await?.unwrap();
         if cents == 10 {
             price.put(&11).await?;
         }
         let left: i64 = tx.get(&stock).await?.unwrap();
-        seen.push((cents, left));
+        seen.lock().unwrap().push((cents, left));
         if cents == 11 {
             price.put(&12).await?;
         }
@@ -124,7 +124,7 @@ async fn a_transaction_runs_again_if_a_key_that_it_has_read_changes() {
         tx.get::<i64>(&order).await
     });
     assert_eq!(bought.await.unwrap(), Some(12));
-    assert_eq!(seen, [(11, 1), (12, 1)]);
+    assert_eq!(seen.into_inner().unwrap(), [(11, 1), (12, 1)]);
 
     let again =
         [Action::delete(&price), Action::add(&stock, -1, 0..), Action::check(&order).if_absent()];

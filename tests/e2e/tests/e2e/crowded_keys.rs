@@ -41,7 +41,7 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
 
 #[tokio::test]
 async fn a_map_with_many_counters_is_deleted_in_a_session() {
-    let cluster = Cluster::start(1).await.unwrap();
+    let cluster = Cluster::start_empty(1).await.unwrap();
     let client = cluster.client().await.unwrap();
     let spec = KeyspaceSpec { class: ReplicationClass::new(1, 1, 1), ..USUAL };
     client.create_keyspace("app", spec).await.unwrap();

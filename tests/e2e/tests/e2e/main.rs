@@ -9,12 +9,14 @@
     reason = "these tests write files and start processes"
 )]
 
+mod applications;
 mod chaos;
 mod cli;
 mod client;
 mod consistent;
 mod crowded_keys;
 mod debian;
+mod guides;
 mod replay;
 mod server;
 mod storage;

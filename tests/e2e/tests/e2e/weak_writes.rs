@@ -8,7 +8,7 @@ use shoal_sim::cluster::stage::USUAL;
 
 #[tokio::test]
 async fn weak_and_sloppy_writes_replace_what_one_replica_has_alone_and_in_batches() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     let client = cluster.client().await.unwrap();
     let changes = [
         (

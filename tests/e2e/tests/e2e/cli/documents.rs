@@ -137,3 +137,44 @@ fn each_import_of_an_export_sets_the_counters_of_documents() {
         assert_eq!(ok("get docs/c/1").trim(), r#"{"id":1,"votes":3}"#, "{change}");
     }
 }
+
+#[test]
+fn an_atomic_value_stays_whole_through_a_put_an_export_and_a_restore() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    let order = r#"{"note":"a","state":{"Open":{"until":9}}}"#;
+    ok(r#"put docs/orders/1 {"note":"a"} --document"#);
+    ok(r#"map set-field docs/orders/1 state {"Open":{"until":1}}"#);
+    ok(&format!("put docs/orders/1 {order} --document"));
+
+    dev.place.write("docs.ndjson", &ok("export docs"));
+    ok("keyspace create imported --conflict delete-wins");
+    ok("import imported docs.ndjson");
+    ok("backup create backups");
+    ok("keyspace drop docs --yes");
+    ok("restore backups --keyspace docs");
+    for keyspace in ["imported", "docs"] {
+        assert_eq!(ok(&format!("get {keyspace}/orders/1")).trim(), order);
+        let inside = run(&dev, &format!(r#"patch {keyspace}/orders/1 {{"state":{{"Paid":1}}}}"#));
+        assert!(inside.err.contains("atomic value"), "{inside:?}");
+    }
+}
+
+#[test]
+fn a_file_is_stored_listed_fetched_in_part_and_deleted() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    let content = "0123456789".repeat(30_000);
+    dev.place.write("digits.txt", &content);
+    let id = ok("file put docs/files digits.txt --type text/plain");
+    let id = id.trim();
+
+    assert_eq!(ok("file list docs/files"), format!("{id}  300000  text/plain  digits.txt\n"));
+    assert_eq!(ok(&format!("file get docs/files {id} --range 262142..262146")), "2345");
+    ok(&format!("file get docs/files {id} --output copy.txt"));
+    assert!(std::fs::read_to_string(dev.place.path("copy.txt")).unwrap() == content);
+
+    ok(&format!("file del docs/files {id}"));
+    run(&dev, &format!("file get docs/files {id}")).fails("not_found", 3);
+    run(&dev, "file put core/files digits.txt").fails("bad_request", 2);
+}

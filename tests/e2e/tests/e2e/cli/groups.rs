@@ -50,6 +50,36 @@ pub(super) fn start_with_groups() -> Dev {
     Dev::start_with(&["--nodes", "1", "--policy", &policy], place, Ports::reserve())
 }
 
+#[tokio::test]
+async fn a_service_in_rust_lists_users_and_groups_and_deletes_a_profile() {
+    use shoal_client::{Client, TryStreamExt};
+
+    let dev = start_with_groups();
+    let ada = HttpUser { address: dev.address(0), token: dev.run(&["dev", "token", "ada"]).ok() };
+    let created = ada.call("POST /v1/groups", Some(json!({ "kind": "project" })), "201");
+    let token = dev.run(&["token", "create", "service", "--grant", "admin:*"]).ok();
+    let client = Client::builder().access_token(token.trim()).connect(dev.url()).await.unwrap();
+    let users = async || client.users().await.unwrap().try_collect::<Vec<_>>().await.unwrap();
+
+    // A node stores the profile in the background.
+    while users().await.is_empty() {
+        ada.call("GET /v1/me", None, "200");
+    }
+    let profile = users().await.remove(0);
+    let id = client.user_id(&profile.issuer.unwrap(), &profile.subject.unwrap()).await.unwrap();
+    assert_eq!(id.to_string(), profile.user);
+
+    let groups: Vec<_> = client.groups().await.unwrap().try_collect().await.unwrap();
+    let memberships = client.groups_of(id).await.unwrap();
+    assert_eq!((groups.len(), memberships.len()), (1, 1));
+    for group in [groups[0].0, memberships[0].id] {
+        assert_eq!(created["id"], group.to_string());
+    }
+
+    client.delete_user(id).await.unwrap();
+    assert_eq!(users().await, []);
+}
+
 #[test]
 fn a_group_lives_from_its_creation_over_http_to_its_purge_by_an_operator() {
     let dev = start_with_groups();

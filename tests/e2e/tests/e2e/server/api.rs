@@ -358,7 +358,7 @@ async fn a_listing_of_a_whole_keyspace_has_small_pages_if_its_client_has_little_
 
 #[tokio::test]
 async fn weak_and_sloppy_writes_need_no_quorum_for_their_read_with_or_without_a_number() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     let address = cluster.address(0);
     let settings = r#"{"conflict": "lww", "layout": "key", "r": 3, "w": 2}"#;
     assert_eq!(send_to(address, "PUT /v1/keyspaces/app", &[], settings).await.status, 201);
@@ -389,7 +389,7 @@ async fn weak_and_sloppy_writes_need_no_quorum_for_their_read_with_or_without_a_
 
 #[tokio::test]
 async fn a_numbered_write_is_sloppy_if_its_keyspace_is() {
-    let mut cluster = Cluster::start(4).await.unwrap();
+    let mut cluster = Cluster::start_empty(4).await.unwrap();
     let address = cluster.address(0);
     let settings =
         r#"{"conflict": "siblings", "layout": "key", "quorum": "sloppy", "r": 1, "w": 3}"#;

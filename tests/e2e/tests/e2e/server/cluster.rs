@@ -7,7 +7,7 @@ use shoal_sim::cluster::stage::USUAL;
 
 #[tokio::test]
 async fn three_nodes_form_a_cluster_and_survive_the_loss_of_one() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     cluster.kill(1).await;
     cluster.settled().await.unwrap();
     cluster.restart(1).await.unwrap();
@@ -16,7 +16,7 @@ async fn three_nodes_form_a_cluster_and_survive_the_loss_of_one() {
 
 #[tokio::test]
 async fn nodes_that_are_cut_off_do_not_reach_each_other_until_healed() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     cluster.cut(0, 1).await;
     // Here, `settled` waits until nodes 0 and 1 consider each other down and node 2 reaches both.
     cluster.settled().await.unwrap();
@@ -38,7 +38,7 @@ async fn a_node_with_a_damaged_store_sets_its_files_aside_and_serves_again() {
 
 #[tokio::test]
 async fn an_added_node_joins_the_cluster() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     let index = cluster.add(ServerLimits::default()).await.unwrap();
     let status = cluster.running(index).unwrap().status().await.unwrap();
     assert_eq!((index, status.members.len(), status.serving), (3, 4, Ok(())));
@@ -46,13 +46,13 @@ async fn an_added_node_joins_the_cluster() {
 
 #[tokio::test]
 async fn a_cluster_of_one_serves() {
-    Cluster::start(1).await.unwrap();
+    Cluster::start_empty(1).await.unwrap();
 }
 
 /// The example in the documentation, which creates siblings deliberately.
 #[tokio::test]
 async fn concurrent_writes_of_two_clients_become_siblings() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     let ann = cluster.client().await.unwrap();
     let ben = cluster.client().await.unwrap();
     ann.create_keyspace("app", SIBLINGS).await.unwrap();
@@ -78,7 +78,7 @@ async fn concurrent_writes_of_two_clients_become_siblings() {
 
 #[tokio::test]
 async fn acknowledged_writes_survive_killing_and_restarting_all_nodes() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     let client = cluster.client().await.unwrap();
     client.create_keyspace("app", SIBLINGS).await.unwrap();
     let count =

@@ -88,7 +88,7 @@ async fn create_keyspace(address: SocketAddr) {
 
 #[tokio::test]
 async fn a_stream_reports_that_its_keyspace_is_gone_and_its_position_restarts_in_the_next_one() {
-    let cluster = Cluster::start(1).await.unwrap();
+    let cluster = Cluster::start_empty(1).await.unwrap();
     let address = cluster.address(0);
     create_keyspace(address).await;
     for path in ["app/c/", "app/"] {
@@ -114,7 +114,7 @@ async fn a_stream_reports_that_its_keyspace_is_gone_and_its_position_restarts_in
 
 #[tokio::test]
 async fn a_node_without_its_peers_ends_its_streams_and_is_not_ready() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     let address = cluster.address(0);
     create_keyspace(address).await;
     let mut streams =
@@ -168,7 +168,7 @@ async fn a_new_stream_beyond_the_limit_is_refused_and_an_accepted_one_continues_
 #[tokio::test]
 async fn a_job_that_takes_a_few_events_in_each_run_gets_each_change_once() {
     const KEYS_COUNT: usize = 120;
-    let cluster = Cluster::start(1).await.unwrap();
+    let cluster = Cluster::start_empty(1).await.unwrap();
     let address = cluster.address(0);
     create_keyspace(address).await;
     let write_all = async |value: u32| {

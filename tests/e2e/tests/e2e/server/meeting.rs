@@ -83,7 +83,7 @@ async fn nodes_with_different_secrets_never_join_and_report_the_reason() {
 #[tokio::test]
 async fn a_node_with_another_secret_does_not_join_a_running_cluster() {
     let data = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = Cluster::start_empty(3).await.unwrap();
     let outsider = one_of_two(data.path(), "a", free_address(), cluster.address(0), 1);
     let outsider = Server::start(outsider).await.unwrap();
     status_when(&outsider, |status| warns(status, ANOTHER_SECRET)).await;
@@ -139,7 +139,7 @@ async fn a_seed_is_found_once_its_certificate_is_corrected() {
 /// Unlike here, all nodes of `Cluster` have its first node as their seed.
 #[tokio::test]
 async fn any_two_nodes_find_each_other_again_in_any_order_without_the_third() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     for (first, second, third) in [(1, 2, 0), (2, 1, 0), (0, 2, 1), (2, 0, 1), (0, 1, 2), (1, 0, 2)]
     {
         for index in 0..3 {

@@ -23,7 +23,7 @@ fn reaches(views: &[MemberView], viewer: NodeId, seen: NodeId) -> Option<bool> {
 
 #[tokio::test]
 async fn a_broken_path_is_reported_only_by_the_two_nodes_at_its_ends() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     cluster.cut(0, 1).await;
     cluster.settled().await.unwrap();
     let views = cluster.client_of(2).await.unwrap().member_views().await.unwrap();
@@ -47,7 +47,7 @@ async fn a_broken_path_is_reported_only_by_the_two_nodes_at_its_ends() {
 
 #[tokio::test]
 async fn a_node_that_was_stopped_properly_is_reported_as_left_and_can_return() {
-    let mut cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start_empty(3).await.unwrap();
     let left = cluster.node(1);
     cluster.stop(1).await.unwrap();
     let other = cluster.running(0).unwrap();

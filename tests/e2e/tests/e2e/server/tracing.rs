@@ -139,6 +139,20 @@ async fn a_request_and_all_its_replica_requests_share_one_trace() {
     let request = collector.of(&recorded).into_iter().find(|span| span["name"] == "get").unwrap();
     assert_eq!(request["parentSpanId"], "00f067aa0ba902b7");
     assert!(collector.of(&unrecorded).is_empty());
+    // A native client sends the same text in a frame.
+    let native = "3".repeat(32);
+    let parent = format!("00-{native}-00f067aa0ba902b7-01");
+    let url = format!("shoal://{}/?ca={}", facts.local_address, facts.ca_pin);
+    let traced = Client::builder().traceparent(move || Some(parent.clone())).connect(&url).await;
+    let app = traced.unwrap().keyspace("app").await.unwrap();
+    app.collection("people").unwrap().counter("visits").unwrap().read().await.unwrap();
+    let continues = |span: &serde_json::Value| {
+        span["name"] == "get" && span["parentSpanId"] == "00f067aa0ba902b7"
+    };
+    while !collector.of(&native).iter().any(|span| continues(span)) {
+        collector.receive().await;
+    }
+
     let written = |collector: &Collector| {
         let writes = collector.spans.iter().filter(|span| span["name"] == "write");
         writes

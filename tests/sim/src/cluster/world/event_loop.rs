@@ -116,7 +116,7 @@ impl Process {
         let known_count = effects.len();
         let time = input_time(&input);
         self.node.handle(now, input, effects);
-        let time = time + effects[known_count..].iter().map(effect_time).sum();
+        let time = time + effects[known_count..].iter().map(effect_time).sum::<Duration>();
         self.node.took(worker, time);
         time
     }

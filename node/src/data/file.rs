@@ -1,0 +1,199 @@
+//! `shoal file`: stores, fetches, lists and deletes files.
+//!
+//! Source: docs/guides/files.md.
+//! Invariant: `--output` appears only when all of it is verified.
+
+use std::io::{self, Read, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use futures_util::{TryStreamExt, stream};
+use serde_json::json;
+use shoal_client::{Client, Download, Error, FileError, FileInfo, Files, NewFile};
+use tempfile::NamedTempFile;
+
+use super::rows::{ScanAddress, scope};
+use crate::connection::Connect;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, plural};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Store a new file, and print its id.
+    Put(PutArgs),
+    /// Print the content of a file, or write it to --output.
+    Get {
+        #[command(flatten)]
+        file: FileArgs,
+        /// Write to this path instead of standard output.
+        #[arg(long, short, value_name = "PATH")]
+        output: Option<PathBuf>,
+        /// Only these bytes, without END; either can be left out, as in `1000..`.
+        #[arg(long, value_name = "START..END", value_parser = byte_range)]
+        range: Option<Range<u64>>,
+    },
+    /// Print the name, the type and the size of a file.
+    Info(FileArgs),
+    /// List the files of a collection.
+    #[command(alias = "ls")]
+    List(PrefixArgs),
+    /// Delete a file.
+    #[command(alias = "delete")]
+    Del(FileArgs),
+    /// Delete the chunks of uploads that were given up over 7 days ago.
+    Sweep(PrefixArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PutArgs {
+    #[command(flatten)]
+    collection: FileCollection,
+    /// The file to read; `-` for standard input.
+    path: PathBuf,
+    /// The stored name [default: that of the file].
+    #[arg(long)]
+    name: Option<String>,
+    /// The media type, such as image/jpeg.
+    #[arg(long = "type", value_name = "TYPE", default_value = "application/octet-stream")]
+    media_type: String,
+    /// Let the id begin with this text.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FileArgs {
+    #[command(flatten)]
+    collection: FileCollection,
+    /// The id of the file.
+    id: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PrefixArgs {
+    #[command(flatten)]
+    collection: FileCollection,
+    /// Only files whose ids begin with this text.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
+}
+
+#[derive(Debug, clap::Args)]
+struct FileCollection {
+    /// The collection that holds the files.
+    #[arg(value_name = "KEYSPACE/COLLECTION", value_parser = scope)]
+    address: ScanAddress,
+}
+
+impl FileCollection {
+    async fn open(&self, client: &Client) -> Result<Files, Failure> {
+        let Some(collection) = &self.address.collection else {
+            return Err(Failure::usage("files are stored in KEYSPACE/COLLECTION"));
+        };
+        Ok(client.keyspace(&self.address.keyspace).await?.collection(collection)?.files())
+    }
+}
+
+pub(crate) async fn run(
+    command: Command,
+    connect: &Connect,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let client = connect.open().await?;
+    match command {
+        Command::Put(args) => {
+            let info = put(&args, &args.collection.open(&client).await?).await?;
+            if out.is_json() { out.document(&info) } else { out.line(&info.id) }
+        }
+        Command::Get { file, output, range } => {
+            let files = file.collection.open(&client).await?;
+            let mut download = files.stream(&file.id, range.unwrap_or(0..u64::MAX)).await?;
+            if let Some(path) = output {
+                return save(download, &path).await;
+            }
+            while let Some(piece) = download.try_next().await? {
+                out.bytes(&piece)?;
+            }
+            Ok(())
+        }
+        Command::Info(FileArgs { collection, id }) => {
+            let info = collection.open(&client).await?.info(&id).await?;
+            print(&info.ok_or(Error::File(FileError::NotFound { id }))?, out)
+        }
+        Command::List(PrefixArgs { collection, prefix }) => {
+            let mut files = collection.open(&client).await?.list(&prefix);
+            while let Some(info) = files.try_next().await? {
+                print(&info, out)?;
+            }
+            Ok(())
+        }
+        Command::Del(FileArgs { collection, id }) => {
+            collection.open(&client).await?.delete(&id).await?;
+            if out.is_json() { out.document(&json!({ "deleted": id })) } else { Ok(()) }
+        }
+        Command::Sweep(PrefixArgs { collection, prefix }) => {
+            let count = collection.open(&client).await?.sweep(&prefix).await?;
+            if out.is_json() {
+                out.document(&json!({ "deleted_chunks": count }))
+            } else {
+                out.line(format_args!("deleted {}", plural(count, "chunk")))
+            }
+        }
+    }
+}
+
+async fn put(args: &PutArgs, files: &Files) -> Result<FileInfo, Failure> {
+    let path = &args.path;
+    let (source, own_name): (Box<dyn Read + Send>, _) = if path == Path::new("-") {
+        (Box::new(io::stdin()), None)
+    } else {
+        let file = std::fs::File::open(path).map_err(|error| Failure::file(path, &error))?;
+        (Box::new(file), path.file_name().map(|name| name.to_string_lossy().into_owned()))
+    };
+    let name = args.name.clone().or(own_name).unwrap_or_default();
+    let file = NewFile::new(name).media_type(&args.media_type).prefix(&args.prefix);
+
+    // A slow pipe must not block the thread that keeps the connections alive.
+    let pieces = stream::try_unfold(source, |mut source| async move {
+        let read = tokio::task::spawn_blocking(move || {
+            let mut piece = Vec::new();
+            source.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)?;
+            Ok::<_, io::Error>((!piece.is_empty()).then(|| (Bytes::from(piece), source)))
+        });
+        read.await?
+    });
+    Ok(files.put_stream(file, pieces).await?)
+}
+
+async fn save(mut download: Download, path: &Path) -> Result<(), Failure> {
+    let failed = |error: io::Error| Failure::file(path, &error);
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let mut file = NamedTempFile::new_in(directory.unwrap_or(Path::new("."))).map_err(failed)?;
+    while let Some(piece) = download.try_next().await? {
+        file.write_all(&piece).map_err(failed)?;
+    }
+    file.persist(path).map(drop).map_err(|error| failed(error.error))
+}
+
+/// Prints one line. The uploader has chosen its texts, so control characters are escaped.
+fn print(info: &FileInfo, out: &mut Output) -> Result<(), Failure> {
+    if out.is_json() {
+        return out.document(info);
+    }
+    let [id, media_type, name] =
+        [&info.id, &info.media_type, &info.name].map(|text| text.escape_debug());
+    out.line(format_args!("{id}  {}  {media_type}  {name}", info.size))
+}
+
+fn byte_range(text: &str) -> Result<Range<u64>, String> {
+    let bound =
+        |text: &str, default| if text.is_empty() { Some(default) } else { text.parse().ok() };
+    let range = text
+        .split_once("..")
+        .and_then(|(start, end)| Some(bound(start, 0)?..bound(end, u64::MAX)?));
+    range.ok_or_else(|| "expected START..END, such as 0..1000".into())
+}
+
+/// Bytes that are read from the source at a time: one chunk.
+const PIECE_BYTES: u64 = 256 << 10;
