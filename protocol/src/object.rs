@@ -18,6 +18,7 @@
 //! covers every live dot, and each live dot is at one place only. Equal objects have equal bytes.
 //! Only `validate` checks limits.
 
+mod atomic;
 mod author;
 mod base;
 mod bind;

@@ -513,7 +513,7 @@ impl Engine {
         let span = match &request {
             // The client fetches routes for itself, not as a call of the application.
             ClientRequest::Cluster(ClusterRequest::Routes { .. }) => tracing::Span::none(),
-            ClientRequest::Keyspace(_) => spans::of_cluster("keyspace"),
+            ClientRequest::Keyspace(request) => spans::of_cluster(name_of(request)),
             ClientRequest::Access(_) => spans::of_cluster("access"),
             ClientRequest::Cluster(_)
             | ClientRequest::Data(_)
@@ -528,6 +528,18 @@ impl Engine {
             response.map_err(|failure| failure.into_error(None))
         })
         .await
+    }
+}
+
+/// Returns the name of the span of a request.
+const fn name_of(request: &KeyspaceRequest) -> &'static str {
+    match request {
+        KeyspaceRequest::Create { .. } => "create_keyspace",
+        KeyspaceRequest::Show { .. } => "show_keyspace",
+        KeyspaceRequest::List => "list_keyspaces",
+        KeyspaceRequest::Set { .. } => "set_keyspace",
+        KeyspaceRequest::Drop { .. } => "drop_keyspace",
+        KeyspaceRequest::Indexes { .. } => "indexes",
     }
 }
 

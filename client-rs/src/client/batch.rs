@@ -99,8 +99,7 @@ impl Batch {
     pub fn operate_on(&mut self, key: &Key, snapshot: &Snapshot, operation: Operation) {
         let observed = Some(Arc::clone(snapshot.observed()));
         // The operation belongs to the keyspace of its read.
-        let mut key = key.latest().pinned();
-        key.place.keyspace = snapshot.key().place.keyspace;
+        let key = snapshot.key().changed(|options| *options = key.options.clone()).pinned();
         self.items.push(Item {
             key: key.clone(),
             operation: Some(key.timed_after(snapshot, operation)),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shoal_protocol::causality::EncodedContext;
+
 use shoal_protocol::client::KeyspaceLayout;
 use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
@@ -206,7 +206,7 @@ impl<T> Documents<T> {
         Find::new(scan.with_options(&self.options))
     }
 
-    /// Watches all documents.
+    /// Watches all documents. The options of this handle do not apply.
     ///
     /// # Errors
     /// As for [`Collection::watch`].
@@ -234,7 +234,7 @@ impl<T> Documents<T> {
         Ok(Versioned::new(self.key(key)?))
     }
 
-    request_options!();
+    request_options!(of any keys);
 
     fn changed(&self, change: impl FnOnce(&mut Options)) -> Self {
         let mut changed = self.clone();

@@ -245,7 +245,8 @@ impl Files {
     /// As for [`get`](Self::get).
     pub async fn info(&self, id: &str) -> Result<Option<FileInfo>, Error> {
         let stem = format::stem_of(id)?;
-        Ok(self.manifest(id).await?.map(|manifest| manifest.info(stem)))
+        let manifest = spans::traced(self.span("file_info"), self.manifest(id)).await?;
+        Ok(manifest.map(|manifest| manifest.info(stem)))
     }
 
     /// Returns the files whose ids begin with `prefix`, in the order of their ids. Each takes one
@@ -280,6 +281,10 @@ impl Files {
     /// # Errors
     /// See [`Error`].
     pub async fn sweep(&self, prefix: &str) -> Result<u64, Error> {
+        spans::traced(self.span("sweep_files"), self.delete_abandoned(prefix)).await
+    }
+
+    async fn delete_abandoned(&self, prefix: &str) -> Result<u64, Error> {
         format::check_prefix(prefix)?;
         let now = self.client().time();
         let mut walk = Walk::new(self.collection.scan().prefix(prefix).level(Level::Each));

@@ -454,6 +454,15 @@ pub(super) fn is_cured_by_read(operation: &Operation, error: &RequestError) -> b
 /// into the request.
 macro_rules! request_options {
     () => {
+        request_options!(of any keys);
+
+        /// Makes reads include this context instead of the latest one seen through the handle.
+        #[must_use]
+        pub fn consistent_with(&self, context: &EncodedContext) -> Self {
+            self.changed(|options| options.min_ctx = Some(context.clone()))
+        }
+    };
+    (of any keys) => {
         /// Makes reads wait for `r` replies. If that is less than the keyspace's `r`, results are
         /// marked `weak`.
         #[must_use]
@@ -491,11 +500,7 @@ macro_rules! request_options {
             self.changed(|options| options.deadline = Some(deadline))
         }
 
-        /// Makes reads include this context instead of the latest one seen through the handle.
-        #[must_use]
-        pub fn consistent_with(&self, context: &EncodedContext) -> Self {
-            self.changed(|options| options.min_ctx = Some(context.clone()))
-        }
+
 
         /// Sets the lifetime of register values that are written from now on. The expiry of a value
         /// is fixed when it is written.

@@ -76,7 +76,8 @@ pub struct Scan {
     deadline: Option<Duration>,
     /// The replicas that the scan of a backup must read.
     pinned: Option<Vec<NodeId>>,
-    /// Whether a page was read. The rest must come from the same keyspace, also after its drop.
+    /// Whether this call has read a page. Its other pages must come from the same keyspace, also
+    /// after a drop. A cursor is only a place in the order of the rows, and begins a new call.
     has_begun: bool,
 }
 

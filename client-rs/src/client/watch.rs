@@ -148,14 +148,14 @@ impl Watch {
                 let info = Arc::clone(info.latest());
                 let place = Place { keyspace: info.id, ..place.clone() };
                 if let WatchFrom::Position(position) = &from
-                    && position.keyspace() != info.id
+                    && let Some(id) = position.other_keyspace_named_as(&info)
                     && !client.engine.settings.pins_keyspaces
                 {
                     // Either the handle or the position is of a former keyspace.
                     if client.engine.find_successor(&info).await {
                         continue;
                     }
-                    return Err(RequestError::KeyspaceGone { id: position.keyspace() }.into());
+                    return Err(RequestError::KeyspaceGone { id }.into());
                 }
 
                 let watch =

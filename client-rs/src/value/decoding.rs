@@ -48,11 +48,15 @@ fn with_empty<T: DeserializeOwned>(json: &str, field: &Path) -> Option<String> {
         let filled = apply_parts(json.as_bytes(), &patch, true).ok()?;
         let Err(next) = with_path::<T>(filled.as_bytes()) else { return Some(filled) };
 
-        // A struct can have disappeared with the last entry of its only map.
-        let lacks_inner = next.missing_field().is_some_and(|inner| inner.len() > field.len());
-        let is_refused = next.fields().is_some_and(|path| path.starts_with(field)) && !lacks_inner;
-        let is_still_missing = next.missing_field().as_ref() == Some(field);
-        if !is_refused && !is_still_missing {
+        let is_taken = match next.missing_field() {
+            // That can lie inside: a struct disappears with the last entry of its only map.
+            Some(missing) => missing != *field,
+            // Inside a flattened struct or a tagged enum, serde blames the field around it.
+            None => next
+                .fields()
+                .is_none_or(|path| !path.starts_with(field) && !field.starts_with(&path)),
+        };
+        if is_taken {
             return Some(filled);
         }
     }
@@ -164,6 +168,20 @@ mod tests {
     fn maps_and_sets_that_have_lost_their_last_entry_are_read_as_empty() {
         let cart: Cart = from_merged_json(r#"{"owner":"ada"}"#.into()).unwrap();
         assert_eq!(cart, Cart { owner: "ada".into(), ..Cart::default() });
+    }
+
+    #[test]
+    fn fields_that_serde_buffers_are_filled_or_named_as_others_are() {
+        #[derive(Debug, Deserialize)]
+        struct Outer {
+            #[serde(flatten)]
+            cart: Cart,
+        }
+        let outer: Outer =
+            from_merged_json(r#"{"owner":"ada","saved":{"items":{}}}"#.into()).unwrap();
+        assert!(outer.cart.tags.is_empty());
+        let error = from_merged_json::<Outer>("{}".into()).unwrap_err().to_string();
+        assert!(error.contains("missing field"), "{error}");
     }
 
     #[test]

@@ -17,6 +17,7 @@ use flate2::Compression;
 use flate2::read::{ZlibDecoder, ZlibEncoder};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::codec;
 use shoal_protocol::id::{KeyspaceId, PARTITIONS_COUNT};
 
@@ -50,10 +51,11 @@ struct EncodedPosition<'a> {
 }
 
 impl WatchPosition {
-    /// Returns the keyspace in which the watch has run.
-    pub(crate) const fn keyspace(&self) -> KeyspaceId {
-        self.place.keyspace
+    /// Returns the keyspace of this position, if that has the name of `current` but is another one.
+    pub(crate) fn other_keyspace_named_as(&self, current: &KeyspaceInfo) -> Option<KeyspaceId> {
+        Some(self.place.keyspace).filter(|id| self.name == current.name && *id != current.id)
     }
+
     /// Returns the position before the first request. With `wants_rows`, the watch reports the
     /// current content first.
     pub(super) fn new(name: KeyspaceName, place: Place, below: bool, wants_rows: bool) -> Self {

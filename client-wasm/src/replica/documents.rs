@@ -87,6 +87,8 @@ impl Replica {
 
         let mut entry =
             Entry { reads: Some(Reads { is_due: false, count: reads.count + 1 }), ..entry.clone() };
+        // The device may not have held the key when the write was made.
+        found.keep_atomic_in(&mut entry.operation);
         let is_online = self.delivery.is_written_online(id);
         let session = self.minter.grant().map_or(PREVIEW, |grant| grant.actor);
         let mut rebase = || -> Result<(), BindError> {

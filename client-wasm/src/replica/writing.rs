@@ -87,6 +87,7 @@ impl Replica {
         };
         let mut shown = self.shown(&place, held.clone());
         let hlc = self.clock.max(shown.hlc_max().next_write(now.wall));
+        shown.keep_atomic_in(&mut operation);
 
         let mut changes = Vec::new();
         if is_document || operation.writes_base() {

@@ -3,6 +3,7 @@
 //! Source: docs/guides/files.md.
 //! Invariant: `--output` appears only when all of it is verified.
 
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,6 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use serde_json::json;
 use shoal_client::{Client, Download, Error, FileError, FileInfo, Files, NewFile};
-use tempfile::NamedTempFile;
 
 use super::rows::{ScanAddress, scope};
 use crate::connection::Connect;
@@ -148,7 +148,7 @@ async fn put(args: &PutArgs, files: &Files) -> Result<FileInfo, Failure> {
     let (source, own_name): (Box<dyn Read + Send>, _) = if path == Path::new("-") {
         (Box::new(io::stdin()), None)
     } else {
-        let file = std::fs::File::open(path).map_err(|error| Failure::file(path, &error))?;
+        let file = File::open(path).map_err(|error| Failure::file(path, &error))?;
         (Box::new(file), path.file_name().map(|name| name.to_string_lossy().into_owned()))
     };
     let name = args.name.clone().or(own_name).unwrap_or_default();
@@ -166,14 +166,27 @@ async fn put(args: &PutArgs, files: &Files) -> Result<FileInfo, Failure> {
     Ok(files.put_stream(file, pieces).await?)
 }
 
-async fn save(mut download: Download, path: &Path) -> Result<(), Failure> {
+async fn save(download: Download, path: &Path) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::file(path, &error);
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let mut file = NamedTempFile::new_in(directory.unwrap_or(Path::new("."))).map_err(failed)?;
-    while let Some(piece) = download.try_next().await? {
-        file.write_all(&piece).map_err(failed)?;
+    // A device, a pipe or a link must not be replaced.
+    if path.symlink_metadata().is_ok_and(|existing| !existing.is_file()) {
+        return copy(download, &File::create(path).map_err(failed)?, path).await;
     }
+
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    // Unlike a usual temporary file, this one gets the permissions of any new file.
+    let file = tempfile::Builder::new()
+        .make_in(directory.unwrap_or(Path::new(".")), |path| File::create_new(path))
+        .map_err(failed)?;
+    copy(download, file.as_file(), path).await?;
     file.persist(path).map(drop).map_err(|error| failed(error.error))
+}
+
+async fn copy(mut download: Download, mut file: &File, path: &Path) -> Result<(), Failure> {
+    while let Some(piece) = download.try_next().await? {
+        file.write_all(&piece).map_err(|error| Failure::file(path, &error))?;
+    }
+    Ok(())
 }
 
 /// Prints one line. The uploader has chosen its texts, so control characters are escaped.

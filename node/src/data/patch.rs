@@ -14,7 +14,7 @@ use super::typed::amount;
 use crate::connection::{Connect, address};
 use crate::terminal::failure::{Failure, to_write};
 use crate::terminal::output::Output;
-use crate::terminal::value::{json_object, source};
+use crate::terminal::value::{json_object, lifetime, source};
 
 /// Change several fields of a document at once.
 ///
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     set_remove: Vec<(String, Element)>,
     /// Let the written values, and the fields that additions create, expire after this many
     /// seconds.
-    #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = lifetime)]
     expires_in: Option<u32>,
     /// Keep the lifetimes of the written fields; new fields expire with the document.
     #[arg(long, conflicts_with = "expires_in")]
@@ -99,6 +99,7 @@ impl Args {
         let patch = shoal_client::value::json(merge)?;
         Ok(Change::Patch { patch, filter: filter.where_json()?, condition, parents: None })
     }
+
     fn patch(&self, merge: &RawValue) -> Patch {
         let patch = self
             .add

@@ -34,7 +34,7 @@ pub(crate) struct ValueArgs {
     #[arg(long, value_name = "MEDIA_TYPE")]
     content_type: Option<String>,
     /// Let the value expire after this many seconds.
-    #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = lifetime)]
     expires_in: Option<u32>,
     /// Keep the lifetime of the value or document that is replaced.
     #[arg(long, conflicts_with = "expires_in")]
@@ -102,6 +102,13 @@ fn json(text: &str, argument: &str) -> Result<String, Failure> {
             failure.hint("use --text if it is plain text")
         }
     })
+}
+
+/// Parses `--expires-in`. A very long lifetime is a point in time, or is in milliseconds.
+pub(crate) fn lifetime(text: &str) -> Result<u32, String> {
+    const SECONDS_MAX: u32 = 50 * 365 * 24 * 3_600;
+    let seconds = text.parse().ok().filter(|seconds| (1..=SECONDS_MAX).contains(seconds));
+    seconds.ok_or_else(|| "expected a whole number of seconds from now, up to 50 years".into())
 }
 
 /// Checks and compacts the JSON of a document or a merge patch.

@@ -182,10 +182,13 @@ impl Restriction {
 
         let Some(fields) = fields else { return Ok(()) };
         if is_patch && let Ok(ValuePatch::Parts(patch)) = ValuePatch::decode(value) {
-            return patch.parts().try_for_each(|(path, part)| fields.check_part(path, part));
+            return fields.check_parts(&patch);
         }
         let text = value.json_text().ok_or(WriteRefusal::NoDocument)?;
         check_compact(text)?;
+        if is_patch {
+            fields.check_unmerged(text, &mut Path::new())?;
+        }
         fields.check_json(text, &mut Path::new())
     }
 

@@ -39,7 +39,7 @@ impl<'a> ValuePatch<'a> {
     pub fn decode(value: &'a Value) -> Result<Self, RequestError> {
         let patch = match value.content_type {
             ContentType::Json => str::from_utf8(&value.bytes).ok().map(Self::Merge),
-            ContentType::MessagePack => codec::decode(&value.bytes).ok().map(Self::Parts),
+            ContentType::MessagePack => codec::decode_untrusted(&value.bytes).ok().map(Self::Parts),
             ContentType::Bytes | ContentType::Other(_) => None,
         };
         patch.ok_or_else(not_json)
@@ -77,7 +77,9 @@ pub fn apply_parts(target: &[u8], patch: &Patch, keeps_parents: bool) -> Result<
     let target = str::from_utf8(target).ok().and_then(|text| json::compact(text).ok());
     let target = target.ok_or(Unmet::NotJson)?;
     let parts: Vec<_> = patch.parts().collect();
-    let patched = InPlace { keeps_parents }.object(Some(&target), &parts, 0)?;
+    // An absent key counts as `null`, and becomes an object even if the patch only removes.
+    let stored = Some(target.as_str()).filter(|text| *text != "null");
+    let patched = InPlace { keeps_parents }.object(stored, &parts, 0)?;
     Ok(patched.unwrap_or_else(|| "{}".into()))
 }
 
@@ -167,7 +169,7 @@ fn edit_elements(stored: Option<String>, parts: &[PartRef<'_>]) -> Result<Option
         if let Operation::SetAdd { element } = part {
             added.push(element_json(element));
         } else if let Operation::SetRemove { element } = part {
-            removed.extend(Term::from_json(&element_json(element)));
+            removed.insert(identity(&element_json(element)));
         }
     }
 
@@ -178,21 +180,24 @@ fn edit_elements(stored: Option<String>, parts: &[PartRef<'_>]) -> Result<Option
         Some(_) => return Err(Unmet::WrongType),
     };
 
-    // Terms are compared, because one text can be written with different escapes.
-    let mut missing: BTreeSet<_> = added.iter().map(|json| Term::from_json(json)).collect();
+    let mut missing: BTreeSet<_> = added.iter().map(|json| identity(json)).collect();
     let mut elements = Vec::new();
     let mut visit = |json: &str| {
-        let term = Term::from_json(json);
-        if term.is_some() {
-            missing.remove(&term);
-        }
-        if !term.is_some_and(|term| removed.contains(&term)) {
+        let element = identity(json);
+        missing.remove(&element);
+        if !removed.contains(&element) {
             elements.push(json.to_owned());
         }
     };
     json::each_element(array, &mut visit).map_err(|_| Unmet::NotJson)?;
-    elements.extend(added.into_iter().filter(|json| missing.contains(&Term::from_json(json))));
+    elements.extend(added.into_iter().filter(|json| missing.contains(&identity(json))));
     Ok(Some(json::array(elements)))
+}
+
+/// Returns what makes two elements equal. One text can be written with different escapes, so that
+/// is its term. Bytes have none, and count by their JSON.
+fn identity(json: &str) -> Result<Term, String> {
+    Term::from_json(json).ok_or_else(|| json.to_owned())
 }
 
 fn not_json() -> RequestError {
@@ -237,6 +242,14 @@ mod tests {
         let before = r#"{"gone":1,"state":{"Open":1},"stock":10,"tags":["a","\u0062","a"]}"#;
         let after = r#"{"new":{"n":2},"note":null,"state":{"Paid":{"by":null}},"stock":7,"tags":["\u0062",7]}"#;
         assert_eq!(applied(before, &parts).as_deref(), Ok(after));
+    }
+
+    #[test]
+    fn a_removal_makes_an_object_of_an_absent_key_and_finds_bytes() {
+        assert_eq!(applied("null", &[("a", Operation::Delete)]).as_deref(), Ok("{}"));
+        let remove = Operation::SetRemove { element: Element::Bytes("a".into()) };
+        let after = applied(r#"{"a":[{"base64":"YQ=="},1]}"#, &[("a", remove)]);
+        assert_eq!(after.as_deref(), Ok(r#"{"a":[1]}"#));
     }
 
     #[test]

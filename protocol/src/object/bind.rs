@@ -10,7 +10,6 @@
 //! and declares in `gone` which dots are gone from its place. A bound delta is always merged, even
 //! if its dot is known already.
 
-mod atomic;
 mod parts;
 
 use crate::causality::{Context, Dot};

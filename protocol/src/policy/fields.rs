@@ -14,7 +14,7 @@ use serde_json::{Number, Value as Json};
 use crate::access::WriteRefusal;
 use crate::document::element_json;
 use crate::json;
-use crate::object::{MARKER_FIELD, Operation, Path};
+use crate::object::{MARKER_FIELD, Operation, Patch, Path};
 use crate::query::FieldPath;
 
 /// The fields that may be written in a document, or in one of its objects.
@@ -119,25 +119,59 @@ impl FieldSet {
         Ok(())
     }
 
-    /// Checks one part of a patch of a consistent key.
-    pub(crate) fn check_part(&self, path: &[String], part: &Operation) -> Result<(), WriteRefusal> {
+    /// Checks that a merge patch has no object for an atomic field. A consistent key would merge it
+    /// into the stored one, and unlisted members would stay.
+    pub(crate) fn check_unmerged(&self, text: &str, path: &mut Path) -> Result<(), WriteRefusal> {
+        let members = json::members(text, FIELDS_COUNT_MAX).unwrap_or_default();
+        for (name, value) in members.into_iter().filter(|(_, value)| value.starts_with('{')) {
+            let entry = self.get(&name);
+            path.push(name);
+            match entry {
+                Some(FieldEntry::Parent(inner)) => inner.check_unmerged(value, path)?,
+                Some(FieldEntry::Listed(rule)) => rule.check(!rule.is_atomic(), 0, path)?,
+                None => {}
+            }
+            path.pop();
+        }
+        Ok(())
+    }
+
+    /// Checks the parts of a patch of a consistent key.
+    pub(crate) fn check_parts(&self, patch: &Patch) -> Result<(), WriteRefusal> {
+        // `max_bytes` limits all that one write brings to a field, in any number of parts.
+        let mut brought = BTreeMap::<&[String], usize>::new();
+        for (path, part) in patch.parts() {
+            let (field, rule) = self.rule_above(path)?;
+            let inner = &path[field.len()..];
+            let part_bytes = if inner.is_empty() {
+                rule.check_operation(part, field)?
+            } else {
+                rule.check(rule.admits_fields(), 0, field)?;
+                inner.iter().map(|name| name.len() + MEMBER_BYTES).sum::<usize>()
+                    + part.bytes_count()
+            };
+            let bytes = brought.entry(field).or_default();
+            *bytes += part_bytes;
+            rule.check(true, *bytes, field)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the listed field at or above `path`.
+    fn rule_above<'a>(
+        &self,
+        path: &'a [String],
+    ) -> Result<(&'a [String], &FieldRule), WriteRefusal> {
         let mut set = self;
         for (depth, name) in path.iter().enumerate() {
-            let (field, rest) = path.split_at(depth + 1);
+            let field = &path[..=depth];
             match set.get(name) {
                 None => return Err(WriteRefusal::Unlisted { field: WriteRefusal::name(field) }),
                 Some(FieldEntry::Parent(inner)) => set = inner,
-                Some(FieldEntry::Listed(rule)) if rest.is_empty() => {
-                    return rule.check_operation(part, field);
-                }
-                Some(FieldEntry::Listed(rule)) => {
-                    let names_bytes: usize = rest.iter().map(String::len).sum();
-                    let bytes = names_bytes + part.bytes_count();
-                    return rule.check(rule.admits_fields(), bytes, field);
-                }
+                Some(FieldEntry::Listed(rule)) => return Ok((field, rule)),
             }
         }
-        // The part would replace a parent, with the unlisted fields in it.
+        // A part there would replace a parent, with the unlisted fields in it.
         Err(WriteRefusal::no_object(path))
     }
 }
@@ -207,30 +241,31 @@ impl FieldRule {
         Ok(())
     }
 
-    fn check_operation(&self, part: &Operation, path: &[String]) -> Result<(), WriteRefusal> {
-        match part {
+    /// Checks an operation on the field at `path`, and returns the bytes that it brings.
+    fn check_operation(&self, part: &Operation, path: &[String]) -> Result<usize, WriteRefusal> {
+        let json = match part {
             Operation::Put { value }
             | Operation::Replace { value }
             | Operation::AddSibling { value } => {
-                let text = value.json_text().ok_or(WriteRefusal::NoDocument)?;
-                self.check_value(text, &mut path.to_vec())
+                value.json_text().ok_or(WriteRefusal::NoDocument)?.to_owned()
             }
             Operation::SetAdd { element } | Operation::SetRemove { element } => {
-                let array = json::array([element_json(element)]);
-                self.check(self.admits(&array), array.len(), path)
+                json::array([element_json(element)])
             }
+            Operation::Enable => "true".to_owned(),
             Operation::CounterAdd { by } => {
-                self.check(self.admits_additions(), by.to_string().len(), path)
+                return self.check(self.admits_additions(), 0, path).map(|()| by.to_string().len());
             }
-            Operation::Enable => self.check_value("true", &mut path.to_vec()),
             Operation::Delete
             | Operation::Disable
             | Operation::SetClear
-            | Operation::CounterReset => Ok(()),
+            | Operation::CounterReset => return Ok(0),
             Operation::MapUpdate { .. } | Operation::MapRemove { .. } | Operation::Patch(_) => {
-                self.check(false, 0, path)
+                return Err(WriteRefusal::NoDocument);
             }
-        }
+        };
+        self.check_value(&json, &mut path.to_vec())?;
+        Ok(measure(&json))
     }
 
     /// Returns whether fields inside this one can be written singly.
@@ -259,6 +294,7 @@ impl FieldRule {
             return Ok(());
         }
         let mut parts = vec![format!("type {:?}", self.kind)];
+        parts.extend(self.is_atomic().then(|| "marked as atomic".to_owned()));
         parts.extend(self.items.map(|items| format!("items {items:?}")));
         parts.extend(self.min.as_ref().map(|min| format!("min {min}")));
         parts.extend(self.max.as_ref().map(|max| format!("max {max}")));
@@ -319,5 +355,7 @@ pub(crate) fn measure(text: &str) -> usize {
 
 /// Most fields of a set: as many as one write can have.
 pub(super) const FIELDS_COUNT_MAX: usize = crate::object::PATCH_PARTS_MAX;
+/// The quotes, the colon and the comma around the name of a member.
+const MEMBER_BYTES: usize = 4;
 const NESTED: &str =
     "a listed field cannot lie inside another one, unless that has the type `atomic`";

@@ -338,3 +338,34 @@ fn writes_to_an_unavailable_collection_wait_and_let_others_pass() {
     browser.settle(&mut server);
     assert_eq!((browser.replica.pending_count(), browser.replica.given_up_count()), (0, 0));
 }
+
+#[test]
+fn a_put_keeps_an_atomic_value_whole_online_and_offline() {
+    let (mut server, mut browser, mut other) = holding(Conflict::DeleteWins, r#"{"n":1}"#);
+    let atomic = |json| {
+        let put = (vec!["state".to_owned()], Operation::Put { value: Value::json(json) });
+        Operation::Patch(shoal_protocol::object::Patch::new(vec![put]).unwrap())
+    };
+    write(&mut other, atomic(r#"{"Open":{"until":9,"by":1}}"#));
+    other.settle(&mut server);
+    browser.settle(&mut server);
+
+    // The office pays, and later the offline phone puts back the state that it still shows.
+    browser.disconnect();
+    write(&mut other, atomic(r#"{"Paid":{}}"#));
+    other.settle(&mut server);
+    browser.now.wall.0 += 1_000;
+    write(&mut browser, whole_write(r#"{"n":2,"state":{"Open":{"by":1,"until":9}}}"#).unwrap());
+    browser.settle(&mut server);
+    other.settle(&mut server);
+    assert_eq!(json(&server.object(&note())), r#"{"n":2,"state":{"Paid":{}}}"#);
+
+    // Two puts without marks are concurrent.
+    write(&mut browser, whole_write(r#"{"n":3,"state":{"A":{"x":1}}}"#).unwrap());
+    write(&mut other, whole_write(r#"{"n":3,"state":{"B":{"y":1}}}"#).unwrap());
+    browser.settle(&mut server);
+    other.settle(&mut server);
+    let both = json(&server.object(&note()));
+    let variants = [r#"{"n":3,"state":{"A":{"x":1}}}"#, r#"{"n":3,"state":{"B":{"y":1}}}"#];
+    assert!(variants.contains(&both.as_str()), "{both}");
+}

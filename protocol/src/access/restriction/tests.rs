@@ -406,6 +406,10 @@ fn rules_see_the_members_of_an_atomic_value() {
         let parts = split(json, Nulls::Store, atomic).unwrap();
         assert_eq!(judge_parts(&restriction, parts), [expected; 2], "{json}");
     }
+
+    let patch = Value::json(r#"{"state":{"Open":{"until":9}}}"#);
+    let merged = Change::Patch { patch, filter: None, condition: Condition::Always, parents: None };
+    assert_eq!(name(restriction.check_change(&merged, &SPEC, NOW)), "Unfit");
 }
 
 #[test]
@@ -422,4 +426,8 @@ fn edits_of_a_consistent_key_meet_the_same_rules() {
         let parts = vec![(vec![field.to_owned()], part)];
         assert_eq!(judge_parts(&fields(), parts), [expected; 2], "{field}");
     }
+
+    // Each member fits into `max_bytes`, but not all of them.
+    let members = split(r#"{"extra":{"a":1,"b":2,"c":3}}"#, Nulls::Store, &[]).unwrap();
+    assert_eq!(judge_parts(&fields(), members), ["Unfit"; 2]);
 }

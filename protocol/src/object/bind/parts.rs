@@ -1,7 +1,7 @@
 //! Binds the parts of a patch, and the operations on fields that have a base.
 //!
 //! Invariant: the dot of a part depends only on its position in the patch. Two nodes that bind one
-//! numbered patch to different reads therefore put no dot in two places. `atomic` has the one
+//! numbered patch to different reads therefore put no dot in two places. `kept_atomic` is the one
 //! exception.
 
 use std::sync::Arc;
@@ -144,6 +144,17 @@ impl Binding<'_> {
             fields.insert(Arc::new(self.path.pop().unwrap_or_default()), body);
         }
         Ok(Body { map: Keyed::from_stores(fields), ..Body::default() })
+    }
+
+    /// Binds the `parts` inside the current place as one value, if they replace an atomic one. The
+    /// value gets the dot of the first of them, and the other dots stay unused.
+    fn kept_atomic(&mut self, parts: &[(Path, Operation)]) -> Option<Body> {
+        if !self.is_replacing {
+            return None;
+        }
+        let register = self.write(&self.whole.atomic_replacement(&self.path, parts)?);
+        self.mint.dot.n = self.mint.dot.n.saturating_add(parts.len() as u64);
+        Some(Body { register, ..Body::default() })
     }
 
     /// Binds the removal of the current place, and then the parts inside it.

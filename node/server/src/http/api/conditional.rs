@@ -219,7 +219,10 @@ impl AddressedObject {
 
         let block_rest =
             if let RequestedChange::Next(count) = change { i64::from(count.get()) - 1 } else { 0 };
-        let mut change = change.conditional(terms.condition)?;
+        let text_bytes =
+            if let RequestedChange::Document(write) = &change { write.split_bytes() } else { 0 };
+        let mut change =
+            caller.beside(text_bytes, move || change.conditional(terms.condition)).await??;
         let expiry = writing.expiry(caller.now())?;
         if expiry.is_some() && !change.can_expire() {
             return Err(Problem::request(

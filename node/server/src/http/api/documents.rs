@@ -152,6 +152,12 @@ impl DocumentWrite {
         Ok((operation, Some(account.reserve(grown_bytes).ok_or_else(|| no_capacity(&account))?)))
     }
 
+    /// Returns the length of the JSON that `conditional` must take apart.
+    pub(super) fn split_bytes(&self) -> usize {
+        let is_split = self.form == DocumentForm::Parts || !self.atomic.is_empty();
+        if is_split { self.json.bytes.len() } else { 0 }
+    }
+
     /// Returns the change for a consistent keyspace.
     pub(super) fn conditional(self, condition: Condition) -> Result<Change, Problem> {
         let patch = match self.form {

@@ -18,9 +18,8 @@ fn sources(path: &Path, ending: &str) -> Vec<String> {
 }
 
 /// Returns the names in one column of the table.
-fn names(page: &str, column: usize) -> BTreeSet<&str> {
-    let (_, table) = page.split_once("## Side by side").unwrap();
-    let rows = table.lines().filter(|line| line.starts_with("| ")).skip(1);
+fn names(table: &str, column: usize) -> BTreeSet<&str> {
+    let rows = table.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| to |"));
     let cells = rows.map(|row| row.split('|').nth(column + 1).unwrap());
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
 }
@@ -34,8 +33,10 @@ fn the_table_of_clients_is_true() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let page = fs::read_to_string(root.join("docs/reference/api.md")).unwrap();
 
+    let (_, page) = page.split_once("## Side by side").unwrap();
+
     let rust = sources(&root.join("client-rs/src"), ".rs");
-    for name in names(&page, 1) {
+    for name in names(page, 1) {
         let Some((owner, method)) = name.split_once("::") else {
             assert!(has_any(&rust, &[format!("pub struct {name}<")]), "Rust has no {name}");
             continue;
@@ -49,18 +50,26 @@ fn the_table_of_clients_is_true() {
         assert!(has_any(&blocks, &forms), "Rust has no {name}");
     }
 
-    let mut types = sources(&root.join("client-wasm/npm/src/server.d.ts"), "");
-    types.extend(sources(&root.join("client-wasm/npm/src/files"), ".d.ts"));
-    for name in names(&page, 2) {
-        let forms = ["(", "<", ","].map(|next| format!(" {name}{next}"));
-        assert!(has_any(&types, &forms), "Node.js has no {name}");
+    // Files have calls with the same names as keys.
+    let (of_files, of_keys): (Vec<_>, Vec<_>) =
+        page.lines().partition(|row| row.contains("`Files::"));
+    for (rows, javascript, python) in
+        [(of_keys, "server.d.ts", ""), (of_files, "files/remote.d.ts", "shoal_client/_files.py")]
+    {
+        let rows = rows.join("\n");
+        let types = sources(&root.join("client-wasm/npm/src").join(javascript), "");
+        for name in names(&rows, 2) {
+            let forms = ["(", "<", ","].map(|next| format!(" {name}{next}"));
+            assert!(has_any(&types, &forms), "Node.js has no {name}");
+        }
+        let code = sources(&root.join("client-py/src").join(python), ".py");
+        for name in names(&rows, 3) {
+            assert!(has_any(&code, &[format!("def {name}(")]), "Python has no {name}");
+        }
     }
 
     let python = sources(&root.join("client-py/src"), ".py");
-    let listed = names(&page, 3);
-    for name in &listed {
-        assert!(has_any(&python, &[format!("def {name}(")]), "Python has no {name}");
-    }
+    let listed = names(page, 3);
     for source in &python {
         for marker in ["@method\n    def ", "@generator\n    def "] {
             for rest in source.split(marker).skip(1) {
@@ -71,7 +80,7 @@ fn the_table_of_clients_is_true() {
     }
 
     let place = Place::new();
-    for command in names(&page, 4) {
+    for command in names(page, 4) {
         place.run(&command.split(' ').chain(["--help"]).collect::<Vec<_>>()).ok();
     }
 }

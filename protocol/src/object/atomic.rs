@@ -2,25 +2,54 @@
 //!
 //! Why: a read shows plain JSON. A client that puts it back sends a part for each member, and two
 //! such puts would merge two variants of an enum.
-//! Shape: if the field holds a JSON object as one value, the parts inside it are joined again. The
-//! value gets the dot of the first of them, and the other dots stay unused.
+//! Shape: if the field holds a JSON object as one value, the parts inside it are joined again.
+//! Binding does that. A browser does it beforehand, because it binds without the stored values.
 //! Source: docs/design/fields.md#atomic-values.
 
-use super::Binding;
+use crate::document::split_field;
 use crate::json;
-use crate::object::body::Body;
-use crate::object::{Operation, Path, Value};
+use crate::object::{Object, Operation, Patch, Path, Value};
 
-impl Binding<'_> {
-    /// Binds the `parts` inside the current place as one value, if they replace an atomic one.
-    pub(super) fn kept_atomic(&mut self, parts: &[(Path, Operation)]) -> Option<Body> {
-        if !self.is_replacing {
-            return None;
+impl Object {
+    /// Lets a whole write put one value into each field that holds an atomic one here.
+    pub fn keep_atomic_in(&self, operation: &mut Operation) {
+        if let Operation::Patch(patch) = operation
+            && patch.is_whole()
+        {
+            let mut parts = Vec::with_capacity(patch.parts.len());
+            self.join_below(&patch.parts, 0, &mut parts);
+            *patch = Patch { parts };
         }
-        let stored = self.whole.body.at(&self.path)?;
-        if !stored.written().any(|(_, entry)| entry.value.has_members()) {
-            return None;
+    }
+
+    /// Appends parts with equal first `depth` names to `kept`, and joins those of atomic fields.
+    fn join_below(
+        &self,
+        parts: &[(Path, Operation)],
+        depth: usize,
+        kept: &mut Vec<(Path, Operation)>,
+    ) {
+        for parts in parts.chunk_by(|a, b| a.0[depth] == b.0[depth]) {
+            let (first, _) = &parts[0];
+            let field = &first[..=depth];
+            if first.len() == field.len() {
+                kept.extend_from_slice(parts);
+            } else if let Some(value) = self.atomic_replacement(field, parts) {
+                kept.push((field.to_vec(), Operation::Put { value }));
+            } else {
+                self.join_below(parts, depth + 1, kept);
+            }
         }
+    }
+
+    /// Returns the `parts` inside `field` as one value, if they replace an atomic one.
+    pub(super) fn atomic_replacement(
+        &self,
+        field: &[String],
+        parts: &[(Path, Operation)],
+    ) -> Option<Value> {
+        let mut stored = self.body.at(field)?.written().map(|(_, entry)| &entry.value);
+        let stored = stored.find(|value| value.has_members())?;
 
         // An atomic value has no counters or sets inside, and one expiry.
         let expires_at = parts[0].1.value()?.expires_at;
@@ -30,18 +59,27 @@ impl Binding<'_> {
         if !has_one_expiry {
             return None;
         }
-        let value = Value { expires_at, ..Value::json(joined(parts, self.path.len())?) };
+        let json = joined(parts, field.len())?;
 
-        let register = self.write(&value);
-        self.mint.dot.n = self.mint.dot.n.saturating_add(parts.len() as u64);
-        Some(Body { register, ..Body::default() })
+        // An unchanged value keeps the order of its members. An offline put compares the bytes, and
+        // would otherwise replace a change that it has not seen.
+        let is_unchanged =
+            stored.bytes.len() == json.len() && sorted(field, stored).as_ref() == Some(&json);
+        let bytes = if is_unchanged { stored.bytes.clone() } else { json.into() };
+        Some(Value { expires_at, ..Value::json(bytes) })
     }
+}
+
+/// Returns the JSON of an object with its members in the order of `joined`.
+fn sorted(field: &[String], value: &Value) -> Option<String> {
+    let parts = split_field(field.to_vec(), value.json_text()?, &[]).ok()?;
+    joined(&parts, field.len())
 }
 
 /// Returns the JSON that the parts write below their first `depth` names; `None` if a value is not
 /// JSON.
 fn joined(parts: &[(Path, Operation)], depth: usize) -> Option<String> {
-    let (path, first) = &parts[0];
+    let (path, first) = parts.first()?;
     if path.len() == depth {
         return first.value()?.json_text().map(str::to_owned);
     }
