@@ -4,6 +4,7 @@
 //! content type. So a value that one client wrote as MessagePack can be read into the same type as
 //! JSON.
 
+#[cfg(feature = "quic")]
 pub(crate) mod atomic;
 mod decoding;
 mod finite;

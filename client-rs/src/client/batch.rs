@@ -129,7 +129,7 @@ impl Batch {
 
     /// Sends the operations. Those that meet a dropped keyspace are sent again, to its successor.
     async fn send_following(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
-        let mut results = self.send_items().await?;
+        let mut results = Box::pin(self.send_items()).await?;
 
         let mut followed = Vec::new();
         let mut again = Self { client: self.client.clone(), items: Vec::new(), ..self };

@@ -174,7 +174,7 @@ impl Files {
         file: NewFile,
         content: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<FileInfo, Error> {
-        spans::traced(self.span("put_file"), upload::upload(self, file, content)).await
+        spans::traced(self.span("put_file"), Box::pin(upload::upload(self, file, content))).await
     }
 
     /// Does the same for a reader, such as a `tokio::fs::File`.

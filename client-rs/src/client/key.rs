@@ -92,6 +92,9 @@ impl Key {
     }
 
     /// Makes one call of the application: in its span, and in the keyspace that has the name now.
+    ///
+    /// The work is boxed. Otherwise a handler with a dozen calls would overflow the stack of a debug
+    /// build, which copies each future several times.
     pub(super) async fn call<T, F>(
         &self,
         name: &'static str,
@@ -104,7 +107,7 @@ impl Key {
             loop {
                 let key = self.latest();
                 let info = Arc::clone(&key.info);
-                let error = match run(key).await {
+                let error = match Box::pin(run(key)).await {
                     Ok(value) => return Ok(value),
                     Err(error) => error,
                 };

@@ -77,7 +77,7 @@ impl Engine {
             return Ok(Arc::clone(known));
         }
         let request = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
-        let info = keyspace_in(self.cluster_request(request, Repeat::Reads).await?)?;
+        let info = keyspace_in(Box::pin(self.cluster_request(request, Repeat::Reads)).await?)?;
         Box::pin(self.choose_region(&info)).await?;
 
         let known =

@@ -505,7 +505,7 @@ impl Scan {
                     self.info = Arc::clone(self.info.latest());
                     self.request.keyspace = self.info.id;
                 }
-                let error = match self.request_page(count).await {
+                let error = match Box::pin(self.request_page(count)).await {
                     Ok(page) => return Ok(page),
                     Err(error) => error,
                 };

@@ -5,6 +5,7 @@
 //! Invariant: spans and events have no keys, values or tokens. Of an error they have only the code,
 //! because its message can quote a value.
 
+use futures_util::TryFutureExt;
 use shoal_protocol::object::Operation;
 use tracing::field::Empty;
 use tracing::{Instrument, Span, info_span};
@@ -36,15 +37,13 @@ pub(super) fn of_data(operation: &'static str, keyspace: &str, collection: &[u8]
 }
 
 /// Runs a call in its span, and records how it has failed.
-pub(super) async fn traced<T>(
+///
+/// An `async fn` would hold its argument twice, and so double the size of each call's future.
+pub(super) fn traced<T>(
     span: Span,
     call: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let result = call.instrument(span.clone()).await;
-    if let Err(error) = &result {
-        record_failure(&span, error);
-    }
-    result
+) -> impl Future<Output = Result<T, Error>> {
+    call.instrument(span.clone()).inspect_err(move |error| record_failure(&span, error))
 }
 
 pub(super) fn record_failure(span: &Span, error: &Error) {

@@ -12,6 +12,7 @@ mod nearest;
 mod patches;
 mod queues;
 mod regions;
+mod spans;
 mod transactions;
 mod user_types;
 mod watching;

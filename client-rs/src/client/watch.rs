@@ -152,7 +152,7 @@ impl Watch {
                     && !client.engine.settings.pins_keyspaces
                 {
                     // Either the handle or the position is of a former keyspace.
-                    if client.engine.find_successor(&info).await {
+                    if Box::pin(client.engine.find_successor(&info)).await {
                         continue;
                     }
                     return Err(RequestError::KeyspaceGone { id }.into());
@@ -160,7 +160,7 @@ impl Watch {
 
                 let watch =
                     Self::begin_in(client.clone(), Arc::clone(&info), place, below, from.clone());
-                let error = match watch.await {
+                let error = match Box::pin(watch).await {
                     Ok(watch) => return Ok(watch),
                     Err(error) => error,
                 };

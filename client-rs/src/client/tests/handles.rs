@@ -188,3 +188,25 @@ async fn scans_page_resume_and_count() {
     let count = chat.scan().count().await.unwrap();
     assert_eq!((count.rows, count.complete), (7, true));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_futures_of_calls_are_small() {
+    let cluster = FakeCluster::start(1);
+    let client = connect(&cluster).await;
+    let chat = client.keyspace("app").await.unwrap().collection("chat").unwrap();
+    let documents = chat.documents::<serde_json::Value>();
+    let files = chat.files();
+    let null = serde_json::Value::Null;
+    let sizes = [
+        ("get", size_of_val(&documents.get("k"))),
+        ("put", size_of_val(&documents.put("k", &null))),
+        ("page", size_of_val(&documents.find().page())),
+        ("watch", size_of_val(&documents.watch(crate::WatchFrom::Now))),
+        ("keyspace", size_of_val(&client.keyspace("app"))),
+        ("commit", size_of_val(&client.commit([]))),
+        ("transaction", size_of_val(&client.transaction(async |_| Ok(())))),
+        ("batch", size_of_val(&client.batch().send())),
+        ("file", size_of_val(&files.put(crate::NewFile::new(""), ""))),
+    ];
+    assert!(sizes.iter().all(|(_, bytes)| *bytes <= 4 << 10), "{sizes:?}");
+}

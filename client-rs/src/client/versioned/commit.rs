@@ -96,7 +96,7 @@ impl Client {
                 if let Some(given) = given {
                     refuse_repetition_after_drop(actions, given)?;
                 }
-                let error = match self.engine.commit(actions, given).await {
+                let error = match Box::pin(self.engine.commit(actions, given)).await {
                     Ok(results) => return Ok(results),
                     Err(error) => error,
                 };

@@ -292,7 +292,7 @@ impl Transaction {
 
     /// Sends actions, and notes whether another run can succeed where they have failed.
     async fn send(&self, actions: &[Action]) -> Result<Vec<ActionResult>, Error> {
-        let error = match self.client.engine.commit(actions, None).await {
+        let error = match Box::pin(self.client.engine.commit(actions, None)).await {
             Ok(results) => return Ok(results),
             Err(error) => error,
         };

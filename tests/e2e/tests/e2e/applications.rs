@@ -1,8 +1,6 @@
 //! The Rust client as applications use it: their own types, long-lived handles, several runtimes,
-//! files and spans.
+//! and files.
 
-use std::io;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +9,6 @@ use shoal_client::{
     Action, Client, Error, Filter, IndexSpec, NewFile, Patch, StreamExt, TryStreamExt, WatchFrom,
 };
 use shoal_server::testing::Cluster;
-use tracing_subscriber::fmt::format::FmtSpan;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum State {
@@ -246,51 +243,4 @@ async fn files_are_listed_read_in_ranges_verified_and_swept() {
     let broken = futures_util::stream::iter([Ok(content.into()), Err("the cable was cut")]);
     assert_eq!(files.put_stream(NewFile::new("half"), broken).await.unwrap_err().code(), "value");
     assert_eq!(keys.scan().count().await.unwrap().rows, 1, "only the empty file is left");
-}
-
-/// The text that a subscriber has written.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-#[tokio::test]
-async fn calls_have_spans_and_failovers_have_events_without_keys_values_or_tokens() {
-    let mut cluster = Cluster::start(3).await.unwrap();
-    let log = Log::default();
-    let writer = log.clone();
-    let subscriber = tracing_subscriber::fmt()
-        .with_env_filter("shoal_client=trace")
-        .with_span_events(FmtSpan::CLOSE)
-        .with_ansi(false)
-        .with_writer(move || writer.clone());
-    let _default = tracing::subscriber::set_default(subscriber.finish());
-
-    // Without routes, the client begins at the first node of its URL.
-    let builder = Client::builder().unrouted().deadline(Duration::from_secs(30));
-    let client = builder.connect(&cluster.url()).await.unwrap();
-    let orders = client.documents::<Value>("docs/orders").await.unwrap();
-    orders.put("secret-key", &json!({ "state": "secret-value" })).await.unwrap();
-    orders.patch("secret-absent", Patch::new().put("a", "secret-value")).await.unwrap_err();
-    for victim in 0..3 {
-        cluster.kill(victim).await;
-        orders.get("secret-key").await.unwrap();
-        cluster.restart(victim).await.unwrap();
-        cluster.settled().await.unwrap();
-    }
-
-    let text = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
-    let put = r#"otel.name="put docs" otel.kind="client" db.system.name="shoal" db.operation.name="put" db.namespace="docs" db.collection.name="orders""#;
-    for wanted in [put, r#"error.type="not_found""#, "failover attempt=2 server.address="] {
-        assert!(text.contains(wanted), "no `{wanted}` in:\n{text}");
-    }
-    assert!(!text.contains("secret"), "{text}");
 }

@@ -150,6 +150,7 @@ fn an_atomic_value_stays_whole_through_a_put_an_export_and_a_restore() {
     dev.place.write("docs.ndjson", &ok("export docs"));
     ok("keyspace create imported --conflict delete-wins");
     ok("import imported docs.ndjson");
+    ok("backup init backups");
     ok("backup create backups");
     ok("keyspace drop docs --yes");
     ok("restore backups --keyspace docs");

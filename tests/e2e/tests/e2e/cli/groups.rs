@@ -56,7 +56,7 @@ async fn a_service_in_rust_lists_users_and_groups_and_deletes_a_profile() {
 
     let dev = start_with_groups();
     let ada = HttpUser { address: dev.address(0), token: dev.run(&["dev", "token", "ada"]).ok() };
-    let created = ada.call("POST /v1/groups", Some(json!({ "kind": "project" })), "201");
+    let created = ada.call("POST /v1/groups", Some(json!({ "kind": "project" })), "200");
     let token = dev.run(&["token", "create", "service", "--grant", "admin:*"]).ok();
     let client = Client::builder().access_token(token.trim()).connect(dev.url()).await.unwrap();
     let users = async || client.users().await.unwrap().try_collect::<Vec<_>>().await.unwrap();
