@@ -1,5 +1,5 @@
 """Tests of files against real nodes. The JavaScript client uses files.json, too: the `rows` that a
-sweep keeps, and the keys that are `swept`.
+sweep keeps, the keys that are `swept`, and the ranges of a `ranged` file with their chunks.
 """
 
 import asyncio
@@ -11,12 +11,15 @@ import subprocess
 import time
 import unittest
 from hashlib import sha256
+from unittest import mock
 
 from cluster import ROOT, TIMEOUT, start
 
 from shoal_client import AsyncClient, Client, FileInfo, ShoalError
+from shoal_client._files import FileKeys
 
 CHUNK = 256 * 1024
+CASES = json.loads(pathlib.Path(__file__).with_name("files.json").read_text())
 COPY = """
 import { Client } from './server.js';
 const [url, token, id] = process.argv.slice(1);
@@ -63,6 +66,32 @@ class FilesTest(unittest.TestCase):
         self.assertRaisesRegex(ShoalError, "bad_request", files.put, "text")
         self.assertEqual(self.keys("files/sizes"), [])
 
+    def test_a_range_reads_only_its_chunks_and_verifies_all_their_bytes(self) -> None:
+        files = self.shoal.files("files/ranged")
+        data = os.urandom(CASES["ranged"]["size"])
+        id = files.put(data).id
+
+        for case in CASES["ranged"]["ranges"]:
+            options = case["options"]
+            expected = data[options.get("start") : options.get("end")]
+            spy = mock.patch.object(FileKeys, "read", autospec=True, side_effect=FileKeys.read)
+            with self.subTest(options), spy as read:
+                self.assertEqual(files.get(id, **options), expected)
+                self.assertEqual(b"".join(files.stream(id, **options)), expected)
+                keys = [call.args[1] for call in read.call_args_list]
+                chunks_read = [int(key[-4:], 16) for key in keys if "~" in key]
+                self.assertEqual(chunks_read, 2 * case["chunks"])
+        for options in CASES["ranged"]["invalid"]:
+            self.assertRaisesRegex(ShoalError, "bad_request", files.get, id, **options)
+            self.assertRaisesRegex(ShoalError, "bad_request", next, files.stream(id, **options))
+
+        # Change the last byte of the file. A range before that byte fails only in the same chunk.
+        last_chunk = data[2 * CHUNK : -1] + bytes([data[-1] ^ 1])
+        self.shoal.put(f"files/ranged/{self.keys('files/ranged')[-1]}", last_chunk)
+        with self.assertRaisesRegex(ShoalError, "incomplete"):
+            files.get(id, start=2 * CHUNK, end=2 * CHUNK + 1)
+        self.assertEqual(len(files.get(id, start=2 * CHUNK - 1, end=2 * CHUNK)), 1)
+
     def test_an_expiring_keyspace_is_refused(self) -> None:
         self.shoal.create_keyspace("brief", conflict="lww", ttl=60)
         self.assertRaisesRegex(
@@ -88,6 +117,11 @@ class FilesTest(unittest.TestCase):
                 self.assertEqual(
                     [chunk async for chunk in files.stream(id)], [data[:CHUNK], data[CHUNK:]]
                 )
+                self.assertEqual(await files.get(id, start=1, end=3), data[1:3])
+                self.assertEqual(
+                    [piece async for piece in files.stream(id, start=CHUNK - 1, end=CHUNK + 1)],
+                    [data[CHUNK - 1 : CHUNK], data[CHUNK : CHUNK + 1]],
+                )
                 self.assertEqual(
                     await files.info(id), FileInfo(id, "é", "application/octet-stream", len(data))
                 )
@@ -95,23 +129,20 @@ class FilesTest(unittest.TestCase):
         asyncio.run(run())
 
     def test_a_sweep_spares_files_and_a_reader_notices_a_wrong_chunk(self) -> None:
-        case, files = (
-            json.loads(pathlib.Path(__file__).with_name("files.json").read_text()),
-            self.shoal.files("files/swept"),
-        )
+        files = self.shoal.files("files/swept")
         kept = {
-            **case["rows"],
+            **CASES["rows"],
             f"{'f' * 32}~{int(time.time() - 6 * 86400) * 1000:012x}00000000~0000": "x",
         }
-        swept = case["swept"] + [f"{0:032}~{0:020}~{index:04x}" for index in range(20)]
+        swept = CASES["swept"] + [f"{0:032}~{0:020}~{index:04x}" for index in range(20)]
         for key, value in {**kept, **dict.fromkeys(swept, "x")}.items():
             self.shoal.put(
                 f"files/swept/{key}", value.encode() if isinstance(value, str) else value
             )
         self.assertEqual((files.sweep(), self.keys("files/swept")), (len(swept), sorted(kept)))
-        self.assertEqual([vars(info) for info in files.list()], case["files"])
+        self.assertEqual([vars(info) for info in files.list()], CASES["files"])
 
-        id, (stem, chunk, unknown, *_) = case["files"][0]["id"], kept
+        id, (stem, chunk, unknown, *_) = CASES["files"][0]["id"], kept
         self.shoal.put(f"files/swept/{chunk}", b"abd")
         self.assertRaisesRegex(ShoalError, "incomplete", files.get, id)
         self.assertRaisesRegex(ShoalError, "wrong_type", files.get, unknown + "0" * 64)

@@ -23,7 +23,7 @@ from ._calls import Call, Step
 from ._cluster.cluster import Cluster
 from ._cluster.failure import MALFORMED
 from ._cluster.request import Request
-from ._data import Address, Json, encode_json
+from ._data import Address, Json, check_integer, encode_json
 from ._errors import ShoalError
 from ._pages import Page, Pages
 
@@ -120,19 +120,25 @@ class FileMethods:
         return _info(stem, manifest)
 
     @method
-    def get(self, id: str) -> Call[bytes]:
+    def get(self, id: str, *, start: int = 0, end: int | None = None) -> Call[bytes]:
         """Returns the content of a file. Raises `not_found`, or `incomplete` if a chunk is missing
         or wrong.
+
+        With `start` or `end` it returns `content[start:end]`, and reads only the chunks that have
+        those bytes. A negative offset, or a `start` after the `end`, raises `bad_request`.
         """
-        chunks, content = Items(self._keys.chunks(id), bytes), io.BytesIO()
+        chunks = Items(self._keys.chunks(id, start, end), bytes)
+        content = io.BytesIO()
         while chunks.has_more:
             content.writelines((yield from chunks.next()).rows)
         return content.getvalue()
 
     @generator
-    def stream(self, id: str) -> Items[bytes]:
-        """Yields the verified chunks in order. Raises as `get` does, possibly after some chunks."""
-        return Items(self._keys.chunks(id), bytes)
+    def stream(self, id: str, *, start: int = 0, end: int | None = None) -> Items[bytes]:
+        """Yields the verified chunks in order, cut to the bytes from `start` up to `end`. Raises as
+        `get` does, possibly after some chunks.
+        """
+        return Items(self._keys.chunks(id, start, end), bytes)
 
     @method
     def info(self, id: str) -> Call[FileInfo | None]:
@@ -293,22 +299,26 @@ class FileKeys:
             raise ShoalError("wrong_type", f"other content has taken the place of the file {id}")
         return value
 
-    def chunks(self, id: str) -> Generator[Step | bytes, Any, None]:
-        """Yields the chunks of a file between its steps."""
+    def chunks(self, id: str, start: int, end: int | None) -> Generator[Step | bytes, Any, None]:
+        """Yields the bytes from `start` up to `end` between its steps, with one piece for each
+        chunk that has some of them.
+        """
+        _check_range(start, end)
         if not (manifest := (yield from self.manifest(id))):
             raise ShoalError(
                 "not_found", f"the file {id} is deleted, or its upload has not finished"
             )
-        for index, digest in enumerate(manifest["sha256"]):
-            chunk = yield from self.read(f"{_stem(id)}~{manifest['upload']}~{index:04x}")
-            is_whole = isinstance(chunk, bytes) and len(chunk) == min(
-                CHUNK_BYTES, manifest["size"] - index * CHUNK_BYTES
-            )
-            if not is_whole or sha256(chunk).hexdigest() != digest:
-                raise ShoalError(
-                    "incomplete", f"chunk {index} of the file {id} is missing or wrong"
-                )
-            yield chunk
+
+        stop = manifest["size"] if end is None else min(end, manifest["size"])
+        offset = start
+        while offset < stop:
+            # A hash covers a whole chunk, so the first and the last one are cut only after their
+            # check.
+            index = offset // CHUNK_BYTES
+            chunk_start = index * CHUNK_BYTES
+            chunk = yield from self._chunk(id, manifest, index)
+            yield chunk[offset - chunk_start : stop - chunk_start]
+            offset = chunk_start + CHUNK_BYTES
 
     def delete(self, stem: str) -> Call[None]:
         """Deletes the manifest, and then the chunks of all uploads."""
@@ -351,6 +361,16 @@ class FileKeys:
         if run:
             yield from visit(run)
 
+    def _chunk(self, id: str, manifest: Json, index: int) -> Call[bytes]:
+        """Returns a whole chunk, which agrees with the manifest."""
+        chunk: bytes = yield from self.read(f"{_stem(id)}~{manifest['upload']}~{index:04x}")
+        is_whole = isinstance(chunk, bytes) and len(chunk) == min(
+            CHUNK_BYTES, manifest["size"] - index * CHUNK_BYTES
+        )
+        if not is_whole or sha256(chunk).hexdigest() != manifest["sha256"][index]:
+            raise ShoalError("incomplete", f"chunk {index} of the file {id} is missing or wrong")
+        return chunk
+
     def _listing(self, options: Json) -> Pages[re.Match[str] | None]:
         def request(paging: Json) -> Request:
             return Request("GET", f"data/{self.path}/", {"keys": True, **options, **paging})
@@ -385,6 +405,19 @@ def _read_chunk(source: IO[bytes]) -> bytes:
             break
         chunk += piece
     return chunk
+
+
+def _check_range(start: int, end: int | None) -> None:
+    """Raises `bad_request` unless these are offsets in ascending order."""
+    check_integer("start", start)
+    if start < 0:
+        raise ShoalError("bad_request", f"invalid start {start}: it must be at least 0")
+    if end is None:
+        return
+
+    check_integer("end", end)
+    if start > end:
+        raise ShoalError("bad_request", f"invalid range: start {start} is after end {end}")
 
 
 def _is_manifest(value: Any) -> bool:

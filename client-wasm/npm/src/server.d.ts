@@ -680,4 +680,4 @@ export class SigningKey {
  * covers `ada:x`.
  */
 export function grant(texts: TemplateStringsArray, ...names: string[]): string;
-export type { Files } from './files/remote.js';
+export type { ByteRange, Files } from './files/remote.js';

@@ -7,6 +7,7 @@ import { test } from 'node:test';
 import { open as openReplica } from 'shoal-client';
 import { files } from 'shoal-client/files';
 import { Client } from 'shoal-client/server';
+import { casesIn } from './cases.mjs';
 import { open, until } from './cluster.mjs';
 
 const CHUNK = 256 * 1024;
@@ -66,6 +67,45 @@ test('files of all sizes are read as they were written, and leave no key when de
     await assert.rejects(store.get(info.id), { code: 'not_found' });
   }
   assert.deepEqual(await keysOf('docs/sizes'), []);
+});
+
+test('a range of a file reads only its chunks, and verifies all their bytes', async () => {
+  const { size, ranges, invalid } = casesIn('files.json').ranged;
+  const bytes = randomBytes(size);
+  const { id } = await server.files('docs/ranged').put(bytes);
+
+  const chunksRead = [];
+  const store = through((url, options) => {
+    const index = /~(\w{4})$/.exec(url.pathname)?.[1];
+    if (index) chunksRead.push(parseInt(index, 16));
+    return fetch(url, options);
+  }).files('docs/ranged');
+  // A read that is late also goes to a second node.
+  const takeChunksRead = () => [...new Set(chunksRead.splice(0))];
+
+  for (const { options, chunks } of ranges) {
+    const expected = bytes.subarray(options.start, options.end);
+    assert.deepEqual(await bytesOf(await store.get(id, options)), expected);
+    assert.deepEqual(takeChunksRead(), chunks);
+
+    const pieces = await all(store.stream(id, options));
+    assert.deepEqual(Buffer.concat(pieces), expected);
+    assert.equal(pieces.length, chunks.length);
+    assert.deepEqual(takeChunksRead(), chunks);
+  }
+  for (const options of invalid) {
+    await assert.rejects(store.get(id, options), { code: 'bad_request' });
+    await assert.rejects(all(store.stream(id, options)), { code: 'bad_request' });
+  }
+
+  // Change the last byte of the file. A range before that byte fails only in the same chunk.
+  const lastChunk = bytes.subarray(2 * CHUNK);
+  lastChunk[lastChunk.length - 1] ^= 1;
+  await server.put(['docs', 'ranged', (await keysOf('docs/ranged')).at(-1)], lastChunk);
+  await assert.rejects(store.get(id, { start: 2 * CHUNK, end: 2 * CHUNK + 1 }), {
+    code: 'incomplete',
+  });
+  assert.equal((await store.get(id, { start: 2 * CHUNK - 1, end: 2 * CHUNK })).size, 1);
 });
 
 test('bad input stores nothing, and a failed upload takes its chunks back', async () => {

@@ -29,6 +29,18 @@ export interface FileCallOptions {
 }
 
 /**
+ * A part of a file. Only the chunks that it touches are read. The part ends with the file, so it is
+ * empty if it starts beyond that. An offset that is negative or fractional, or a `start` after the
+ * `end`, is `bad_request`.
+ */
+export interface ByteRange {
+  /** The offset of the first byte. Default: 0. */
+  start?: number;
+  /** The offset before which the part ends, as in `Blob.slice`. Default: the size of the file. */
+  end?: number;
+}
+
+/**
  * The files of one collection. A malformed id is `bad_request`, and a key with other content
  * `wrong_type`.
  */
@@ -46,9 +58,12 @@ export interface Files {
    * Fails with `not_found`, or with `incomplete` if a chunk is missing or wrong. The blob has the
    * file's type only if that is a raster image, audio, video or PDF.
    */
-  get(id: string, options?: FileCallOptions): Promise<Blob>;
-  /** Yields the verified chunks in order. Fails as `get` does, possibly after some chunks. */
-  stream(id: string, options?: FileCallOptions): AsyncGenerator<Uint8Array, void>;
+  get(id: string, options?: ByteRange & FileCallOptions): Promise<Blob>;
+  /**
+   * Yields the verified chunks in order, cut to the range. Fails as `get` does, possibly after some
+   * chunks.
+   */
+  stream(id: string, options?: ByteRange & FileCallOptions): AsyncGenerator<Uint8Array, void>;
   /** Resolves to `null` if the file is deleted, or its upload has not finished. */
   info(id: string, options?: FileCallOptions): Promise<FileInfo | null>;
   /** Yields the files in the order of their ids, with one request for each. */

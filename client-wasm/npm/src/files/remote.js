@@ -51,12 +51,14 @@ export class Files {
   }
 
   async get(id, options) {
-    return (await this.#keys(options).download(id)).blob;
+    const keys = this.#keys(options, 'start end');
+    return (await keys.download(id, checkRange(options))).blob;
   }
 
   async *stream(id, options) {
-    const keys = this.#keys(options);
-    yield* keys.chunks(await keys.existing(id));
+    const keys = this.#keys(options, 'start end');
+    const range = checkRange(options);
+    yield* keys.chunks(await keys.existing(id), range);
   }
 
   async info(id, options) {
@@ -159,24 +161,25 @@ export class FileKeys {
     return file;
   }
 
-  async *chunks(file) {
-    for (const [index, hash] of file.sha256.entries()) {
-      const bytes = format.bytesOf(
-        await this.#read(format.chunkKey(file, index), {}, this.#chunkMs),
-      );
-      const isWhole =
-        bytes.length === Math.min(format.CHUNK_BYTES, file.size - index * format.CHUNK_BYTES);
-      if (!isWhole || (await format.hashOf(bytes)) !== hash)
-        throw format.incomplete(`chunk ${index} of the file ${file.id} is missing or wrong`);
-      yield bytes;
+  // Yields the bytes from `start` up to `end`, with one piece for each chunk that has some of them.
+  async *chunks(file, { start = 0, end = Infinity } = {}) {
+    const stop = Math.min(end, file.size);
+    let offset = start;
+    while (offset < stop) {
+      // A hash covers a whole chunk, so the first and the last one are cut only after their check.
+      const index = Math.floor(offset / format.CHUNK_BYTES);
+      const chunkStart = index * format.CHUNK_BYTES;
+      const chunk = await this.#chunk(file, index);
+      yield chunk.subarray(offset - chunkStart, stop - chunkStart);
+      offset = chunkStart + format.CHUNK_BYTES;
     }
   }
 
-  async download(id) {
+  async download(id, range) {
     const file = await this.existing(id);
     const parts = [];
     // A browser can move blobs to its disk.
-    for await (const bytes of this.chunks(file)) parts.push(new Blob([bytes]));
+    for await (const bytes of this.chunks(file, range)) parts.push(new Blob([bytes]));
     return { info: format.infoOf(file), blob: format.blobOf(parts, file) };
   }
 
@@ -228,6 +231,16 @@ export class FileKeys {
       place = cursor && (upload ? { from: `${stem}~${upload}~~` } : { ...place, cursor });
     }
     if (run) yield run;
+  }
+
+  // Returns a whole chunk, which agrees with the manifest.
+  async #chunk(file, index) {
+    const bytes = format.bytesOf(await this.#read(format.chunkKey(file, index), {}, this.#chunkMs));
+    const isWhole =
+      bytes.length === Math.min(format.CHUNK_BYTES, file.size - index * format.CHUNK_BYTES);
+    if (!isWhole || (await format.hashOf(bytes)) !== file.sha256[index])
+      throw format.incomplete(`chunk ${index} of the file ${file.id} is missing or wrong`);
+    return bytes;
   }
 
   async #checkKeyspace() {
@@ -315,6 +328,22 @@ export class FileKeys {
       throw error;
     }
   }
+}
+
+// Returns the range of bytes that the options of a read name.
+function checkRange({ start, end } = {}) {
+  for (const [name, offset] of Object.entries({ start, end })) {
+    if (offset != null && !(Number.isInteger(offset) && offset >= 0))
+      throw new ShoalError(
+        'bad_request',
+        `invalid ${name} ${offset}: it must be a whole number of bytes, at least 0`,
+      );
+  }
+
+  const range = { start: start ?? 0, end: end ?? Infinity };
+  if (range.start > range.end)
+    throw new ShoalError('bad_request', `invalid range: start ${start} is after end ${end}`);
+  return range;
 }
 
 // Returns the next chunk; nothing at the end. A source that has stalled does not delay an abort.
