@@ -54,7 +54,9 @@ def argument(value: Any, named: dict[str, Any]) -> Any:
         case {"$append": element}:
             return lambda values: [*values, element]
         case {"$calls": calls}:
-            return lambda target: [getattr(target, name)(*args) for name, *args in calls]
+            return lambda target: [
+                getattr(target, name)(*args) for name, *args in argument(calls, named)
+            ]
         case dict():
             return {name: argument(one, named) for name, one in value.items()}
     return [argument(one, named) for one in value] if isinstance(value, list) else value

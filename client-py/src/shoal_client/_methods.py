@@ -125,8 +125,9 @@ class Methods(Queries, Groups):
         absent document; under `delete_wins` it raises `not_found`. A plain value, as `put` writes
         it, is `wrong_type`.
 
-        A consistent keyspace takes no `Operation`, but conditions: `after` and `fence` as for
-        `put`, and `where` as for `find`, which raises `unmatched` or `absent`.
+        A consistent keyspace also takes conditions: `after` and `fence` as for `put`, and `where`
+        as for `find`, which raises `unmatched` or `absent`. Its operations are `counter_add`,
+        `set_add`, `set_remove`, `put` and `delete`.
         """
         condition = {} if where is None else {"where": where}
         operation = Operation({"patch": encode_patch(changes), **condition})

@@ -30,6 +30,7 @@ from ._data import (
     each,
     encode_json,
 )
+from ._documents import encode_patch
 from ._errors import ShoalError, UnknownOutcome
 from ._expiry import Duration, Instant, expiry
 
@@ -116,11 +117,11 @@ class Run:
         expires_at: Instant | None = None,
         fence: int | None = None,
     ) -> None:
-        """Applies a JSON merge patch. The transaction is `refused` unless the value matches
-        `where`.
+        """Applies changes as `Client.patch` does. The transaction is `refused` unless the value
+        matches `where`.
         """
         self._write(
-            {"at": address, "patch": _copy(changes)},
+            {"at": address, "patch": _copy(encode_patch(changes))},
             where=_copy(where),
             expires_in=expires_in,
             expires_at=expires_at,
@@ -373,6 +374,8 @@ def _encode(action: Json) -> Json:
     }
     encoded["at"] = Address.path_of(action["at"])
     encoded |= expiry(encoded.pop("expires_in", None), encoded.pop("expires_at", None))
+    if isinstance(encoded.get("patch"), dict):
+        encoded["patch"] = encode_patch(encoded["patch"])
 
     # `None` is the version of an absent key, so this stays a condition.
     if encoded.get("if_version", 0) is None:

@@ -66,7 +66,10 @@ export interface Transaction {
     value: unknown,
     options?: Lifetime & Fenced & { new_lifetime?: boolean },
   ): void;
-  /** Applies a JSON merge patch. The transaction is `refused` unless the value matches `where`. */
+  /**
+   * Applies a patch as `Versioned.patch` does. The transaction is `refused` unless the value
+   * matches `where`.
+   */
   patch(address: Address, patch: object, options?: { where?: Where } & Lifetime & Fenced): void;
   /** Adds to a whole number. The transaction is `refused` if that leads beyond a bound. */
   add(address: Address, by: number | bigint, options?: Bounds & Fenced): void;
@@ -143,10 +146,11 @@ export interface Versioned<T = unknown> {
   /**
    * Applies a JSON merge patch (RFC 7396), and returns the new version. With `where`, fails with
    * `unmatched` or `absent` unless the value meets the conditions. With `version`, the key must
-   * still have it. Without either, an absent key is created.
+   * still have it. Without either, an absent key is created. A field can also be `add`, `addToSet`
+   * or `removeFromSet`, which fail with `not_a_number` or `wrong_type` if it has another type.
    */
   patch(
-    patch: unknown extends T ? object : Patch<T, never>,
+    patch: unknown extends T ? object : Patch<T>,
     options?: { where?: Where<T>; version?: number | null } & Lifetime,
   ): Promise<number>;
   /** Deletes the value; with a version, only if the key still has it. */

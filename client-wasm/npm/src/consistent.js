@@ -8,10 +8,11 @@
 
 import { ShoalError } from './errors.js';
 import { Call, onAbort, sleep } from './http/call.js';
+import { encodePatch } from './http/documents.js';
 import * as transactions from './http/transaction.js';
 import { CHANGED, errorOf, keyspaceOf, newSlot, transportOf } from './http/transport.js';
 import { Query } from './query/query.js';
-import { noteDigits, withDigits } from './values/digits.js';
+import { memberAt, noteDigits, withDigits } from './values/digits.js';
 import { checkJson, parseExact, stringify } from './values/json.js';
 import { exactValues } from './values/terms.js';
 
@@ -118,10 +119,19 @@ export class Nodes {
 
   #restoreDigits(operation) {
     const read = this.#digits.get(operation.at);
-    for (const name of ['put', 'patch']) {
-      if (read && operation[name] !== undefined)
-        operation[name] = parseExact(withDigits(stringify(operation[name]), read));
-    }
+    if (read) restoreDigits(operation, read);
+  }
+}
+
+// Gives the unchanged numbers of an operation the digits of the exact value that was read.
+function restoreDigits(operation, read) {
+  if (Array.isArray(operation.patch)) {
+    for (const part of operation.patch) restoreDigits(part, memberAt(read, part.path ?? []));
+    return;
+  }
+  for (const name of ['put', 'patch']) {
+    if (operation[name] !== undefined)
+      operation[name] = parseExact(withDigits(stringify(operation[name]), read));
   }
 }
 
@@ -163,7 +173,7 @@ export class Versioned {
     new Query({ where });
     return (
       await this.apply({
-        patch,
+        patch: encodePatch(patch),
         where,
         expires_in,
         expires_at,

@@ -140,8 +140,8 @@ export class Client implements AsyncDisposable {
   /**
    * Changes up to 256 fields by a JSON merge patch (RFC 7396). A value can also be an `Operation`,
    * or an array of them for a set. A patch creates an absent document; under `delete_wins` it fails
-   * with `not_found`. A consistent keyspace takes no `Operation`, but `where`, which fails with
-   * `unmatched` or `absent`.
+   * with `not_found`. A consistent keyspace also takes `where`, which fails with `unmatched` or
+   * `absent`. Its operations are `counterAdd`, `setAdd`, `setRemove`, `put` and `delete`.
    */
   patch<T = unknown>(
     address: Address,
@@ -450,10 +450,10 @@ export interface Transaction {
     value: unknown,
     options?: Expiry & Fenced & { newLifetime?: boolean },
   ): void;
-  /** The transaction is `refused` unless the value matches `where`. */
+  /** Takes the changes of `Client.patch`. It is `refused` unless the value matches `where`. */
   patch<T = unknown>(
     address: Address,
-    changes: NoInfer<Changes<T, never>>,
+    changes: NoInfer<Changes<T, Operation | readonly Operation[]>>,
     options?: { where?: NoInfer<Where<T>> } & Expiry & Fenced,
   ): void;
   add(address: Address, by: number | bigint, options?: Bounds & Fenced): void;

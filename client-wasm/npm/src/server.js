@@ -10,6 +10,7 @@ import { ShoalError } from './errors.js';
 import { Files } from './files/remote.js';
 import { checkActions, writeOptions } from './http/arguments.js';
 import { only, sleep } from './http/call.js';
+import { encodePatch } from './http/documents.js';
 import { copyOf, perform, transaction } from './http/transaction.js';
 import { CHANGED, Transport, transportOf } from './http/transport.js';
 import { Query } from './query/query.js';
@@ -21,7 +22,6 @@ import {
   checkAfter,
   defined,
   documentOf,
-  encodePatch,
   membersOf,
   withDigitsOf,
 } from './server/data.js';

@@ -31,7 +31,7 @@ export function argument(value, named) {
   if (value.$append) return (values) => [...values, value.$append];
   if (value.$calls)
     return (target) =>
-      value.$calls.reduce(
+      argument(value.$calls, named).reduce(
         async (all, [name, ...args]) => [...(await all), (await target[name](...args)) ?? null],
         [],
       );

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { after, test } from 'node:test';
-import { open } from 'shoal-client';
+import { add, addToSet, open, removeFromSet } from 'shoal-client';
 import { commit, lock, snapshot, transaction, versioned } from 'shoal-client/consistent';
 import { Cluster } from './cluster.mjs';
 
@@ -84,6 +84,19 @@ test('concurrent transfers keep their total and the expiry, and a refusal names 
     ],
   );
   await assert.rejects(commit(shoal, [{ at: 'app/accounts/a', put: 1 }]), { code: 'bad_request' });
+});
+
+test('a patch edits numbers and arrays, alone and in transactions', async () => {
+  const at = 'core/issues/a';
+  const issue = versioned(shoal, at);
+  await issue.create({ open: true, votes: 1, tags: ['new'] });
+
+  const tags = addToSet('bug', 7).and(removeFromSet('new'));
+  await issue.patch({ votes: add(2), tags }, { where: { open: true } });
+  await commit(shoal, [{ at, patch: { votes: add(10) } }]);
+  await transaction(shoal, (tx) => tx.patch(at, { votes: add(100), open: null }));
+  await assert.rejects(issue.patch({ tags: add(1) }), { code: 'not_a_number' });
+  assert.deepEqual((await issue.read()).value, { votes: 113, tags: ['bug', 7] });
 });
 
 test('a watch shows each new version once, and ends with its signal or its client', async () => {

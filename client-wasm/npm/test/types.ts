@@ -38,6 +38,9 @@ export async function service(): Promise<void> {
       { votes: { ada: Operation.counterAdd(1) } },
       { after: row },
     );
+  await shoal.transaction((tx) =>
+    tx.patch<Thread>('core/threads/a', { votes: { ada: Operation.counterAdd(1) } }),
+  );
   // @ts-expect-error no such field
   shoal.find<Thread>('docs/threads', { where: { 'replies.note.titel': 'a' } });
   // @ts-expect-error nor in a branch
@@ -120,7 +123,7 @@ export async function example(): Promise<number> {
   shoal.documents<Note & { id: string }>('docs/notes').live({ where: { id: 'a' }, order: 'title' });
   shoal.documents('docs/any').live({ where: { anything: 1 }, order: 'other' });
   await versioned<Note>(shoal, 'core/notes/a').patch(
-    { place: { column: 2 } },
+    { place: { column: 2, tags: addToSet('x') } },
     { where: { title: 'a' } },
   );
 

@@ -7,7 +7,7 @@
 import { ShoalError } from '../errors.js';
 import { Observable } from '../observable.js';
 import { DEPTH_MAX, checkJson, isFields, isText, stringify } from '../values/json.js';
-import { editedAs } from '../values/object.js';
+import { editedAs, encoded } from '../values/object.js';
 import { inOrder } from '../values/terms.js';
 import { at, pick } from '../values/views.js';
 
@@ -181,7 +181,16 @@ class Change {
   }
 
   and = (other) => new Change([...this.operations, ...other.operations]);
+
+  // Makes a change an edit for `encodePatch`, because consistent keys are written by the JSON API.
+  toParts() {
+    return this.operations.map(([what, form, text]) => ({
+      [API_NAMES[what]]: form === 'int' ? BigInt(text) : encoded(text),
+    }));
+  }
 }
+
+const API_NAMES = { add: 'counter_add', setAdd: 'set_add', setRemove: 'set_remove' };
 
 export const add = (by) => new Change([COUNTER.operations.add(by)]);
 export const addToSet = (...elements) => new Change(elements.map(SET.operations.add));

@@ -9,7 +9,7 @@ import { checkConditions } from '../http/arguments.js';
 import { copyOf, encodeAddress } from '../http/transaction.js';
 import { having } from '../http/transport.js';
 import { memberAt, withDigits } from '../values/digits.js';
-import { DEPTH_MAX, binary, isFields, parseExact, stringify } from '../values/json.js';
+import { binary, isFields, parseExact, stringify } from '../values/json.js';
 import { exactValues } from '../values/terms.js';
 
 export function atOf(address) {
@@ -58,6 +58,17 @@ export class Operation {
       document: { ...withDigitsOf(read, document), context: read.context, lifetime },
     });
   }
+
+  // Makes an operation an edit for `encodePatch`.
+  toParts() {
+    const { context = 'none', ...part } = this.document;
+    if (context !== 'none')
+      throw new ShoalError(
+        'value',
+        'an operation in a patch cannot have its own `after`; pass that to `patch`',
+      );
+    return [part];
+  }
 }
 
 // The members of an operation that have a value.
@@ -91,38 +102,6 @@ export function withDigitsOf(read, members) {
     ...members,
     [name]: parseExact(withDigits(stringify(members[name]), memberAt(exact, members.path ?? []))),
   };
-}
-
-// Returns a merge patch as it is, and one with an `Operation` as a list of parts.
-export function encodePatch(changes) {
-  if (!isFields(changes)) throw new ShoalError('value', 'a patch must be a plain object');
-  const leaves = leavesOf([], changes);
-  if (!leaves.some(([, change]) => change instanceof Operation)) return changes;
-  return leaves.map(([path, change]) => {
-    const { context = 'none', ...part } =
-      change instanceof Operation
-        ? change.document
-        : change === null
-          ? { delete: true }
-          : { put: change };
-    if (context !== 'none')
-      throw new ShoalError(
-        'value',
-        'an operation in a patch cannot have its own `after`; pass that to `patch`',
-      );
-    return { ...part, path: [...path, ...(part.path ?? [])] };
-  });
-}
-
-function leavesOf(path, change) {
-  if (path.length > DEPTH_MAX) throw new ShoalError('value', 'the patch is nested too deeply');
-  if (isFields(change))
-    return Object.entries(change).flatMap(([name, inner]) =>
-      inner === undefined ? [] : leavesOf([...path, name], inner),
-    );
-  const areOperations =
-    Array.isArray(change) && change.length > 0 && change.every((one) => one instanceof Operation);
-  return (areOperations ? change : [change]).map((one) => [path, one]);
 }
 
 class Content {
