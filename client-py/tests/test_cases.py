@@ -9,6 +9,8 @@ calls the method of an earlier one. Special arguments:
     {"$bytes": [0, 255]}                             also in results
     {"$address": ["app", "a/b", ".."]}
     {"$operation": [["counter_add", 1], ["at", "a"]]}
+    {"$members": {"document": {"a": 1}}}             an `Operation` with these members
+    {"$atomic": {"kind": "paid"}}
     {"$append": 1}                                   a function that returns its list with this element
     {"$calls": [["get", "core/a/b"]]}                a function that makes these calls on its argument, and returns their results
 """
@@ -22,7 +24,7 @@ from typing import Any
 
 from cluster import ROOT, TIMEOUT, start
 
-from shoal_client import Address, Client, Operation, ShoalError
+from shoal_client import Address, Client, Operation, ShoalError, atomic
 
 CASES = json.loads((ROOT / "client-py/tests/cases.json").read_text())
 
@@ -51,6 +53,10 @@ def argument(value: Any, named: dict[str, Any]) -> Any:
                 argument(calls, named),
                 Operation,
             )
+        case {"$members": members}:
+            return Operation(argument(members, named))
+        case {"$atomic": marked}:
+            return atomic(argument(marked, named))
         case {"$append": element}:
             return lambda values: [*values, element]
         case {"$calls": calls}:

@@ -2,6 +2,7 @@
 
 from ._aggregates import Aggregates
 from ._async_client import AsyncClient
+from ._atomic import Atomic, atomic
 from ._client import Client
 from ._data import Address, Change, CollectionSize, Content, Entry, Keyspace, Operation, Written
 from ._documents import Document, Index, Projection
@@ -19,6 +20,7 @@ __all__ = [
     "AsyncClient",
     "AsyncFiles",
     "AsyncTransaction",
+    "Atomic",
     "Change",
     "Client",
     "CollectionSize",
@@ -39,4 +41,5 @@ __all__ = [
     "Transaction",
     "UnknownOutcome",
     "Written",
+    "atomic",
 ]

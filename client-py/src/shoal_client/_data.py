@@ -12,6 +12,7 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from urllib.parse import quote
 
+from ._atomic import Atomic, with_atomic_paths
 from ._errors import ShoalError
 
 if TYPE_CHECKING:
@@ -147,9 +148,10 @@ class Operation:
 
     def _members(self) -> Json:
         """Returns what is sent. Of a large map, that has only the lifetimes of the written fields."""
+        members = with_atomic_paths(self.document)
         lifetime, names = self.document.get("lifetime", {}), self.document.get("path")
         if "fields" not in lifetime:
-            return self.document
+            return members
         if isinstance(written := self.document.get("patch", self.document.get("document")), dict):
             names = written
         elif "patch" in self.document:
@@ -157,7 +159,7 @@ class Operation:
         fields = {
             name: lifetime["fields"][name] for name in names or () if name in lifetime["fields"]
         }
-        return {**self.document, "lifetime": {**lifetime, "fields": fields}}
+        return {**members, "lifetime": {**lifetime, "fields": fields}}
 
 
 @dataclass(frozen=True)
@@ -402,8 +404,8 @@ def encode_json(value: Any) -> bytes:
 
 
 def _checked(value: Any) -> Any:
-    """Refuses the keys that `json` would turn into texts, and marks the numbers that it would
-    round.
+    """Refuses the keys that `json` would turn into texts, marks the numbers that it would round,
+    and unwraps atomic values.
     """
     if isinstance(value, dict):
         for name in value:
@@ -412,6 +414,8 @@ def _checked(value: Any) -> Any:
         return dict(zip(value, map(_checked, value.values())))
     if isinstance(value, (list, tuple)):
         return list(map(_checked, value))
+    if isinstance(value, Atomic):
+        return _checked(value.value)
     return _MARK + value.digits if isinstance(value, _Rounded) else value
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from ._atomic import check_unmarked, without_idle_marks
 from ._data import Json, Operation, decode_name
 from ._errors import ShoalError
 
@@ -104,6 +105,7 @@ def encode_patch(changes: Json) -> Json | list[Json]:
     """Returns a merge patch as it is, and one with an `Operation` as a list of parts. Raises
     `value` for anything else.
     """
+    check_unmarked(changes)
     if not isinstance(changes, dict):
         raise ShoalError("value", f"a patch must be a dict, not a {type(changes).__name__}")
     try:
@@ -116,6 +118,7 @@ def encode_patch(changes: Json) -> Json | list[Json]:
 
 
 def _leaves(path: list[str], change: Any) -> Iterator[tuple[list[str], Any]]:
+    change = without_idle_marks(change)
     if isinstance(change, dict):
         for name, inner in change.items():
             yield from _leaves([*path, name], inner)

@@ -91,7 +91,8 @@ class Methods(Queries, Groups):
         or else the present content.
 
         Later patches can add to its integers and lists. Additions that `after` has not seen still
-        count. In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
+        count. Dicts merge with concurrent writes, unless they are `atomic`. In a consistent
+        keyspace, `after` and `fence` are conditions, as for `put`.
         """
         operation = Operation({"document": value})
         return self._change(
@@ -119,11 +120,11 @@ class Methods(Queries, Groups):
         """Changes up to 256 fields of a document in one write, which counts once as that of `apply`
         does.
 
-        `changes` is a JSON merge patch (RFC 7396): a dict changes inner fields, `None` removes, and
-        other values replace. A value can also be an `Operation`, or a list of them for a set:
-        `{"edits": Operation.counter_add(1), "note": Operation.put(None)}`. A patch creates an
-        absent document; under `delete_wins` it raises `not_found`. A plain value, as `put` writes
-        it, is `wrong_type`.
+        `changes` is a JSON merge patch (RFC 7396): a dict changes inner fields unless it is
+        `atomic`, `None` removes, and other values replace. A value can also be an `Operation`, or a
+        list of them for a set: `{"edits": Operation.counter_add(1), "note": Operation.put(None)}`.
+        A patch creates an absent document; under `delete_wins` it raises `not_found`. A plain
+        value, as `put` writes it, is `wrong_type`.
 
         A consistent keyspace also takes conditions: `after` and `fence` as for `put`, and `where`
         as for `find`, which raises `unmatched` or `absent`. Its operations are `counter_add`,

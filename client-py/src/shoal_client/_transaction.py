@@ -17,6 +17,7 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
 
+from ._atomic import with_atomic_paths
 from ._calls import Await, Call, Sleep, hold
 from ._cluster.cluster import Cluster
 from ._cluster.request import Request
@@ -42,7 +43,7 @@ INTEGERS = range(-(2**63), 2**63)
 #: The members of an action (docs/reference/http.md#transactions), beside `at`.
 KINDS = {"put", "document", "patch", "add", "delete", "check", "get"}
 CONDITIONS = {"if_version", "if_absent", "if_present"}
-OPTIONS = {"where", "least", "most", "fence", "expires_in", "expires_at", "lifetime"}
+OPTIONS = {"where", "atomic", "least", "most", "fence", "expires_in", "expires_at", "lifetime"}
 
 
 @dataclass(frozen=True)
@@ -120,8 +121,10 @@ class Run:
         """Applies changes as `Client.patch` does. The transaction is `refused` unless the value
         matches `where`.
         """
+        # A copy has no marks, so their paths are listed first.
+        members = with_atomic_paths({"patch": encode_patch(changes)})
         self._write(
-            {"at": address, "patch": _copy(encode_patch(changes))},
+            {"at": address, **_copy(members)},
             where=_copy(where),
             expires_in=expires_in,
             expires_at=expires_at,
@@ -383,7 +386,7 @@ def _encode(action: Json) -> Json:
         encoded["if_absent"] = True
     for name in encoded.keys() & {"if_version", "fence"}:
         check_integer(name, encoded[name])
-    return encoded
+    return with_atomic_paths(encoded)
 
 
 def _most_confined(cluster: Cluster, keyspaces: list[str], deadline: float) -> Call[str]:

@@ -8,7 +8,7 @@
 
 import { ShoalError } from './errors.js';
 import { Call, onAbort, sleep } from './http/call.js';
-import { encodePatch } from './http/documents.js';
+import { patchMembers } from './http/documents.js';
 import * as transactions from './http/transaction.js';
 import { CHANGED, errorOf, keyspaceOf, newSlot, transportOf } from './http/transport.js';
 import { Query } from './query/query.js';
@@ -173,7 +173,7 @@ export class Versioned {
     new Query({ where });
     return (
       await this.apply({
-        patch: encodePatch(patch),
+        ...patchMembers(patch),
         where,
         expires_in,
         expires_at,

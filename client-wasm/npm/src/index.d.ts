@@ -682,12 +682,12 @@ export interface Documents<T, In = T> extends Source<T, T, Omit<In, 'id'>> {
   /** Creates a document, or replaces all of it. The default `id` is random. */
   insert(document: In | Omit<In, 'id'>): Write & { readonly id: string };
   /**
-   * Applies a JSON merge patch (RFC 7396): objects merge, `null` removes a field, and other values
-   * replace it. The schema checks the result, if this browser has the document. Fails with
-   * `wrong_type` if the key has a plain value. Under `delete_wins` it fails with `not_found` if the
-   * document is absent, and has no effect if it is deleted concurrently. Elsewhere it creates an
-   * absent document. The fields keep the lifetime that this tab shows, or has last read with `get`
-   * or `find`.
+   * Applies a JSON merge patch (RFC 7396): objects merge unless they are `atomic`, `null` removes a
+   * field, and other values replace it. The schema checks the result, if this browser has the
+   * document. Fails with `wrong_type` if the key has a plain value. Under `delete_wins` it fails
+   * with `not_found` if the document is absent, and has no effect if it is deleted concurrently.
+   * Elsewhere it creates an absent document. The fields keep the lifetime that this tab shows, or
+   * has last read with `get` or `find`.
    */
   update(id: string, patch: Patch<Omit<In, 'id'>>): Write;
   /**
@@ -788,8 +788,33 @@ export type Patch<T, C = Change> = { readonly [K in keyof T]?: FieldPatch<T[K], 
 export type FieldPatch<V, C> = V extends number | bigint | readonly unknown[]
   ? V | C
   : V extends object
-    ? Patch<V, C>
+    ? Atomic<V> | (Patch<V, C> & { readonly [ATOMIC]?: never })
     : V;
+
+declare const ATOMIC: unique symbol;
+
+/**
+ * A value from `atomic`. It fits wherever a `T` does, but a patch takes it only with all members of
+ * its field's type.
+ */
+export type Atomic<T> = T extends readonly unknown[]
+  ? T
+  : T extends object
+    ? T & { readonly [ATOMIC]: true }
+    : T;
+
+/**
+ * Marks a field as one value, for tagged unions, coordinates or money:
+ * `{ state: atomic({ kind: 'paid', cents: 1200 }) }`. Concurrent writes never mix their members
+ * there. In a patch, the object replaces the whole field, and a `null` in it is stored. The field
+ * reads as a plain object, and stays atomic if it is put back. Queries see its members, but a patch
+ * that changes one of them is refused.
+ *
+ * Returns a shallow copy with a hidden mark, which a further copy does not have. The mark has no
+ * effect on other values than objects, inside an array, or in a plain value. A mark on the whole
+ * document is an error.
+ */
+export function atomic<T>(value: T): Atomic<T>;
 
 /** A field of a patch that merges with concurrent changes. */
 export interface Change {

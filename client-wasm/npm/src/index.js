@@ -3,3 +3,4 @@
 export { open } from './page/open.js';
 export { ShoalError } from './errors.js';
 export { add, addToSet, removeFromSet } from './page/handles.js';
+export { atomic } from './values/atomic.js';

@@ -6,6 +6,7 @@ import { open as openWith } from './page/open.js';
 
 export { ShoalError } from './errors.js';
 export { add, addToSet, removeFromSet } from './page/handles.js';
+export { atomic } from './values/atomic.js';
 
 export const open = (options) =>
   openWith({

@@ -26,11 +26,11 @@ import type {
   Shoal,
   Where,
 } from './index.js';
-import { ShoalError } from './index.js';
+import { atomic, ShoalError } from './index.js';
 
-export { ShoalError };
+export { atomic, ShoalError };
 export type { Action, Lease, LockOptions } from './consistent.js';
-export type { Aggregates, FieldPath, Level, Query, Where } from './index.js';
+export type { Aggregates, Atomic, FieldPath, Level, Query, Where } from './index.js';
 
 /**
  * `'docs/users/ada'`, which is split at each slash, or `['docs', 'users', name]` if a part comes
@@ -130,7 +130,7 @@ export class Client implements AsyncDisposable {
   getDocument<T = unknown>(address: Address, options?: ReadOptions): Promise<Document<T> | null>;
   /**
    * Writes a whole document of up to 256 fields. With `after`, the additions that this read has
-   * not seen still count.
+   * not seen still count. Objects merge with concurrent writes, unless they are `atomic`.
    */
   putDocument<T extends object = object>(
     address: Address,

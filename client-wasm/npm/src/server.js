@@ -35,6 +35,7 @@ import { stringify } from './values/json.js';
 export { Operation, ShoalError };
 export { UnknownOutcome } from './http/call.js';
 export { SigningKey, grant } from './server/tokens.js';
+export { atomic } from './values/atomic.js';
 
 const EXPIRY = 'expiresIn expiresAt';
 const TERMS = 'after fence w level';

@@ -4,6 +4,7 @@
 // mutation ends when it is durable in this browser, and a later refusal is one more change.
 
 import { flawOf, isFields, stringify } from './values/json.js';
+import { at, holdsAtomic } from './values/views.js';
 
 // Fields that TanStack DB adds to the rows that it returns.
 const VIRTUAL = /^\$(synced|origin|key|collectionId|hasPendingWrites)$/;
@@ -18,7 +19,8 @@ export function shoalCollection(documents) {
     sync: { rowUpdateMode: 'full', sync: (target) => sync(documents, target) },
     onInsert: each(({ modified }) => documents.insert(fieldsOf(modified))),
     onUpdate: each(({ key, original, modified }) => {
-      const patch = patchOf(fieldsOf(original), fieldsOf(modified));
+      const view = documents.source.get(key)?.view ?? [];
+      const patch = patchOf(fieldsOf(original), fieldsOf(modified), view);
       return patch && documents.update(key, patch);
     }),
     onDelete: each(({ key }) => documents.delete(key)),
@@ -51,7 +53,8 @@ const fieldsOf = (row) =>
   Object.fromEntries(Object.entries(row).filter(([name]) => !VIRTUAL.test(name)));
 
 // Returns the merge patch that leads from one value to another; `undefined` if they are equal.
-function patchOf(before, after) {
+// `view` is what is stored at their place.
+function patchOf(before, after, view) {
   if (after === undefined) return before === undefined ? undefined : null;
   // In a patch, a bare `null` would remove the field, and `{}` would change nothing.
   if (!hasFields(after))
@@ -63,9 +66,15 @@ function patchOf(before, after) {
   const now = new Map(Object.entries(after));
   const names = [...new Set([...old.keys(), ...now.keys()])];
   const patches = names
-    .map((name) => [name, patchOf(old.get(name), now.get(name))])
+    .map((name) => [name, fieldPatchOf(old.get(name), now.get(name), at(view, [name]))])
     .filter(([, patch]) => patch !== undefined);
   return patches.length > 0 ? Object.fromEntries(patches) : undefined;
+}
+
+// An atomic value is replaced whole if any of its members differs.
+function fieldPatchOf(before, after, view) {
+  const patch = patchOf(before, after, view);
+  return patch && holdsAtomic(view) ? { toJSON: () => after } : patch;
 }
 
 const hasFields = (value) =>

@@ -3,7 +3,7 @@
 
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { Operation } from 'shoal-client/server';
+import { Operation, atomic } from 'shoal-client/server';
 
 export const SHARED = join(import.meta.dirname, '../../../client-py/tests');
 export const casesIn = (name) => JSON.parse(readFileSync(join(SHARED, name)));
@@ -28,6 +28,8 @@ export function argument(value, named) {
       (one, [name, ...args]) => one[camel(name)](...args),
       Operation,
     );
+  if (value.$members) return new Operation(argument(value.$members, named));
+  if ('$atomic' in value) return atomic(argument(value.$atomic, named));
   if (value.$append) return (values) => [...values, value.$append];
   if (value.$calls)
     return (target) =>

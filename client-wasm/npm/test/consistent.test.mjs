@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { after, test } from 'node:test';
-import { add, addToSet, open, removeFromSet } from 'shoal-client';
+import { add, addToSet, atomic, open, removeFromSet } from 'shoal-client';
 import { commit, lock, snapshot, transaction, versioned } from 'shoal-client/consistent';
 import { Cluster } from './cluster.mjs';
 
@@ -97,6 +97,14 @@ test('a patch edits numbers and arrays, alone and in transactions', async () => 
   await transaction(shoal, (tx) => tx.patch(at, { votes: add(100), open: null }));
   await assert.rejects(issue.patch({ tags: add(1) }), { code: 'not_a_number' });
   assert.deepEqual((await issue.read()).value, { votes: 113, tags: ['bug', 7] });
+});
+
+test('a patch replaces an atomic value whole', async () => {
+  const order = versioned(shoal, 'core/orders/a');
+  await order.create({ state: atomic({ kind: 'paid', cents: 5 }) });
+  await order.patch({ state: atomic({ kind: 'lost', why: null }) });
+  assert.deepEqual((await order.read()).value, { state: { kind: 'lost', why: null } });
+  await assert.rejects(order.patch(atomic({ state: 1 })), /plain value/);
 });
 
 test('a watch shows each new version once, and ends with its signal or its client', async () => {

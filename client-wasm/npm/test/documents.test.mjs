@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
-import { add, addToSet, removeFromSet } from 'shoal-client';
+import { add, addToSet, atomic, removeFromSet } from 'shoal-client';
 import { sandbox } from 'shoal-client/testing';
 import { parseWithDigits } from '../src/values/digits.js';
 import { aggregate } from '../src/http/queries.js';
@@ -111,6 +111,88 @@ test('concurrent additions stay when a document is read, changed and put back', 
     () => there.update(id, { votes: add(2), tags: addToSet('ui') }),
   );
   assert.deepEqual(await here.get(id), { id, title: 'b', votes: 13, tags: ['bug', 'ui'] });
+});
+
+test('concurrent writes leave one variant of an atomic value, and mix those of other objects', async () => {
+  const paid = { kind: 'paid', cents: 5 };
+  const lost = { kind: 'lost', why: 'rain' };
+  const writes = {
+    insert: (list, state) => list.insert({ id, marked: atomic(state), bare: state }),
+    update: (list, state) => list.update(id, { marked: atomic(state), bare: state }),
+  };
+  for (const keyspace of ['docs', 'app']) {
+    for (const [name, write] of Object.entries(writes)) {
+      const [here, there] = await both(`variants of ${name}`, keyspace);
+      await here.insert({ id, marked: atomic({ kind: 'open' }), bare: { kind: 'open' } }).acked;
+      await there.until(() => there.live(id).value);
+      await concurrently(
+        here,
+        () => write(here, paid),
+        () => write(there, lost),
+      );
+
+      const { marked, bare } = await here.get(id);
+      assert.deepEqual(marked, marked.kind === 'paid' ? paid : lost);
+      assert.deepEqual(Object.keys(bare).sort(), ['cents', 'kind', 'why']);
+    }
+  }
+});
+
+test('an update replaces an atomic value whole, in its preview and at the node', async () => {
+  const [here] = await both('replaced');
+  await here.insert({ id, state: { kind: 'paid', cents: 5 } });
+  for (const state of [{ kind: 'lost', why: null }, { kind: 'open' }, {}]) {
+    const { acked } = here.update(id, { state: atomic(state) });
+    assert.deepEqual(here.live(id).value, { id, state });
+    await acked;
+    assert.deepEqual((await here.find({}, { fromNodes: true })).rows, [{ id, state }]);
+  }
+});
+
+test('an atomic value stays whole if its document is read and put back', async () => {
+  const [here, there] = await both('put back');
+  const state = { kind: 'paid', cents: 5 };
+  await there.insert({ id, state: atomic(state) }).acked;
+  await here.until(() => here.live(id).value);
+  await here.insert({ ...(await here.get(id)), title: 'b' }).acked;
+
+  // The schema judges the preview, which must not show the state without its kind.
+  const validate = (value) => (value.state.kind ? { value } : { issues: [{ message: 'no kind' }] });
+  const checked = ada.documents(here.path, { schema: { '~standard': { validate } } });
+  const refused = checked.update(id, { state: { cents: 6 }, title: 'c' });
+  assert.deepEqual(here.live(id).value, { id, state, title: 'b' });
+  await assert.rejects(refused, { code: 'not_taken', message: /one value/ });
+});
+
+test('queries see the members of an atomic value', async () => {
+  const [here] = await both('inside');
+  const priced = (id, cents) => here.insert({ id, price: atomic({ net: { cents }, unit: 'EUR' }) });
+  await Promise.all([priced('a', 7).acked, priced('b', 5).acked, priced('c', 1).acked]);
+
+  const where = { 'price.net.cents': { gt: 1 }, 'price.unit': 'EUR' };
+  for (const fromNodes of [false, true]) {
+    const { rows } = await here.find({ where, select: 'price.net' }, { fromNodes });
+    assert.deepEqual(keys(rows), ['b', 'a']);
+    assert.deepEqual(rows[0].fields, { price: { net: { cents: 5 } } });
+    const { sum } = await here.aggregate({ where, sum: 'price.net.cents' }, { fromNodes });
+    assert.equal(sum['price.net.cents'], 12);
+  }
+});
+
+test('a mark counts only on the object of a field, and is refused on a whole document', async () => {
+  const [here] = await both('marks');
+  const inner = atomic({ x: 1 });
+  await here.insert({ id, list: [inner], outer: atomic({ inner }), n: atomic(1), gone: 1 });
+  await here.update(id, { n: add(1), gone: atomic(null) });
+  await ada.collection(here.path).register('plain').put(atomic({ inner }));
+  assert.deepEqual(here.live().value, [
+    { id, list: [{ x: 1 }], outer: { inner: { x: 1 } }, n: 2 },
+    { id: 'plain', inner: { x: 1 } },
+  ]);
+
+  assert.throws(() => here.insert(inner), { code: 'bad_request', message: /plain value/ });
+  assert.throws(() => here.update(id, inner), { code: 'bad_request', message: /plain value/ });
+  assert.throws(() => here.update(id, { outer: atomic({ n: add(1) }) }), { code: 'bad_request' });
 });
 
 test('selected fields and aggregates follow offline writes, and count the value that is shown', async () => {

@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { createCollection, createLiveQueryCollection, eq } from '@tanstack/db';
+import { atomic } from 'shoal-client';
 import { shoalCollection } from '../dist/tanstack.js';
 import { sandbox } from '../dist/testing-node.js';
 
@@ -91,6 +92,16 @@ test('offline updates write only their changes, and so merge', async (t) => {
   assert.deepEqual(await ben.documents.get('a'), merged);
   assert.equal(ben.documents.conflicts('a'), undefined);
   assert.ok(!('note' in ben.issues.get('a')));
+});
+
+test('an update of a member replaces its atomic value whole', async (t) => {
+  const [ada] = await pair(t);
+  const inserted = ada.issues.insert({ id: 'a', price: atomic({ cents: 5, unit: 'EUR' }) });
+  await inserted.isPersisted.promise;
+  await ada.issues.update('a', (draft) => void (draft.price.cents = 6)).isPersisted.promise;
+
+  assert.deepEqual(await ada.documents.get('a'), { id: 'a', price: { cents: 6, unit: 'EUR' } });
+  await assert.rejects(ada.documents.update('a', { price: { cents: 7 } }), /one value/);
 });
 
 test('an invalid mutation is rolled back, and an invalid row leaves', async (t) => {

@@ -3,15 +3,17 @@
 import {
   add,
   addToSet,
+  atomic,
   open,
   ShoalError,
   type Row,
+  type Shoal,
   type StandardSchema,
   type Value,
 } from 'shoal-client';
 import { commit, lock, snapshot, transaction, versioned } from 'shoal-client/consistent';
 import { useShoal } from 'shoal-client/react';
-import { Client, Operation, UnknownOutcome } from 'shoal-client/server';
+import { Client, Operation, UnknownOutcome, atomic as atomicOfServer } from 'shoal-client/server';
 
 interface Note {
   title: string;
@@ -55,6 +57,43 @@ export async function service(): Promise<void> {
     .catch((error) =>
       error instanceof UnknownOutcome && error.write ? shoal.repeat(error.write) : null,
     );
+}
+
+type State = { kind: 'open' } | { kind: 'paid'; cents: number; note: string | null };
+
+interface Order {
+  state: State;
+  history?: State[];
+  place?: { position: { x: number; y: number }; name: string };
+}
+
+export async function atomicValues(db: Shoal, shoal: Client, state: State): Promise<void> {
+  const orders = db.documents<Order & { id: string }>('docs/orders');
+  const order: Order = { state: atomic({ kind: 'open' }), history: atomic([atomic(state)]) };
+  orders.insert(order);
+  orders.insert({ state: atomic({ kind: 'paid', cents: 5, note: null }) });
+  // @ts-expect-error a paid order has cents
+  orders.insert({ state: atomic({ kind: 'paid' }) });
+
+  orders.update('a', { state: atomic(state) });
+  orders.update('a', { state: atomic({ kind: 'paid', cents: 5, note: null }) });
+  orders.update('a', { place: { position: atomic({ x: 1, y: 2 }), name: atomic('Oslo') } });
+  // @ts-expect-error an atomic value is not partial
+  orders.update('a', { state: atomic({ kind: 'paid' }) });
+  // @ts-expect-error nor at a greater depth
+  orders.update('a', { place: { position: atomic({ x: 1 }) } });
+  // @ts-expect-error nor can it be edited
+  orders.update('a', { place: { position: atomic({ x: add(1), y: 2 }) } });
+  // @ts-expect-error no such variant
+  orders.update('a', { state: atomic({ kind: 'lost' }) });
+  db.documents('docs/any').update('a', { state: atomic({ kind: 'any' }) });
+
+  await versioned<Order>(db, 'core/orders/a').put({ state: atomic({ kind: 'open' }) });
+  await versioned<Order>(db, 'core/orders/a').patch({ state: atomic({ kind: 'open' }) });
+  await shoal.putDocument<Order>('docs/orders/a', { state: atomicOfServer({ kind: 'open' }) });
+  await shoal.patch<Order>('docs/orders/a', { state: atomicOfServer({ kind: 'open' }) });
+  // @ts-expect-error a paid order has cents
+  await shoal.patch<Order>('docs/orders/a', { state: atomicOfServer({ kind: 'paid' }) });
 }
 
 export async function example(): Promise<number> {

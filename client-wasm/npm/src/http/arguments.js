@@ -19,7 +19,7 @@ const CONDITIONS = [
   'where',
 ];
 const ACTION_MEMBERS = [
-  'at get check put document patch add delete',
+  'at get check put document patch atomic add delete',
   'if_version if_absent if_present where fence least most',
   'expires_in expires_at lifetime',
 ].join(' ');

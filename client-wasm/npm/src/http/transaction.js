@@ -12,7 +12,7 @@ import { Query } from '../query/query.js';
 import { parseWithDigits } from '../values/digits.js';
 import { checkJson, isFields, stringify, textOf } from '../values/json.js';
 import { checkActions } from './arguments.js';
-import { encodePatch } from './documents.js';
+import { encodePatch, patchMembers, withAtomicPaths } from './documents.js';
 import { checkName } from './urls.js';
 
 const PAUSE_FIRST_MS = 10;
@@ -85,7 +85,7 @@ class Run {
         put: (at, value, { fence, expires_in, expires_at, new_lifetime } = {}) =>
           this.#write({ at, put: copyOf(value), fence, expires_in, expires_at }, new_lifetime),
         patch: (at, patch, { where, fence, expires_in, expires_at } = {}) =>
-          this.#write({ at, patch: copyOf(encodePatch(patch)), where, fence, expires_in, expires_at }),
+          this.#write({ at, ...copyOf(patchMembers(patch)), where, fence, expires_in, expires_at }),
         add: (at, by, { least, most, fence } = {}) =>
           this.#write({ at, add: by, least, most, fence }),
         delete: (at, { fence } = {}) => this.#write({ at, delete: true, fence }),
@@ -199,10 +199,10 @@ function encodeAction(action) {
   const at = encodeAddress(action?.at);
   // A condition on `undefined` would be lost in JSON.
   new Query({ where: action.where });
+  const encoded = isFields(action.patch) ? { ...action, patch: encodePatch(action.patch) } : action;
   return copyOf({
-    ...action,
+    ...withAtomicPaths(encoded),
     at,
-    ...(isFields(action.patch) && { patch: encodePatch(action.patch) }),
     ...(action.if_version === null && { if_version: undefined, if_absent: true }),
   });
 }

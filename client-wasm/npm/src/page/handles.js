@@ -6,6 +6,7 @@
 
 import { ShoalError } from '../errors.js';
 import { Observable } from '../observable.js';
+import { isAtomic } from '../values/atomic.js';
 import { DEPTH_MAX, checkJson, isFields, isText, stringify } from '../values/json.js';
 import { editedAs, encoded } from '../values/object.js';
 import { inOrder } from '../values/terms.js';
@@ -198,7 +199,12 @@ export const removeFromSet = (...elements) => new Change(elements.map(SET.operat
 
 // Splits a document or a merge patch (RFC 7396) into operations, each followed by its path.
 export function partsOf(value, path, isWhole) {
-  if (isFields(value) && path.length < DEPTH_MAX) {
+  if (isAtomic(value) && path.length === 0)
+    throw new ShoalError(
+      'bad_request',
+      'a whole document cannot be atomic; write it as a plain value, with `register(key).put`',
+    );
+  if (isFields(value) && !isAtomic(value) && path.length < DEPTH_MAX) {
     const parts = Object.entries(value).flatMap(([name, field]) =>
       field === undefined ? [] : partsOf(field, [...path, checkName(name)], isWhole),
     );

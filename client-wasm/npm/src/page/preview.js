@@ -5,7 +5,7 @@ import { parseWithDigits } from '../values/digits.js';
 import { number, stringify } from '../values/json.js';
 import { editedAs, encoded } from '../values/object.js';
 import { inOrder } from '../values/terms.js';
-import { argument, at, pick } from '../values/views.js';
+import { argument, at, holdsAtomic, pick } from '../values/views.js';
 
 export function preview(view, write) {
   const { path, what, form, conflict } = write;
@@ -46,10 +46,19 @@ function applied(view, [field, ...path], write) {
 
 function patched(view, parts, { form: isWhole }) {
   if (!isWhole && view.length > 0 && !pick(view, [], 'map')) return view;
+  // The engine refuses such a patch. Until then, the value must not show without its other members.
+  if (!isWhole && parts.some(([, , , path]) => leadsInsideAtomic(view, path))) return view;
+
   const apply = (view, [what, form, text, path, expiresAt]) =>
     applied(view, path, { what, form, text, path, expiresAt, isPart: true });
   const after = parts.reduce(apply, isWhole ? [] : view);
   return after.length === 0 && (isWhole || view.length > 0) ? [{ type: 'map', value: {} }] : after;
+}
+
+function leadsInsideAtomic(view, [name, ...rest]) {
+  if (rest.length === 0) return false;
+  const field = at(view, [name]);
+  return holdsAtomic(field) || leadsInsideAtomic(field, rest);
 }
 
 const BASED = {

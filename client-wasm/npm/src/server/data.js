@@ -6,8 +6,10 @@
 
 import { ShoalError } from '../errors.js';
 import { checkConditions } from '../http/arguments.js';
+import { withAtomicPaths } from '../http/documents.js';
 import { copyOf, encodeAddress } from '../http/transaction.js';
 import { having } from '../http/transport.js';
+import { copyMarks } from '../values/atomic.js';
 import { memberAt, withDigits } from '../values/digits.js';
 import { binary, isFields, parseExact, stringify } from '../values/json.js';
 import { exactValues } from '../values/terms.js';
@@ -28,7 +30,9 @@ export class Operation {
   constructor(document) {
     if (!isFields(document)) throw new ShoalError('value', 'an operation must be a plain object');
     checkConditions(document);
-    this.document = copyOf(document);
+    this.document = copyOf(withAtomicPaths(document));
+    // A put can become a part of a patch, which needs its marks.
+    copyMarks(document.put, this.document.put);
   }
 
   static put = (value) => new Operation({ put: defined(value) });

@@ -52,6 +52,13 @@ export const at = (view, path) =>
 // Returns the content of one type at a path; `undefined` if there is none.
 export const pick = (view, path, type) => at(view, path).find((one) => one.type === type)?.value;
 
+// Returns whether a field shows an object that was written as one value. A patch cannot change its
+// members, unless it has none.
+export const holdsAtomic = (view) =>
+  pick(view, [], 'register')
+    ?.slice(-1)
+    .some((value) => isObject(value) && Object.keys(value).length > 0) ?? false;
+
 // Returns the row of a query; always the same object for the same reading.
 export function rowOf(key, reading) {
   if (!rows.has(reading)) {
