@@ -76,7 +76,7 @@ pub(crate) fn each_element<'a>(
 
 /// Returns a text as a JSON string.
 pub(crate) fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    serde_json::to_string(text).expect("any text can be written as JSON")
 }
 
 /// Returns the array of these JSON texts.

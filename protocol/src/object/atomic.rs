@@ -6,7 +6,6 @@
 //! Binding does that. A browser does it beforehand, because it binds without the stored values.
 //! Source: docs/design/fields.md#atomic-values.
 
-use crate::document::split_field;
 use crate::json;
 use crate::object::{Object, Operation, Patch, Path, Value};
 
@@ -59,21 +58,36 @@ impl Object {
         if !has_one_expiry {
             return None;
         }
-        let json = joined(parts, field.len())?;
 
         // An unchanged value keeps the order of its members. An offline put compares the bytes, and
         // would otherwise replace a change that it has not seen.
-        let is_unchanged =
-            stored.bytes.len() == json.len() && sorted(field, stored).as_ref() == Some(&json);
-        let bytes = if is_unchanged { stored.bytes.clone() } else { json.into() };
+        let rest = stored.json_text().and_then(|text| strip_written(text, parts, field.len()));
+        let is_unchanged = rest == Some("");
+        let bytes =
+            if is_unchanged { stored.bytes.clone() } else { joined(parts, field.len())?.into() };
         Some(Value { expires_at, ..Value::json(bytes) })
     }
 }
 
-/// Returns the JSON of an object with its members in the order of `joined`.
-fn sorted(field: &[String], value: &Value) -> Option<String> {
-    let parts = split_field(field.to_vec(), value.json_text()?, &[]).ok()?;
-    joined(&parts, field.len())
+/// Returns the rest of `text`, if it begins with the JSON that the parts write below their first
+/// `depth` names, with the members in any order. A parser would add 25 KB to the browser client.
+fn strip_written<'a>(text: &'a str, parts: &[(Path, Operation)], depth: usize) -> Option<&'a str> {
+    let (path, first) = parts.first()?;
+    if path.len() == depth {
+        return text.strip_prefix(first.value()?.json_text()?);
+    }
+
+    let members = parts.chunk_by(|a, b| a.0[depth] == b.0[depth]);
+    let mut members: Vec<_> =
+        members.map(|parts| (json::quoted(&parts[0].0[depth]), parts)).collect();
+    let mut rest = text.strip_prefix('{')?;
+    while !members.is_empty() {
+        let next = members.iter().position(|(name, _)| rest.starts_with(name.as_str()))?;
+        let (name, parts) = members.swap_remove(next);
+        rest = strip_written(rest[name.len()..].strip_prefix(':')?, parts, depth + 1)?;
+        rest = rest.strip_prefix(if members.is_empty() { '}' } else { ',' })?;
+    }
+    Some(rest)
 }
 
 /// Returns the JSON that the parts write below their first `depth` names; `None` if a value is not
@@ -135,6 +149,21 @@ mod tests {
 
         let inside = merge_patch(r#"{"state":{"Open":{"until":5}}}"#).unwrap();
         assert_eq!(delta(4, &inside, &both), Err(BindError::InsideValue));
+    }
+
+    #[test]
+    fn only_an_unchanged_value_keeps_the_order_of_its_members() {
+        let stored = r#"{"at":{"y":2,"x":{"b":1,"a":[1]}}}"#;
+        let read = created(stored, &[vec!["at".into()]]);
+        let put = |json| shown(&after(2, &whole_write(json).unwrap(), &read));
+        assert_eq!(put(stored), stored);
+        for changed in [
+            r#"{"at":{"x":{"a":[1],"b":2},"y":1}}"#,
+            r#"{"at":{"x":{"a":[1],"b":1},"y":2,"z":3}}"#,
+            r#"{"at":{"y":2}}"#,
+        ] {
+            assert_eq!(put(changed), changed);
+        }
     }
 
     #[test]
