@@ -143,6 +143,8 @@ class FilesTest(unittest.TestCase):
         self.assertEqual([vars(info) for info in files.list()], CASES["files"])
 
         id, (stem, chunk, unknown, *_) = CASES["files"][0]["id"], kept
+        self.assertRaisesRegex(ShoalError, "wrong_type", files.delete, stem + "0" * 64)
+        self.assertIsNotNone(files.info(id))
         self.shoal.put(f"files/swept/{chunk}", b"abd")
         self.assertRaisesRegex(ShoalError, "incomplete", files.get, id)
         self.assertRaisesRegex(ShoalError, "wrong_type", files.get, unknown + "0" * 64)

@@ -164,8 +164,8 @@ pub enum FileError {
         /// The requested id.
         id: String,
     },
-    /// The key of the file has other content. The code is `wrong_type`.
-    #[error("other content has taken the place of the file {id}")]
+    /// The id does not fit the content under its key. The code is `wrong_type`.
+    #[error("the id {id} is wrong, or other content has taken the place of its file")]
     Replaced {
         /// The requested id.
         id: String,

@@ -158,7 +158,12 @@ class FileMethods:
 
     @method
     def delete(self, id: str) -> Call[None]:
-        """Deletes a file, if it exists. Repeat it after an error."""
+        """Deletes a file, if it exists. Repeat it after an error.
+
+        Raises `wrong_type`, and deletes nothing, if the id does not fit the stored file.
+        """
+        # A mistyped id can have the stem of another file.
+        yield from self._keys.manifest(id)
         yield from self._keys.delete(_stem(id))
 
     @method
@@ -296,7 +301,7 @@ class FileKeys:
         """Returns the checked manifest of a file, if it has one."""
         value: Json | None = yield from self.read(_stem(id))
         if value is not None and not (_is_manifest(value) and _info(_stem(id), value).id == id):
-            raise ShoalError("wrong_type", f"other content has taken the place of the file {id}")
+            raise ShoalError("wrong_type", f"the id {id} is wrong, or other content has taken the place of its file")
         return value
 
     def chunks(self, id: str, start: int, end: int | None) -> Generator[Step | bytes, Any, None]:

@@ -270,9 +270,17 @@ impl Files {
     /// Deletes a file, if it exists.
     ///
     /// # Errors
-    /// See [`Error`]. Call it again after an error.
+    /// `wrong_type`: the id does not fit the stored file, and nothing is deleted. After
+    /// [others](Error), call it again.
     pub async fn delete(&self, id: &str) -> Result<(), Error> {
-        spans::traced(self.span("delete_file"), self.delete_stem(format::stem_of(id)?)).await
+        let stem = format::stem_of(id)?;
+        spans::traced(self.span("delete_file"), async {
+            // A mistyped id can have the stem of another file. Without a manifest, the chunks of an
+            // interrupted delete remain to be removed.
+            self.manifest(id).await?;
+            self.delete_stem(stem).await
+        })
+        .await
     }
 
     /// Deletes the chunks that belong to no file and are over 7 days old, and returns their number.

@@ -166,6 +166,7 @@ test('a reader trusts neither the type, nor the chunks, nor the manifest', async
     for (const reader of [store, photos])
       for (const method of ['get', 'info'])
         await assert.rejects(reader[method](id), { code: 'wrong_type' });
+    await assert.rejects(store.delete(id), { code: 'wrong_type' });
   }
 });
 

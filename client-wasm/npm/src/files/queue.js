@@ -11,7 +11,7 @@ import { Turns, onAbort, sleep } from '../http/call.js';
 import { transportOf } from '../http/transport.js';
 import { Observable, closed } from '../observable.js';
 import { remember } from '../replica/store.js';
-import { CHUNK_BYTES, DAY_MS, chunkAt, infoOf, mayCommit, splitPath, stemOf } from './format.js';
+import { CHUNK_BYTES, DAY_MS, chunkAt, infoOf, mayCommit, splitPath } from './format.js';
 import { FileKeys } from './remote.js';
 import { openFileStore } from './store.js';
 
@@ -204,7 +204,7 @@ export class FileQueue extends Observable {
   async #delete({ key, path, id, isCancel }) {
     let isRefused = false;
     try {
-      await this.keysOf(path).delete(stemOf(id));
+      await this.keysOf(path).deleteFile(id);
     } catch (error) {
       if (this.#isPassing(error)) throw error;
       isRefused = !isCancel;

@@ -75,7 +75,7 @@ export class Files {
   }
 
   async delete(id, options) {
-    await this.#keys(options).delete(format.stemOf(id));
+    await this.#keys(options).deleteFile(id);
   }
 
   async sweep(options = {}) {
@@ -151,7 +151,7 @@ export class FileKeys {
   async find(id) {
     const file = await this.manifest(format.stemOf(id));
     if (file && file.id !== id)
-      throw new ShoalError('wrong_type', `another file has taken the place of ${id}`);
+      throw new ShoalError('wrong_type', `the id ${id} is wrong, or another file has taken its place`);
     return file;
   }
 
@@ -181,6 +181,12 @@ export class FileKeys {
     // A browser can move blobs to its disk.
     for await (const bytes of this.chunks(file, range)) parts.push(new Blob([bytes]));
     return { info: format.infoOf(file), blob: format.blobOf(parts, file) };
+  }
+
+  // A mistyped id can have the stem of another file, which must stay.
+  async deleteFile(id) {
+    await this.find(id);
+    await this.delete(format.stemOf(id));
   }
 
   async delete(stem) {
