@@ -13,7 +13,7 @@ async fn main() -> Result<(), Error> {
     basket.clear().await?;
     basket.add("apples").await?;
     basket.add("pears").await?;
-    basket.add(7).await?;
+    basket.add("tea").await?;
     basket.remove("pears").await?;
     println!("apples in it: {}", basket.contains("apples").await?);
     println!("basket: {:?}", basket.read::<String>().await?);

@@ -315,7 +315,7 @@ pub enum RequestError {
     /// Other requests kept the keys of a transaction busy until its deadline. Nothing changed. Send
     /// it again with a new idempotency key.
     #[error(
-        "other requests kept the keys of the transaction busy; try again with a new idempotency key"
+        "other requests kept the keys of the transaction busy until its deadline; nothing was changed, so it can be sent again as a new transaction"
     )]
     Conflict,
     /// Another transaction has this idempotency key. Nothing changed.

@@ -138,7 +138,9 @@ impl<T> Documents<T> {
         self.key(key)?.read().await?.document()
     }
 
-    /// Creates a document, or replaces all that its key holds.
+    /// Creates a document, or replaces all that its key holds, also what others have written since
+    /// a [`get`](Self::get). To change a document, use [`patch`](Self::patch) or
+    /// [`update`](Self::update).
     ///
     /// # Errors
     /// `bad_request` if `T` is no struct, map or enum; see [`Error`] for others.
@@ -152,6 +154,34 @@ impl<T> Documents<T> {
         } else {
             Document { key }.put(document).await.map(drop)
         }
+    }
+
+    /// Reads a document, lets `change` edit it, and writes it back. Returns the edited document.
+    ///
+    /// In a consistent keyspace it begins again if another write comes in between, so `change` can
+    /// be called several times. In a keyspace that merges, additions and new fields that came in
+    /// between stay; of two concurrent values of one field, the keyspace's rule chooses.
+    ///
+    /// # Errors
+    /// `not_found` if it is absent. `changed` if other writes to a consistent key came in between
+    /// until the deadline. See [`Error`] for others.
+    pub async fn update(&self, key: impl ToKey, mut change: impl FnMut(&mut T)) -> Result<T, Error>
+    where
+        T: Serialize + DeserializeOwned,
+    {
+        let key = self.key(key)?;
+        let mut edit = |document: Option<T>| {
+            let mut document = document.ok_or(RequestError::NoDocument)?;
+            change(&mut document);
+            Ok(document)
+        };
+        if key.info.spec.kind.has_versions() {
+            return key.versioned().try_update(edit).await;
+        }
+        let snapshot = key.read().await?;
+        let document = edit(snapshot.document()?)?;
+        snapshot.put_document(&document).await?;
+        Ok(document)
     }
 
     /// Changes some fields of a document.

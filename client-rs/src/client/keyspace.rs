@@ -91,7 +91,9 @@ impl Keyspace {
                 format!("`{name}` has keys without collections: use {name}/key")
             }
             KeyspaceLayout::Key => {
-                format!("`{name}` has keys in collections: use {name}/collection/key")
+                format!(
+                    "`{name}` has keys in collections: use {name}/collection for its documents, or {name}/collection/key for one"
+                )
             }
         };
         Err(Error::Config { reason })

@@ -199,12 +199,20 @@ impl Versioned {
         &self,
         mut change: impl FnMut(Option<T>) -> T,
     ) -> Result<T, Error> {
+        self.try_update(|value| Ok(change(value))).await
+    }
+
+    /// Like [`update`](Self::update), but writes nothing if `change` fails.
+    pub(super) async fn try_update<T: Serialize + DeserializeOwned>(
+        &self,
+        mut change: impl FnMut(Option<T>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let engine = &self.key.client.engine;
         let deadline = engine.deadline(self.key.options.deadline);
         let mut failures = 0;
         loop {
             let current = self.read().await?;
-            let changed = change(current.value()?);
+            let changed = change(current.value()?)?;
             match current.replace(&changed).await {
                 Err(Error::Unmet(Unmet::Changed { .. } | Unmet::Exists { .. } | Unmet::Absent))
                     if engine.clock.instant() < deadline => {}

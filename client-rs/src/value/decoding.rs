@@ -112,7 +112,16 @@ impl Mismatch {
             }
             path.push_str(&segment.to_string());
         }
-        let remedy = if self.reason.starts_with(MISSING_FIELD) { MISSING } else { OTHER_TYPE };
+        let remedy = if self.reason.starts_with(MISSING_FIELD) {
+            MISSING
+        } else if self.reason.starts_with("invalid value: integer")
+            || self.reason.starts_with("invalid type: string")
+        {
+            // Only objects can be mixed.
+            OTHER_SCALAR
+        } else {
+            OTHER_TYPE
+        };
         decode_error(path, self.reason, remedy)
     }
 }
@@ -132,6 +141,7 @@ fn decode_error(path: String, reason: String, remedy: &'static str) -> Error {
 const MISSING_FIELD: &str = "missing field `";
 const MISSING: &str =
     "make the field an `Option` or give it `#[serde(default)]`, or put the document again";
+const OTHER_SCALAR: &str = "read it as `serde_json::Value`, and write the field again";
 const OTHER_TYPE: &str = "read it as `serde_json::Value`, and write the field again; if \
     concurrent writes have mixed two variants, mark it with \
     `#[serde(with = \"shoal_client::atomic\")]`";

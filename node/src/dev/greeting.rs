@@ -154,8 +154,6 @@ fn programs(info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
         "  let client = shoal_client::Client::connect(\"{}\").await?;",
         info.url
     ))?;
-    out.line("  let users = client.keyspace(\"app\").await?.collection(\"users\")?;")?;
-    out.line(
-        "  let ada: Option<serde_json::Value> = users.register(\"ada\")?.read().await?.value()?;",
-    )
+    out.line("  let todos = client.documents::<serde_json::Value>(\"docs/todos\").await?;")?;
+    out.line("  let milk = todos.get(\"7\").await?;")
 }

@@ -60,7 +60,7 @@ impl Object {
         }
 
         // An unchanged value keeps the order of its members. An offline put compares the bytes, and
-        // would otherwise replace a change that it has not seen.
+        // would otherwise remove a concurrent value that should stay as a conflict.
         let rest = stored.json_text().and_then(|text| strip_written(text, parts, field.len()));
         let is_unchanged = rest == Some("");
         let bytes =

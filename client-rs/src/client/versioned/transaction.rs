@@ -257,7 +257,8 @@ impl Transaction {
         run.edit(Action::put_value(key, Value { expires_at, ..json }))
     }
 
-    /// Changes some fields, as [`Versioned::patch`] does.
+    /// Changes some fields, as [`Versioned::patch`] does. That creates an absent key; use
+    /// [`patch_if`](Self::patch_if) if it must exist.
     ///
     /// # Errors
     /// The patch is invalid.

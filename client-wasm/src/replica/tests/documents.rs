@@ -350,7 +350,8 @@ fn a_put_keeps_an_atomic_value_whole_online_and_offline() {
     other.settle(&mut server);
     browser.settle(&mut server);
 
-    // The office pays, and later the offline phone puts back the state that it still shows.
+    // The office pays, and later the offline phone puts back the state that it still shows. As in
+    // any field, the later value wins.
     browser.disconnect();
     write(&mut other, atomic(r#"{"Paid":{}}"#));
     other.settle(&mut server);
@@ -358,7 +359,7 @@ fn a_put_keeps_an_atomic_value_whole_online_and_offline() {
     write(&mut browser, whole_write(r#"{"n":2,"state":{"Open":{"by":1,"until":9}}}"#).unwrap());
     browser.settle(&mut server);
     other.settle(&mut server);
-    assert_eq!(json(&server.object(&note())), r#"{"n":2,"state":{"Paid":{}}}"#);
+    assert_eq!(json(&server.object(&note())), r#"{"n":2,"state":{"Open":{"until":9,"by":1}}}"#);
 
     // Two puts without marks are concurrent.
     write(&mut browser, whole_write(r#"{"n":3,"state":{"A":{"x":1}}}"#).unwrap());

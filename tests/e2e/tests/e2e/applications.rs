@@ -59,6 +59,31 @@ async fn one_patch_has_one_result_in_every_kind_of_keyspace() {
     assert_eq!(absent.unwrap_err().code(), "not_found");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_keeps_an_addition_that_comes_between_its_read_and_its_write() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let client = connect(&cluster).await;
+    for path in ["docs/orders", "core/orders"] {
+        let orders = client.documents::<Order>(path).await.unwrap();
+        assert_eq!(orders.update("1", |_| ()).await.unwrap_err().code(), "not_found");
+        orders.put("1", &open()).await.unwrap();
+
+        let other = connect(&cluster).await.documents::<Order>(path).await.unwrap();
+        let mut addition =
+            Some(async move { other.patch("1", Patch::new().add("edits", 1)).await });
+        let cancel = |order: &mut Order| {
+            if let Some(addition) = addition.take() {
+                let runtime = tokio::runtime::Handle::current();
+                tokio::task::block_in_place(|| runtime.block_on(addition)).unwrap();
+            }
+            order.state = cancelled();
+        };
+        orders.update("1", cancel).await.unwrap();
+        let wanted = Order { state: cancelled(), edits: 1, ..open() };
+        assert_eq!(orders.get("1").await.unwrap(), Some(wanted), "{path}");
+    }
+}
+
 #[tokio::test]
 async fn a_variant_stays_whole_through_puts_without_marks_and_an_index_sees_inside_it() {
     let cluster = Cluster::start(1).await.unwrap();
@@ -216,6 +241,8 @@ async fn files_are_listed_read_in_ranges_verified_and_swept() {
         let key = format!("b{}~{}~{index:04x}", "0".repeat(32), "0".repeat(20));
         keys.register(key).unwrap().put(&index).await.unwrap();
     }
+    let mistyped = format!("{}{}", &large.id[..large.id.len() - 64], "0".repeat(64));
+    assert_eq!(files.delete(&mistyped).await.unwrap_err().code(), "wrong_type");
     let listed: Vec<_> = files.list("").try_collect().await.unwrap();
     assert_eq!(listed, [large.clone(), empty.clone()]);
     assert_eq!(files.sweep("").await.unwrap(), 20);
