@@ -200,7 +200,7 @@ mod tests {
         assert_eq!((&*missing.reason, missing.remedy), ("missing field `owner`", MISSING));
 
         let wrong = refusal(r#"{"owner":"ada","saved":{"items":{"lamp":"two"}}}"#);
-        assert_eq!((&*wrong.path, wrong.remedy), ("saved.items.lamp", OTHER_TYPE));
+        assert_eq!((&*wrong.path, wrong.remedy), ("saved.items.lamp", OTHER_SCALAR));
         assert_eq!(refusal(r#"{"tags":["a",1]}"#).path, "tags[1]");
     }
 }

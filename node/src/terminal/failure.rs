@@ -171,7 +171,7 @@ impl From<shoal_client::Error> for Failure {
                  `--w 1` (writes) or `--r 1` (reads) needs only one replica, with weaker guarantees",
             ),
             "unknown_keyspace" => failure.hint("`shoal keyspace list` shows all keyspaces"),
-            "wrong_type" if matches!(error, Error::File(_)) => failure.hint("`shoal file list` shows the ids"),
+            "wrong_type" if matches!(error, shoal_client::Error::File(_)) => failure.hint("`shoal file list` shows the ids"),
 "wrong_type" => failure.hint("`shoal del` removes what is there, of any type"),
             _ => failure,
         }

@@ -344,7 +344,7 @@ fn a_put_keeps_an_atomic_value_whole_online_and_offline() {
     let (mut server, mut browser, mut other) = holding(Conflict::DeleteWins, r#"{"n":1}"#);
     let atomic = |json| {
         let put = (vec!["state".to_owned()], Operation::Put { value: Value::json(json) });
-        Operation::Patch(shoal_protocol::object::Patch::new(vec![put]).unwrap())
+        Operation::Patch(Patch::new(vec![put]).unwrap())
     };
     write(&mut other, atomic(r#"{"Open":{"until":9,"by":1}}"#));
     other.settle(&mut server);

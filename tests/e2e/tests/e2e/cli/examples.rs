@@ -20,12 +20,12 @@ const FIRST: [(&str, &str); 7] = [
          page: Some(\"<h1>hello</h1>\")\n\
          deleted: true\n",
     ),
-    ("set", "apples in it: true\nbasket: [\"apples\", \"tea\"]\n"),
+    ("set", "apples in it: true\nbasket: {\"apples\", \"tea\"}\n"),
     ("counter", "likes: 2\n"),
     ("flag", "dark mode: true\ndark mode: false\n"),
     (
         "map",
-        "fields: [\"members\", \"messages\", \"settings\", \"topic\"]\nmembers: [\"ada\"]\nmessages: 2\n",
+        "fields: [\"members\", \"messages\", \"settings\", \"topic\"]\nmembers: {\"ada\"}\nmessages: 2\n",
     ),
 ];
 
