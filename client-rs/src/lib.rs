@@ -72,6 +72,8 @@ pub mod retry;
 #[doc(hidden)]
 pub mod session;
 #[doc(hidden)]
+pub mod slots;
+#[doc(hidden)]
 pub mod url;
 #[doc(hidden)]
 pub mod watching;

@@ -239,7 +239,8 @@ impl Sandbox {
                 | DataRequest::ProposeOnce(_)
                 | DataRequest::Step(_),
             )
-            | ClientRequest::Transaction(_) => Err(RequestError::Unsupported),
+            | ClientRequest::Transaction(_)
+            | ClientRequest::Turn(_) => Err(RequestError::Unsupported),
             ClientRequest::Batch(batch) if batch.is_empty() => {
                 Ok(ClientResponse::Batch(Vec::new()))
             }

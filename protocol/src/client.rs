@@ -268,6 +268,8 @@ pub enum ClientResponse {
     Regions(Vec<crate::region::RegionView>),
     /// The outcome of a transaction.
     Transacted(crate::transaction::TransactionOutcome),
+    /// The turn has begun, or has ended.
+    Turn,
     /// The result of a step of a transaction. It never leaves the node, so it has no encoding.
     #[serde(skip)]
     Stepped(Box<crate::transaction::StepResult>),
@@ -423,6 +425,9 @@ pub struct Routes {
     pub nodes: Vec<NodeEndpoint>,
     /// For each partition, the owners in all regions as indexes into `nodes`.
     pub preference: Vec<Vec<u16>>,
+    /// The nodes that are passed over as proposers because they are slow, as indexes into `nodes`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slow: Vec<u16>,
 }
 
 /// How to reach a node.
@@ -518,7 +523,7 @@ impl MemberStatus {
     pub const fn is_complete(&self) -> bool {
         self.is_reachable()
             && !self.catching_up
-            && matches!(self.condition, MemberCondition::Working)
+            && matches!(self.condition, MemberCondition::Working | MemberCondition::Slow)
     }
 
     /// Returns whether the responding node would send it a request now.

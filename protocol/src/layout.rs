@@ -87,7 +87,11 @@ impl AreaRecord {
     /// Returns the default area of a cluster that is formed in these regions.
     #[must_use]
     pub fn first(regions: Vec<String>) -> Self {
-        Self { generation: 0, revision: 0, area: Area::new(Area::DEFAULT, regions) }
+        Self {
+            generation: 0,
+            revision: 0,
+            area: Area::new(Area::DEFAULT, regions).avoiding_two_regions(),
+        }
     }
 
     /// Returns the record with these settings, in the next revision if they are new.
@@ -151,6 +155,16 @@ impl Intent {
             None if number == 0 => &UNNAMED,
             None => &[],
         }
+    }
+
+    /// Returns the regions that store the consistent keyspaces of an area. If all their members
+    /// have left, the area's other regions take over.
+    #[must_use]
+    pub fn consistent_regions_of(&self, number: u8) -> &[String] {
+        let home = self.area(number).map(|area| area.regions_for(true));
+        let has_members =
+            |regions: &&[String]| regions.iter().any(|region| self.has_members_in(region));
+        home.filter(has_members).unwrap_or_else(|| self.regions_of(number))
     }
 
     /// Returns whether one of the `holders` is in this region.

@@ -60,6 +60,9 @@ pub enum MemberCondition {
     DiskStalled,
     /// A store has failed, and was not reopened yet.
     StoreFailed,
+    /// The replicas serve, but much more slowly than those of the member's neighbors. Other
+    /// replicas propose for its keys.
+    Slow,
 }
 
 /// Whether a member is going to leave.

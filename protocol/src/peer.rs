@@ -458,6 +458,12 @@ pub enum NodeRequest {
     /// Pause or resume new transactions in these keyspaces. Response: `Same`, which the sender
     /// ignores.
     PauseTransactions(Vec<KeyspaceId>, PauseCommand),
+    /// Measure how quickly the receiver responds (docs/design/conditional-writes.md#slow-nodes).
+    /// Response: `Timed`.
+    Time {
+        /// Whether the sender has found the receiver slow in its earlier measurements.
+        is_slow: bool,
+    },
 }
 
 /// Why a delta is applied. Metrics count each cause separately.
@@ -574,6 +580,11 @@ pub enum PeerResponse {
     Decided(Outcome),
     /// The result of a step of a transaction, or the intent that a read or write has met.
     Stepped(Box<StepResult>),
+    /// The response to `Time`.
+    Timed {
+        /// How long the receiver's disk takes for a sync, in µs; `None` if it had none lately.
+        sync_us: Option<u32>,
+    },
     /// Keys from the change feed of a partition.
     ChangedKeys {
         /// The store whose feed this is.

@@ -81,6 +81,11 @@ pub struct Area {
     pub regions: Vec<String>,
     /// Whether nodes outside of these regions refuse requests for its data, with `wrong_region`.
     pub is_confined: bool,
+    /// Those of the `regions` that store the consistent keyspaces; `None` for all, in their order.
+    /// A majority of all replicas decides each write, so a second region would only add a way to
+    /// fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consistent_regions: Option<Vec<String>>,
 }
 
 impl Area {
@@ -97,6 +102,40 @@ impl Area {
             name: name.into(),
             regions: regions.into_iter().map(Into::into).collect(),
             is_confined: false,
+            consistent_regions: None,
+        }
+    }
+
+    /// Returns the regions that store the consistent keyspaces, or those that merge.
+    #[must_use]
+    pub fn regions_for(&self, is_consistent: bool) -> &[String] {
+        self.consistent_regions.as_deref().filter(|_| is_consistent).unwrap_or(&self.regions)
+    }
+
+    /// Returns the area with other regions. The consistent keyspaces stay in those that they have.
+    /// If none is left, they move to the first one.
+    #[must_use]
+    pub fn with_regions(&self, regions: Vec<String>) -> Self {
+        let mut home = self.regions_for(true).to_vec();
+        home.retain(|region| regions.contains(region));
+        if home.is_empty() {
+            home.extend(regions.first().cloned());
+        }
+        Self { regions, ..self.clone() }.with_consistent_regions(home)
+    }
+
+    /// Returns the area with its consistent keyspaces in these regions.
+    #[must_use]
+    pub fn with_consistent_regions(self, regions: Vec<String>) -> Self {
+        Self { consistent_regions: (regions != self.regions).then_some(regions), ..self }
+    }
+
+    /// Returns a new area in which consistent keyspaces do not depend on both of two regions.
+    #[must_use]
+    pub fn avoiding_two_regions(self) -> Self {
+        match (&self.regions[..], &self.consistent_regions) {
+            ([home, _], None) => Self { consistent_regions: Some(vec![home.clone()]), ..self },
+            _ => self,
         }
     }
 

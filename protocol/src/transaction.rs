@@ -15,7 +15,9 @@ pub use self::state::{
     AttemptId, AttemptTimeouts, IntentName, PendingWrite, PreparedKey, RecordState,
     TransactionRecord, WriteIntent,
 };
-pub use self::steps::{StepResult, TransactionStep, intent_patience, intent_wait};
+pub use self::steps::{
+    StepResult, TURN_LAPSE, TURN_POLL, TransactionStep, TurnStep, intent_patience, intent_wait,
+};
 use crate::address::Place;
 use crate::codec;
 use crate::conditional::{Change, Condition, IdempotencyKey, Unmet, Version};
@@ -34,6 +36,37 @@ pub struct Transaction {
     /// Whether the sender will not repeat the request. The node then replaces an idempotency key
     /// that is refused.
     pub is_sent_once: bool,
+    /// The turn that the sender has taken before it read the keys. The transaction ends it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub turn: Option<TurnId>,
+}
+
+/// Asks for a turn on busy keys, or ends it. Other transactions on these keys wait during a turn,
+/// so that its holder can read, compute and commit without losing again.
+///
+/// A turn lapses after `TURN_LAPSE`, and guarantees nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TurnRequest {
+    /// The same in all repetitions, which then keep their place in the queue.
+    pub id: TurnId,
+    /// 1 to `ACTIONS_COUNT_MAX` keys of consistent keyspaces, which the sender may write.
+    pub places: Vec<Place>,
+    /// What to do.
+    pub command: TurnCommand,
+}
+
+/// A random number that names a turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct TurnId(pub u64);
+
+/// What a `TurnRequest` asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TurnCommand {
+    /// Wait for the turn. Error: `Conflict` at the deadline.
+    Take,
+    /// End a turn that no transaction will use.
+    End,
 }
 
 /// What a transaction does with one key.
@@ -216,6 +249,24 @@ impl Transaction {
     }
 }
 
+impl TurnRequest {
+    /// Checks the number of keys.
+    ///
+    /// # Errors
+    /// `Limit`, or `BadRequest` if there is no key.
+    pub fn check(&self) -> Result<(), RequestError> {
+        match self.places.len() {
+            0 => Err(RequestError::BadRequest { reason: "a turn needs at least one key".into() }),
+            1..=ACTIONS_COUNT_MAX => Ok(()),
+            count => Err(RequestError::Limit {
+                limit: "transaction_actions".into(),
+                actual: count as u64,
+                max: ACTIONS_COUNT_MAX as u64,
+            }),
+        }
+    }
+}
+
 impl ActionKind {
     /// Returns the change of a write.
     #[must_use]
@@ -257,7 +308,7 @@ mod tests {
             fence: None,
         });
         let idempotency_key = IdempotencyKey { slot: 7, stamp: Stamp(1) };
-        Transaction { actions: actions.collect(), idempotency_key, is_sent_once: false }
+        Transaction { actions: actions.collect(), idempotency_key, is_sent_once: false, turn: None }
     }
 
     fn create(value: Value) -> ActionKind {

@@ -518,7 +518,8 @@ impl Engine {
             ClientRequest::Cluster(_)
             | ClientRequest::Data(_)
             | ClientRequest::Batch(_)
-            | ClientRequest::Transaction(_) => spans::of_cluster("cluster"),
+            | ClientRequest::Transaction(_)
+            | ClientRequest::Turn(_) => spans::of_cluster("cluster"),
         };
         spans::traced(span, async {
             let deadline = self.deadline(None);

@@ -11,14 +11,15 @@ use shoal_protocol::region::Level;
 use super::Client;
 use super::engine::{Engine, Settings};
 use super::own_writes::OwnWrites;
-use super::proposing::SequenceSlots;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
 use super::sticky_keys::StickyKeys;
+use super::versioned::LocalTurns;
 use crate::error::Error;
 use crate::quic::QuicDial;
 use crate::retry::RetryBudget;
 use crate::session::StoredSession;
+use crate::slots::SequenceSlots;
 use crate::transport::{
     Clock, Dial, Fetching, Greeting, Pool, RegionOrder, RouteTable, TokenSource, Tokens,
     TraceSource,
@@ -240,6 +241,7 @@ impl Builder {
                 .traced_by(self.trace_source),
             clock,
             slots: SequenceSlots::new(rng.next_u64()),
+            turns: LocalTurns::default(),
             turn: (rng.next_u32() as usize).into(),
             rng: Mutex::new(rng),
             budget: Mutex::new(RetryBudget::default()),

@@ -28,14 +28,15 @@ use tokio::time::{sleep_until, timeout, timeout_at};
 use super::first_attempt::FirstAttempt;
 use super::known_keyspace::KnownKeyspace;
 use super::own_writes::OwnWrites;
-use super::proposing::SequenceSlots;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
 use super::spans::TARGET;
 use super::sticky_keys::StickyKeys;
+use super::versioned::LocalTurns;
 use crate::error::Error;
 use crate::retry::{Attempts, End, GiveUp, Repeat, RetryBudget, Step, UsualLatency};
 use crate::session::{BoundOperation, Session, StoredSession};
+use crate::slots::SequenceSlots;
 use crate::transport::{Candidates, Clock, DialError, Pool, RouteTable, Target, locked};
 
 /// State that all clones of a client share.
@@ -57,6 +58,7 @@ pub(crate) struct Engine {
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
     pub(super) counter_queues: CounterQueues,
     pub(super) slots: SequenceSlots,
+    pub(super) turns: LocalTurns,
     pub(super) own_writes: OwnWrites,
     /// Held while a new session is requested.
     pub(super) renewing: tokio::sync::Mutex<()>,

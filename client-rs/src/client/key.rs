@@ -93,8 +93,8 @@ impl Key {
 
     /// Makes one call of the application: in its span, and in the keyspace that has the name now.
     ///
-    /// The work is boxed. Otherwise a handler with a dozen calls would overflow the stack of a debug
-    /// build, which copies each future several times.
+    /// The work is boxed. Otherwise a handler with a dozen calls would overflow the stack of a
+    /// debug build, which copies each future several times.
     pub(super) async fn call<T, F>(
         &self,
         name: &'static str,

@@ -7,77 +7,25 @@
 //! Invariant: a write gets a new idempotency key only if no attempt with the old one can have been
 //! applied.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
-use shoal_protocol::address::Place;
 use shoal_protocol::client::{
     ClientCall, ClientRequest, ClientResponse, DataRequest, SessionGrant,
 };
 use shoal_protocol::conditional::{
-    Change, ConditionalWrite, Done, IdempotencyKey, Proposal, Stamp, Version, order_proposers,
-    proposer_patience,
+    Change, ConditionalWrite, Done, Proposal, Version, order_proposers, proposer_patience,
 };
+use shoal_protocol::distance::Distance;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::time::{Instant, WallTime};
+use shoal_protocol::time::Instant;
 
 use super::Key;
 use super::engine::{Engine, Failure, Left};
 use super::operate::not_a;
 use crate::error::Error;
 use crate::retry::Repeat;
-use crate::transport::{Target, locked};
-
-/// The sequence slots of one client. Writes to a key that follow each other use the same sequence
-/// slot, so the key needs only one stored result for them.
-#[derive(Debug)]
-pub(super) struct SequenceSlots {
-    first: u64,
-    /// The latest stamp, and for each key with open writes which of its slots are taken.
-    state: Mutex<(Stamp, BTreeMap<Place, Vec<bool>>)>,
-}
-
-/// A sequence slot of one key, until the write ends.
-struct TakenSlot<'a> {
-    slots: &'a SequenceSlots,
-    place: &'a Place,
-    index: usize,
-}
-
-impl SequenceSlots {
-    pub(super) fn new(random: u64) -> Self {
-        Self { first: random, state: Mutex::default() }
-    }
-
-    fn take<'a>(&'a self, place: &'a Place) -> TakenSlot<'a> {
-        let mut state = locked(&self.state);
-        let taken = state.1.entry(place.clone()).or_default();
-        let index = taken.iter().position(|is_taken| !is_taken).unwrap_or(taken.len());
-        taken.resize(taken.len().max(index + 1), false);
-        taken[index] = true;
-        TakenSlot { slots: self, place, index }
-    }
-}
-
-impl TakenSlot<'_> {
-    fn idempotency_key(&self, wall: WallTime) -> IdempotencyKey {
-        let mut state = locked(&self.slots.state);
-        state.0 = state.0.next(wall);
-        IdempotencyKey { slot: self.slots.first.wrapping_add(self.index as u64), stamp: state.0 }
-    }
-}
-
-impl Drop for TakenSlot<'_> {
-    fn drop(&mut self) {
-        let open = &mut locked(&self.slots.state).1;
-        let Some(taken) = open.get_mut(self.place) else { return };
-        taken[self.index] = false;
-        if !taken.contains(&true) {
-            open.remove(self.place);
-        }
-    }
-}
+use crate::transport::Target;
 
 impl Engine {
     /// Applies a change to a key of a consistent keyspace.
@@ -89,12 +37,8 @@ impl Engine {
     ) -> Result<Done, Error> {
         change.check()?;
         let deadline = self.deadline(key.options.deadline);
-        let slot = self.slots.take(&key.place);
-        let mut write = ConditionalWrite {
-            change,
-            fence,
-            idempotency_key: slot.idempotency_key(self.clock.now().wall),
-        };
+        let slot = self.slots.for_write(&key.place, self.clock.now().wall);
+        let mut write = ConditionalWrite { change, fence, idempotency_key: slot.idempotency_key };
 
         loop {
             match self.propose(key, Some(&write), deadline).await {
@@ -138,9 +82,11 @@ impl Engine {
         let replicas = &mut candidates.targets[..candidates.replicas_count];
         order_proposers(&key.place, replicas);
         if let Some(area) = &key.info.area {
-            let first = area.regions.iter().find(|region| candidates.area.contains(region));
+            let first =
+                area.regions_for(true).iter().find(|region| candidates.area.contains(region));
             replicas.sort_by_key(|target| Some(&target.region) != first);
         }
+        replicas.sort_by_key(|target| self.routes.is_slow(key.info.spec.class, target));
         let farthest = replicas
             .iter()
             .map(|target| self.pool.cost(target, grant.actor).0)
@@ -171,6 +117,17 @@ impl Engine {
             };
             async move { self.pool.call(&target, grant, call, &left).await }
         };
-        self.drive(attempts, &candidates.targets, send).await.map(|reply| reply.response)
+        let began = self.clock.instant();
+        let reply = self.drive(attempts, &candidates.targets, send).await;
+        self.note_proposer_time(began, farthest);
+        reply.map(|reply| reply.response)
+    }
+
+    /// Asks for the routes again soon if a request has taken long. They say which nodes are slow.
+    pub(super) fn note_proposer_time(&self, began: Instant, farthest: Distance) {
+        let now = self.clock.instant();
+        if now.since(began) > proposer_patience(farthest) / 4 {
+            self.routes.doubt_speed(now);
+        }
     }
 }

@@ -164,7 +164,7 @@ impl Engine {
                 }
                 tracing::warn!("{reason}; using the nearest one");
             }
-            regions.is_decided(&area.regions)
+            regions.is_decided(area.regions_for(info.spec.class.is_spread))
         };
         if !is_decided {
             self.measure_regions(info.spec.class).await;
@@ -200,6 +200,7 @@ fn keyspace_of(request: &ClientRequest) -> Option<KeyspaceId> {
         ClientRequest::Transaction(transaction) => {
             transaction.actions.first().map(|action| action.place.keyspace)
         }
+        ClientRequest::Turn(turn) => turn.places.first().map(|place| place.keyspace),
         ClientRequest::Cluster(ClusterRequest::Explain { place }) => Some(place.keyspace),
         ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => None,
     }

@@ -6,6 +6,7 @@
 mod action;
 mod commit;
 mod transaction;
+mod turns;
 
 use std::ops::{Bound, Range, RangeBounds};
 use std::time::Duration;
@@ -23,6 +24,7 @@ use tokio::time::sleep;
 
 pub use self::action::Action;
 pub use self::transaction::Transaction;
+pub(super) use self::turns::LocalTurns;
 use super::digits::json_after;
 use super::{Filter, Key, Patch, WatchFrom};
 use crate::error::Error;

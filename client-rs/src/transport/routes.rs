@@ -122,11 +122,27 @@ impl RouteTable {
     /// Notes that a node could not be reached, so the routes may be outdated. Repeated failures do
     /// not cause a fetch each time.
     pub(crate) fn doubt(&self, now: Instant) {
+        self.doubt_older(now, DOUBTED_AFTER);
+    }
+
+    /// Notes that a proposer took long, so the routes may name it as slow by now.
+    pub(crate) fn doubt_speed(&self, now: Instant) {
+        self.doubt_older(now, SPEED_DOUBTED_AFTER);
+    }
+
+    fn doubt_older(&self, now: Instant, age: Duration) {
         for known in locked(&self.classes).values_mut() {
-            if now.since(known.learned) >= DOUBTED_AFTER {
+            if now.since(known.learned) >= age {
                 known.since = None;
             }
         }
+    }
+
+    /// Returns whether the nodes pass a target over as proposer.
+    pub(crate) fn is_slow(&self, class: ReplicationClass, target: &Arc<Target>) -> bool {
+        let classes = locked(&self.classes);
+        let Some(known) = classes.get(&class) else { return false };
+        known.routes.slow.iter().any(|index| known.nodes.get(usize::from(*index)) == Some(target))
     }
 
     /// Lets `choose` select one of the replicas of `partition`. `None` without routes, and with
@@ -201,6 +217,9 @@ impl RouteTable {
 const FRESH_FOR: Duration = Duration::from_secs(60);
 /// Shortest time between two fetches caused by unreachable nodes.
 const DOUBTED_AFTER: Duration = Duration::from_secs(2);
+/// The same for slow proposers. A busy cluster has slow requests all the time, and nodes need about
+/// so long to find a slow one.
+const SPEED_DOUBTED_AFTER: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
@@ -230,7 +249,7 @@ mod tests {
             region: String::new(),
         };
         let nodes = names.iter().enumerate().map(node).collect();
-        Arc::new(Routes { view: ViewId(1), nodes, preference: vec![preference] })
+        Arc::new(Routes { view: ViewId(1), nodes, preference: vec![preference], slow: Vec::new() })
     }
 
     fn names(table: &RouteTable, index: u16) -> (Vec<String>, usize) {

@@ -58,6 +58,7 @@ impl DescriptionBytes {
             MemberCondition::DiskFull => 2,
             MemberCondition::DiskStalled => 3,
             MemberCondition::StoreFailed => 4,
+            MemberCondition::Slow => 5,
         });
         out.put_u64(member.features.0);
         put_text(&mut out, &member.region);
@@ -160,6 +161,7 @@ fn condition(reader: &mut Reader<'_>) -> Result<MemberCondition, Malformed> {
         2 => Ok(MemberCondition::DiskFull),
         3 => Ok(MemberCondition::DiskStalled),
         4 => Ok(MemberCondition::StoreFailed),
+        5 => Ok(MemberCondition::Slow),
         value => Err(Malformed::BadValue { value: value.into() }),
     }
 }

@@ -53,7 +53,7 @@ prop_compose! {
         presence in prop::sample::select(vec![Presence::Stays, Presence::Parting, Presence::Parted]),
         condition in prop::sample::select(vec![
             MemberCondition::Working, MemberCondition::Incomplete, MemberCondition::DiskFull,
-            MemberCondition::DiskStalled, MemberCondition::StoreFailed,
+            MemberCondition::DiskStalled, MemberCondition::StoreFailed, MemberCondition::Slow,
         ]),
         features in any::<u64>().prop_map(Features),
     ) -> Member {

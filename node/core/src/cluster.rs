@@ -11,3 +11,4 @@ pub mod quotas;
 pub(crate) mod rebalancing;
 pub mod ring;
 pub mod set_aside;
+pub(crate) mod slow_nodes;

@@ -63,6 +63,7 @@ pub use crate::quorum::{
     scan::selection::rewrite_scan_cursor, watch::cursor::rewrite_watch_cursor,
 };
 pub use crate::task::Call;
+use crate::task::contention::Contention;
 pub(crate) use crate::task::groups::GroupCall;
 use crate::task::groups::gate::GroupGate;
 use crate::task::pauses::TransactionPauses;
@@ -103,6 +104,7 @@ pub struct Coordinator<T> {
     shared_polls: SharedPolls,
     gate: GroupGate,
     pub(crate) pauses: TransactionPauses,
+    contention: Contention,
     /// The caller of the rounds of shared polls, and of the reads of groups. No client has this id.
     no_caller: T,
     full_replicas: FullReplicas,
@@ -171,6 +173,7 @@ impl<T: Copy> Coordinator<T> {
             shared_polls: SharedPolls::new(first_id, budget.clone()),
             gate: GroupGate::default(),
             pauses: TransactionPauses::default(),
+            contention: Contention::default(),
             limits,
             budget,
             queued: QueuedWork::new(),

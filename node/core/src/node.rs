@@ -42,6 +42,7 @@ mod requester;
 #[cfg(test)]
 mod rig;
 mod set_aside;
+mod slow_nodes;
 mod sweeping;
 mod traced;
 mod work;
@@ -90,6 +91,7 @@ use crate::cluster::metadata::{
 };
 use crate::cluster::rebalancing::Rebalancing;
 use crate::cluster::set_aside::SetAside;
+use crate::cluster::slow_nodes::SlowNodes;
 use crate::repair::RepairInput;
 use crate::replica::{REFILLS_BLOB, RefillsError};
 
@@ -188,6 +190,7 @@ pub struct Node {
     tombstone_gc: TombstoneGc,
     /// Set once the data directory is outdated or damaged.
     set_aside: Option<SetAside>,
+    slow_nodes: SlowNodes,
     decommission: Decommission,
     gatherings: Gatherings<ClientTag>,
     routing: Routing,
@@ -293,6 +296,7 @@ impl Node {
             rebalancing: Rebalancing::default(),
             tombstone_gc,
             set_aside: None,
+            slow_nodes: SlowNodes::default(),
             decommission: Decommission::default(),
             gatherings: Gatherings::new(),
             routing: Routing::default(),
@@ -457,6 +461,7 @@ impl Node {
             self.handoff_deadline(),
             self.directory_check.next_deadline(),
             Some(self.tombstone_gc.next_deadline()),
+            Some(self.slow_nodes.next_deadline()),
             self.set_aside.as_ref().and_then(SetAside::next_deadline),
             self.decommission.next_deadline(),
             self.gatherings.next_deadline(),
@@ -491,6 +496,7 @@ impl Node {
             self.run_gc(now, crate::gc::Input::Changed, out);
         }
         self.advance_set_aside(now.instant, out);
+        self.time_neighbors(now, out);
         self.advance_lookups(now, out);
         self.advance_quotas(now.instant, out);
         if self.repairs.indexes.check_at.take_if(|at| *at <= now.instant).is_some() {

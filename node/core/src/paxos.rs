@@ -6,7 +6,8 @@
 //! `rounds` leads a round through its phases, and `poll` counts the votes of one phase. A proposer
 //! that has written a key keeps its epoch, so its next round needs one phase only. `lease_timers`
 //! starts a round for a lock that is not renewed, and `due_reads` for an expired value or an open
-//! transaction. Any node may propose for any key at any time. Coordinators choose the same one only
+//! transaction. In `turns`, transactions on busy keys wait before they begin.
+//! Any node may propose for any key at any time. Coordinators choose the same one only
 //! because that is faster.
 //! Source: docs/design/conditional-writes.md.
 //! Invariants: every request gets one response, by its deadline. A write that was part of an
@@ -24,6 +25,7 @@ mod ledger;
 mod poll;
 mod queue;
 mod rounds;
+mod turns;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,21 +33,26 @@ use std::time::Duration;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::Proposal;
+use shoal_protocol::conditional::{IdempotencyKey, Proposal};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{NodeId, Partition, RequestId, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
-use shoal_protocol::time::{Instant, WallTime};
-use shoal_protocol::transaction::{IntentName, TransactionRecord, TransactionStep};
+use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::{
+    IntentName, StepResult, TURN_POLL, TransactionRecord, TransactionStep, TurnStep,
+};
 
 use self::due_reads::DueReads;
 use self::in_flight::OpenVotes;
 pub use self::ledger::StoredResultLimits;
+pub use self::ledger::expiry::{ClocksSinceStart, ExpiryClock};
 use shoal_storage::table::Table;
 use shoal_storage::{DueRows, RowKey};
 
 use self::queue::{KeyQueue, ProposerShares, Waiter};
 use self::rounds::Remembered;
+use self::turns::{TurnDemand, TurnName, Turns};
+use crate::quorum::busy_keys::BusyKeys;
 use crate::quorum::{ClusterView, PendingHandoff};
 
 /// The requests for which this node proposes. `T` is the node's name for a request.
@@ -58,8 +65,10 @@ pub struct Proposer<T> {
     votes: OpenVotes,
     remembered: Remembered,
     due: DueReads,
-    /// See `set_passed`.
-    passed: Option<WallTime>,
+    turns: Turns<Waiter<T>>,
+    /// The keys of this proposer for which transactions have competed lately.
+    busy: BusyKeys,
+    expiry_clock: ExpiryClock,
     limits: StoredResultLimits,
     rng: ChaCha8Rng,
     metrics: ProposerMetrics,
@@ -170,17 +179,18 @@ impl<T> Proposer<T> {
             votes: OpenVotes::new(first_id),
             remembered: Remembered::new(),
             due: DueReads::default(),
-            passed: None,
+            turns: Turns::new(),
+            busy: BusyKeys::default(),
+            expiry_clock: ExpiryClock::default(),
             limits,
             rng: ChaCha8Rng::from_seed(seed),
             metrics: ProposerMetrics::default(),
         }
     }
 
-    /// Sets the time by which values expire; with `None`, no value does. A delete is final, so the
-    /// time must certainly have passed.
-    pub const fn set_passed(&mut self, passed: Option<WallTime>) {
-        self.passed = passed;
+    /// Sets the times by which values expire. Until then, no value does.
+    pub const fn set_expiry_clock(&mut self, clock: ExpiryClock) {
+        self.expiry_clock = clock;
     }
 
     /// Handles one input, and appends the effects to `out`.
@@ -215,10 +225,15 @@ impl<T> Proposer<T> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let of_queues = self.timers.first().map(|(at, _)| *at);
-        [of_queues, self.votes.next_deadline(), self.remembered.timers.next_deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            of_queues,
+            self.turns.next_deadline(),
+            self.votes.next_deadline(),
+            self.remembered.timers.next_deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     #[must_use]
@@ -258,7 +273,47 @@ impl<T> Proposer<T> {
             record,
             blocked_until: None,
         };
-        self.push(place, partition, waiter);
+        match waiter.turn_step() {
+            None => self.push(place, partition, waiter),
+            Some((id, step)) => self.on_turn_step(at, &place, id, step, waiter),
+        }
+    }
+
+    /// Serves a step about a turn. It needs no round.
+    fn on_turn_step(
+        &mut self,
+        at: &mut Moment<'_, T>,
+        place: &Place,
+        id: IdempotencyKey,
+        step: TurnStep,
+        waiter: Waiter<T>,
+    ) {
+        let now = at.cluster.now.instant;
+        let name = TurnName::new(waiter.tenant, place.keyspace, id);
+        match step {
+            TurnStep::Take { keys, is_reader } => {
+                let deadline = waiter.deadline.min(now + TURN_POLL);
+                let demand = TurnDemand { name, keys, is_reader };
+                if let Err(waiter) = self.turns.take(demand, waiter, deadline) {
+                    return self.give_up(at, waiter, RequestError::overloaded(Resource::Requests));
+                }
+            }
+            TurnStep::End => {
+                self.turns.end(now, name);
+                self.respond(at, waiter, turn_response(false));
+            }
+            TurnStep::Announce => {
+                self.busy.insert(now, place.row_hash());
+                return self.respond(at, waiter, turn_response(false));
+            }
+        }
+        self.advance_turns(at);
+    }
+
+    fn advance_turns(&mut self, at: &mut Moment<'_, T>) {
+        for (waiter, is_granted) in self.turns.advance(at.cluster.now.instant) {
+            self.respond(at, waiter, turn_response(is_granted));
+        }
     }
 
     /// Reads a key on behalf of no client. Like every read, that deletes a value whose lease or
@@ -330,6 +385,9 @@ impl<T> Proposer<T> {
             });
         }
 
+        if self.turns.next_deadline().is_some_and(|due| due <= now) {
+            self.advance_turns(at);
+        }
         for key in self.remembered.timers.take_due(at.cluster) {
             self.read_lock(now, &key);
         }
@@ -379,6 +437,12 @@ impl<T> Proposer<T> {
 }
 
 impl<T> Waiter<T> {
+    /// Returns the name of a turn and the step about it, if this request is one.
+    fn turn_step(&self) -> Option<(IdempotencyKey, TurnStep)> {
+        let TransactionStep::Turn(step) = self.step()? else { return None };
+        Some((self.write.as_ref()?.idempotency_key, step.clone()))
+    }
+
     /// Returns why the write is made only if it deletes a value or renews a lease.
     fn lack_of_space(&self, cluster: ClusterView<'_>, place: &Place) -> Option<RequestError> {
         if self.ends_transaction() {
@@ -396,6 +460,10 @@ impl<T> Waiter<T> {
 /// keep.
 fn detached(place: &Place) -> Place {
     Place { collection: place.collection.to_vec().into(), key: place.key.to_vec().into(), ..*place }
+}
+
+fn turn_response(is_granted: bool) -> PeerResponse {
+    PeerResponse::Stepped(Box::new(StepResult::Turn { is_granted }))
 }
 
 const fn refused(error: RequestError) -> PeerResponse {

@@ -8,6 +8,7 @@
 //! Invariant: an operation does not know whether a client or a task waits for it.
 
 pub(crate) mod backup;
+pub(crate) mod busy_keys;
 mod cluster_view;
 mod effect;
 pub(crate) mod flow_control;

@@ -307,6 +307,11 @@ impl<T: Clone> Replica<T> {
         self.unsynced.is_stalled(now)
     }
 
+    /// Returns how long the disk takes for a sync; `None` if it had none lately.
+    pub(crate) fn sync_time(&self, now: Instant) -> Option<std::time::Duration> {
+        self.writes.window.sync_time(now)
+    }
+
     /// Returns whether writes have often waited long for the disk lately.
     pub(crate) fn has_slow_disk(&self, now: Instant) -> bool {
         self.writes.window.is_slow(now)

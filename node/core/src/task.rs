@@ -12,6 +12,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod confirming;
+pub(crate) mod contention;
 mod context;
 pub(crate) mod groups;
 mod numbered_write;
@@ -40,6 +41,7 @@ use self::restamping::Restamping;
 use self::settling::IntentSettling;
 use self::transaction::TransactionTask;
 use self::transaction::recovery::TransactionRecovery;
+use self::transaction::turn::TurnTask;
 use crate::quorum::ClusterView;
 use crate::quorum::op::Op;
 use crate::quorum::watch::shared::SharedPollId;
@@ -59,6 +61,7 @@ pub(crate) enum Task {
     SharedPoll(SharedPollId),
     Transaction(TransactionTask),
     TransactionRecovery(Box<TransactionRecovery>),
+    Turn(Box<TurnTask>),
 }
 
 /// What carries out a request for data. Plain gets and puts need no task.
@@ -85,6 +88,7 @@ impl Task {
             Self::SharedPoll(id) => shared_poll::tend(cx, *id),
             Self::Transaction(task) => task.start(cx),
             Self::TransactionRecovery(task) => task.start(cx),
+            Self::Turn(task) => task.start(cx),
         }
     }
 
@@ -109,6 +113,7 @@ impl Task {
             Self::SharedPoll(id) => shared_poll::on_result(cx, *id, result),
             Self::Transaction(task) => task.on_result(cx, index, result),
             Self::TransactionRecovery(task) => task.on_result(cx, index, result),
+            Self::Turn(task) => task.on_result(cx, index, result),
         }
     }
 

@@ -37,6 +37,7 @@ mod upload;
 pub(crate) mod web_transport;
 
 use std::error::Error;
+use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
@@ -45,6 +46,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use prometheus_client::registry::Registry;
+use shoal_client::slots::SequenceSlots;
 use socket2::SockRef;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_local;
@@ -138,7 +140,11 @@ impl HttpServer {
         // WebSockets and HTTP connections each use at most 3/8 of the process's files. The rest is
         // for data and other nodes.
         let connections_max = connections_max.min(open_files_max() / 8 * 3);
+        // The standard library seeds each of these hashers at random.
+        let first_slot = RandomState::new().hash_one(());
         let site = Site {
+            sequence_slots: Arc::new(SequenceSlots::new(first_slot)),
+
             web,
             files: Arc::new(files),
             commands: CommandSender::new().0,

@@ -84,12 +84,15 @@ fn unneeded(members: &[MemberStatus], keyspaces: &[KeyspaceInfo], node: NodeId) 
     let spread = keyspaces
         .iter()
         .filter(|info| info.spec.class.is_spread)
-        .filter_map(|info| info.area.as_ref());
+        .filter_map(|info| Some(info.area.as_ref()?.regions_for(true)));
     let shared: Vec<_> = spread
-        .filter(|area| area.lists(region) && (!is_cut_off || area.regions.len() < 3))
+        .filter(|regions| {
+            regions.iter().any(|listed| listed == region) && (!is_cut_off || regions.len() < 3)
+        })
         .collect();
-    let apart =
-        far.iter().filter(|member| !shared.iter().any(|area| area.lists(&member.endpoint.region)));
+    let apart = far
+        .iter()
+        .filter(|member| !shared.iter().any(|regions| regions.contains(&member.endpoint.region)));
     apart.map(|member| member.endpoint.node).chain([node]).collect()
 }
 

@@ -194,7 +194,12 @@ impl CreateArgs {
             .area
             .clone()
             .or_else(|| (!self.regions.is_empty()).then(|| self.name.to_string()))?;
-        Some(Area { name, regions: self.regions.clone(), is_confined: self.confined })
+        Some(Area {
+            name,
+            regions: self.regions.clone(),
+            is_confined: self.confined,
+            consistent_regions: None,
+        })
     }
 }
 
@@ -228,7 +233,7 @@ pub(crate) async fn run(
                         "--regions and --confined need a command of their own; nothing was changed",
                     ));
                 }
-                placement.apply(&client, area).await?;
+                placement.publish(&client, area).await?;
                 vec![client.show_keyspace(name.as_str()).await?]
             } else {
                 vec![client.set_keyspace(name.as_str(), change).await?]
@@ -308,7 +313,7 @@ fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
             } else {
                 info.spec.level.to_string()
             };
-            cells.extend([region::regions_text(area), level]);
+            cells.extend([region::regions_text(area, info.spec.class.is_spread), level]);
         }
         cells
     });

@@ -195,6 +195,7 @@ mod tests {
             region: String::new(),
         };
         let routes = Routes {
+            slow: Vec::new(),
             view: ViewId(1),
             nodes: vec![node(1), node(2), node(3)],
             preference: vec![vec![0, 1, 2], vec![2, 0, 1]],

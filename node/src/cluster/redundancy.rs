@@ -27,10 +27,12 @@ pub(super) const fn fault(member: &MemberStatus) -> Option<&'static str> {
         MemberCondition::StoreFailed => Some("store failed"),
         MemberCondition::DiskStalled => Some("disk hangs"),
         MemberCondition::DiskFull => Some("disk full"),
-        MemberCondition::Working | MemberCondition::Incomplete if member.catching_up => {
+        MemberCondition::Working | MemberCondition::Slow | MemberCondition::Incomplete
+            if member.catching_up =>
+        {
             Some("catching up")
         }
         MemberCondition::Incomplete if member.is_reachable() => Some("unconfirmed"),
-        MemberCondition::Working | MemberCondition::Incomplete => None,
+        MemberCondition::Working | MemberCondition::Slow | MemberCondition::Incomplete => None,
     }
 }

@@ -33,8 +33,8 @@ pub(crate) enum RegionCommand {
         #[arg(long, value_name = "SECONDS", value_parser = seconds)]
         within: Option<Duration>,
     },
-    /// Store all keyspaces that were created without --regions in a further region. Start its nodes
-    /// first.
+    /// Store the keyspaces that were created without --regions in a further region. Start its nodes
+    /// first. Consistent keyspaces stay where they are.
     Add {
         /// The region.
         #[arg(value_parser = name)]
@@ -68,11 +68,15 @@ pub(crate) enum AreaCommand {
     /// List the areas with their regions and keyspaces.
     List,
     /// Change the regions of all keyspaces in an area. Requests are served meanwhile.
-    #[command(group(clap::ArgGroup::new("change").required(true).multiple(true).args(["regions", "confined"])))]
+    #[command(group(clap::ArgGroup::new("change").required(true).multiple(true).args(["regions", "consistent_regions", "confined"])))]
     Set {
         /// The area; `default` has the keyspaces that were created without --regions.
         #[arg(value_parser = name)]
         area: String,
+        /// Those of the area's regions that are to store its consistent keyspaces: one, or at least
+        /// three. Without this option they stay where they are, as far as --regions allows.
+        #[arg(long, value_delimiter = ',', value_parser = name)]
+        consistent_regions: Vec<String>,
         #[command(flatten)]
         settings: AreaChange,
     },
@@ -110,11 +114,12 @@ pub(crate) async fn region(
             };
         }
         RegionCommand::Add { region, wait } => {
-            let mut area = find_area(&client, Area::DEFAULT).await?;
+            let area = find_area(&client, Area::DEFAULT).await?;
+            let mut regions = area.regions.clone();
             if !area.lists(&region) {
-                area.regions.push(region);
+                regions.push(region);
             }
-            (LayoutChange::SetArea(area), wait)
+            (LayoutChange::SetArea(area.with_regions(regions)), wait)
         }
         RegionCommand::Remove { region, accept_data_loss, wait } => {
             for member in client
@@ -125,6 +130,9 @@ pub(crate) async fn region(
                 .filter(|member| member.endpoint.region == region)
             {
                 layout::until_down(&client, member.endpoint.node).await?;
+            }
+            if accept_data_loss {
+                note_emptied_keyspaces(&client, &region).await?;
             }
             (LayoutChange::RemoveRegion { region, accept_data_loss }, wait)
         }
@@ -139,18 +147,28 @@ pub(crate) async fn area(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let client = connect.open().await?;
-    if let AreaCommand::Set { area, settings } = command {
-        settings.apply(&client, find_area(&client, &area).await?).await?;
+    if let AreaCommand::Set { area, consistent_regions, settings } = command {
+        let mut area = settings.applied_to(find_area(&client, &area).await?);
+        if !consistent_regions.is_empty() {
+            area = area.with_consistent_regions(consistent_regions);
+        }
+        settings.publish(&client, area).await?;
     }
 
-    let mut rows = vec![["AREA", "REGIONS", "KEYSPACES"].map(str::to_owned).to_vec()];
+    let mut rows = vec![["AREA", "REGIONS", "CONSISTENT", "KEYSPACES"].map(str::to_owned).to_vec()];
     for area in client.layouts().await?.areas {
         let keyspaces = keyspaces_in(&client, &area).await?;
-        rows.push(vec![area.name.clone(), regions_text(&area), keyspaces.join(", ")]);
+        let consistent = area.regions_for(true).to_vec();
+        rows.push(vec![
+            area.name.clone(),
+            regions_text(&area, false),
+            consistent.join(","),
+            keyspaces.join(", "),
+        ]);
         if out.is_json() {
-            let Area { name, regions, is_confined } = area;
+            let Area { name, regions, is_confined, .. } = area;
             out.document(
-                &json!({ "name": name, "regions": regions, "confined": is_confined, "keyspaces": keyspaces }),
+                &json!({ "name": name, "regions": regions, "consistent_regions": consistent, "confined": is_confined, "keyspaces": keyspaces }),
             )?;
         }
     }
@@ -158,7 +176,7 @@ pub(crate) async fn area(
 }
 
 impl AreaChange {
-    /// Returns the area that this change applies to, if it changes anything. No other keyspace may
+    /// Returns the changed area of a keyspace, if this changes anything. No other keyspace may
     /// move with it.
     pub(super) async fn own_area(
         &self,
@@ -168,17 +186,29 @@ impl AreaChange {
         if self.regions.is_empty() && self.confined.is_none() {
             return Ok(None);
         }
-        let area = client.show_keyspace(keyspace).await?.area;
-        let area = area.ok_or_else(|| {
+        let info = client.show_keyspace(keyspace).await?;
+        let is_consistent = info.spec.class.is_spread;
+        let area = info.area.ok_or_else(|| {
             Failure::usage(format!("`{keyspace}` is in no named region")).hint(NAME_FIRST)
         })?;
+        let is_shared = area.name == Area::DEFAULT || keyspaces_in(client, &area).await?.len() > 1;
+        if is_shared && is_consistent && !self.regions.is_empty() {
+            let name = &area.name;
+            return Err(Failure::usage(format!(
+                "`{keyspace}` shares its regions with all consistent keyspaces of area `{name}`"
+            ))
+            .hint(format_args!(
+                "`shoal area set {name} --consistent-regions {}` moves them together",
+                self.regions.join(",")
+            )));
+        }
         if area.name == Area::DEFAULT {
             return Err(Failure::usage(format!(
                 "`{keyspace}` was created without --regions, so it has the default ones"
             ))
             .hint("`shoal region add NAME` extends all such keyspaces; `shoal area set default` makes other changes"));
         }
-        if keyspaces_in(client, &area).await?.len() > 1 {
+        if is_shared {
             let name = &area.name;
             return Err(Failure::usage(format!(
                 "`{keyspace}` shares its regions with all keyspaces of area `{name}`"
@@ -187,16 +217,38 @@ impl AreaChange {
                 "`shoal area set {name}` changes them together; `shoal area list` names them"
             )));
         }
+        let mut area = self.applied_to(area);
+        if is_consistent && !self.regions.is_empty() {
+            area.consistent_regions = None;
+        }
         Ok(Some(area))
     }
 
-    pub(super) async fn apply(self, client: &Client, mut area: Area) -> Result<(), Failure> {
+    fn applied_to(&self, mut area: Area) -> Area {
         if !self.regions.is_empty() {
-            area.regions = self.regions;
+            area = area.with_regions(self.regions.clone());
         }
         area.is_confined = self.confined.unwrap_or(area.is_confined);
+        area
+    }
+
+    pub(super) async fn publish(&self, client: &Client, area: Area) -> Result<(), Failure> {
         layout::apply(client, LayoutChange::SetArea(area), self.wait).await.map(drop)
     }
+}
+
+/// Names the consistent keyspaces that are only in a lost region, and will begin again in another.
+async fn note_emptied_keyspaces(client: &Client, lost: &str) -> Result<(), Failure> {
+    for info in client.list_keyspaces().await? {
+        let Some(area) = info.area.filter(|_| info.spec.class.is_spread) else { continue };
+        if area.regions_for(true) == [lost] && area.regions.len() > 1 {
+            note(format_args!(
+                "warning: the consistent keyspace `{}` is only in `{lost}`, and will be empty; restore it from a backup",
+                info.name
+            ));
+        }
+    }
+    Ok(())
 }
 
 async fn find_area(client: &Client, name: &str) -> Result<Area, Failure> {
@@ -342,8 +394,8 @@ pub(crate) fn name(text: &str) -> Result<String, &'static str> {
     check_name(text).map(|()| text.to_owned()).map_err(|_| "must be 1 to 64 of a-z 0-9 _ -")
 }
 
-pub(super) fn regions_text(area: &Area) -> String {
-    area.regions.join(",") + if area.is_confined { " (confined)" } else { "" }
+pub(super) fn regions_text(area: &Area, is_consistent: bool) -> String {
+    area.regions_for(is_consistent).join(",") + if area.is_confined { " (confined)" } else { "" }
 }
 
 /// Formats a zone with its region, if it has one: `eu/rack-1`.

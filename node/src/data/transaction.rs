@@ -57,6 +57,7 @@ pub(crate) async fn snapshot(
         fence: None,
     };
     let transaction = JsonTransaction {
+        turn: None,
         idempotency_key: None,
         actions: args.addresses.into_iter().map(get).collect(),
     };

@@ -34,6 +34,8 @@ pub enum ClientRequest {
     /// Read and write several keys of consistent keyspaces atomically. Response: `Transacted`.
     /// Browsers use the JSON API for it.
     Transaction(Box<crate::transaction::Transaction>),
+    /// Take or end a turn on busy keys of consistent keyspaces. Response: `Turn`.
+    Turn(Box<crate::transaction::TurnRequest>),
 }
 
 /// A request to read or write data.

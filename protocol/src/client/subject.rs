@@ -31,7 +31,7 @@ impl ClientRequest {
         match self {
             Self::Data(request) => request.written_bytes(),
             Self::Batch(items) => items.iter().map(BatchItem::written_bytes).sum(),
-            Self::Keyspace(_) | Self::Cluster(_) | Self::Access(_) => 0,
+            Self::Keyspace(_) | Self::Cluster(_) | Self::Access(_) | Self::Turn(_) => 0,
             Self::Transaction(transaction) => transaction.written_bytes(),
         }
     }
@@ -123,7 +123,6 @@ impl DataRequest {
             Self::OperateOnCopy(operate) => matches!(operate.operation, Operation::Delete),
             Self::Numbered { operate, .. } => matches!(operate.operation, Operation::Delete),
             Self::Propose(proposal) | Self::ProposeOnce(proposal) => is_plain_delete(proposal),
-            // `Begin` has no action. The `Prepare` of the same key follows it.
             Self::Step(proposal) => proposal.step().is_some_and(|step| {
                 matches!(
                     step.action(),

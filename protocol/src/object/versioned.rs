@@ -63,12 +63,16 @@ pub struct Ledger {
     /// The prepared action of a transaction.
     #[serde(default)]
     pub intent: Option<Box<WriteIntent>>,
-    /// The transactions whose anchor this key is, in the order of the stamps.
+    /// The transactions whose anchor this key is, in the order of the stamps. A closed one replaces
+    /// the earlier ones of its sequence slot.
     #[serde(default)]
     pub records: Vec<TransactionRecord>,
     /// The greatest stamp of all records that were dropped.
     #[serde(default)]
     pub records_dropped: Stamp,
+    /// How far `expires_at` was ahead of the proposer's clock when it was given, in ms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifetime_ms: Option<u64>,
 }
 
 /// A lease on a key. No time is stored: each proposer measures for itself how long it has known a
@@ -143,6 +147,7 @@ impl Versioned {
             stored_results: Vec::new(),
             intent: None,
             records: Vec::new(),
+            lifetime_ms: None,
             ..self.ledger
         })
     }

@@ -18,11 +18,12 @@ use crate::address::Place;
 use crate::conditional::{Stamp, Unmet, Version};
 use crate::distance::Distance;
 
-/// A step. All but `Prepare` and `Resolve` go to the anchor, ignore its intent, and have the result
-/// `Record`.
+/// A step. Those on the record go to the anchor, and have the result `Record`. One that decides an
+/// attempt also resolves the anchor's own intent, in the same round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransactionStep {
-    /// Make the record pending with a new attempt, if it is absent or pending with `overdue`.
+    /// Make the record pending with a new attempt, if it is absent or pending with `overdue`, and
+    /// prepare the anchor. Result: `Begun`, `Blocked`, or else the `Record` that is in the way.
     /// Errors: `IdempotencyKeyRefused` if it may have been dropped, `IdempotencyKeyReused`,
     /// `Overloaded`.
     Begin {
@@ -34,6 +35,12 @@ pub enum TransactionStep {
         overdue: Option<AttemptId>,
         /// When others may abort the new attempt.
         timeouts: AttemptTimeouts,
+        /// See `IntentName::arrived`.
+        arrived: Stamp,
+        /// What to do with the anchor.
+        kind: ActionKind,
+        /// That action's fencing token.
+        fence: Option<Version>,
     },
     /// Store an intent, unless the key has one of this attempt. Result: `Prepared`, `Unmet` or
     /// `Blocked`.
@@ -78,6 +85,27 @@ pub enum TransactionStep {
     Finish(AttemptId),
     /// Change nothing. The proposer treats this step as a read.
     ReadRecord,
+    /// Ask for a turn, or end it. The proposer does this in memory, without a round. Result:
+    /// `Turn`.
+    Turn(TurnStep),
+}
+
+/// A step about a *turn*: the right to use busy keys next. The idempotency key names the turn.
+///
+/// Source: docs/design/transactions.md#turns.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TurnStep {
+    /// Wait for the turn, for `TURN_POLL` at most. The next `Take` keeps the place in the queue.
+    Take {
+        /// The `Place::row_hash` of each key.
+        keys: Vec<u64>,
+        /// Whether the caller may only read the keys.
+        is_reader: bool,
+    },
+    /// Let the next ones have their turns.
+    End,
+    /// Tell a key's own proposer that the key is busy.
+    Announce,
 }
 
 /// A proposer's response to a step, or to any request that has met an intent.
@@ -85,12 +113,21 @@ pub enum TransactionStep {
 pub enum StepResult {
     /// The record after the step; `None` if there is none.
     Record(Option<RecordState>),
+    /// The record is pending with an attempt of the sender.
+    Begun {
+        /// The attempt.
+        attempt: AttemptId,
+        /// `Prepared` or `Unmet`, for the anchor.
+        action: Box<Self>,
+    },
     /// The key has an intent of this attempt.
     Prepared {
         /// The version of the intent.
         intent: Version,
         /// The result of the action, if the attempt commits.
         result: ActionResult,
+        /// Whether transactions have competed for the key lately. Later ones should take turns.
+        is_busy: bool,
     },
     /// The key has no intent, and the action's condition does not hold.
     Unmet(Unmet),
@@ -103,13 +140,28 @@ pub enum StepResult {
         /// For a read, the state without the intent, as in `PeerResponse::Current`.
         object: Option<Bytes>,
     },
+    /// The result of a `TurnStep`.
+    Turn {
+        /// Whether the sender has its turn now.
+        is_granted: bool,
+    },
 }
 
 impl TransactionStep {
-    /// Returns the action of a `Prepare`.
+    /// Returns the action of a `Begin` or a `Prepare`.
     #[must_use]
     pub const fn action(&self) -> Option<&ActionKind> {
-        if let Self::Prepare { kind, .. } = self { Some(kind) } else { None }
+        if let Self::Begin { kind, .. } | Self::Prepare { kind, .. } = self {
+            Some(kind)
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether the step can change the row of its key.
+    #[must_use]
+    pub const fn is_write(&self) -> bool {
+        !matches!(self, Self::ReadRecord | Self::Turn(_))
     }
 
     /// Returns the bytes of the values and names that the step brings.
@@ -121,6 +173,8 @@ impl TransactionStep {
                     size_of::<PreparedKey>() + key.place.collection.len() + key.place.key.len()
                 })
                 .sum()
+        } else if let Self::Turn(TurnStep::Take { keys, .. }) = self {
+            size_of_val(keys.as_slice())
         } else {
             self.action().map_or(0, ActionKind::written_bytes)
         }
@@ -128,6 +182,12 @@ impl TransactionStep {
 }
 
 impl StepResult {
+    /// Returns the part of a `Begun` that is about the anchor's action, or else the whole result.
+    #[must_use]
+    pub fn of_action_mut(&mut self) -> &mut Self {
+        if let Self::Begun { action, .. } = self { action } else { self }
+    }
+
     /// Returns the bytes of the value or object in the result.
     #[must_use]
     pub fn shown_bytes(&self) -> usize {
@@ -136,7 +196,8 @@ impl StepResult {
                 result.value.as_ref().map_or(0, |value| value.bytes.len())
             }
             Self::Blocked { object, .. } => object.as_ref().map_or(0, Bytes::len),
-            Self::Record(_) | Self::Unmet(_) | Self::Resolved => 0,
+            Self::Begun { action, .. } => action.shown_bytes(),
+            Self::Record(_) | Self::Unmet(_) | Self::Resolved | Self::Turn { .. } => 0,
         }
     }
 }
@@ -154,3 +215,9 @@ pub fn intent_patience(farthest: Distance) -> Duration {
 pub fn intent_wait(farthest: Distance) -> Duration {
     Duration::from_millis(20) + farthest.round_trip()
 }
+
+/// How long a turn lasts, unless it is ended. A holder that has died delays the others this long.
+pub const TURN_LAPSE: Duration = Duration::from_secs(1);
+/// How long one `TurnStep::Take` waits. A shorter time costs more messages in a long queue, and a
+/// longer one hides a node that hangs.
+pub const TURN_POLL: Duration = Duration::from_secs(1);

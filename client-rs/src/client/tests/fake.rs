@@ -351,6 +351,7 @@ impl FakeCluster {
                     ActionResult::default();
                     sent.actions.len()
                 ]))),
+            ClientRequest::Turn(_) => Ok(ClientResponse::Turn),
             ClientRequest::Batch(items) => {
                 drop(world);
                 Ok(ClientResponse::Batch(
@@ -449,7 +450,7 @@ impl World {
         };
         let nodes = self.nodes.iter().map(endpoint).collect();
         let preference = vec![self.holders.clone(); usize::from(PARTITIONS_COUNT)];
-        Ok(ClientResponse::Routes(Routes { view: ViewId(1), nodes, preference }))
+        Ok(ClientResponse::Routes(Routes { view: ViewId(1), nodes, preference, slow: Vec::new() }))
     }
 }
 
@@ -491,7 +492,10 @@ async fn next(stream: &mut DuplexStream, frames: &mut FrameReader) -> Option<Fra
 const fn is_data(request: &ClientRequest) -> bool {
     matches!(
         request,
-        ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_)
+        ClientRequest::Data(_)
+            | ClientRequest::Batch(_)
+            | ClientRequest::Transaction(_)
+            | ClientRequest::Turn(_)
     )
 }
 

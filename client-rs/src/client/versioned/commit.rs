@@ -12,7 +12,9 @@ use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse};
 use shoal_protocol::conditional::{IdempotencyKey, Stamp};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Instant;
-use shoal_protocol::transaction::{self as wire, ActionResult, UnmetAction, intent_patience};
+use shoal_protocol::transaction::{
+    self as wire, ActionResult, TurnId, UnmetAction, intent_patience,
+};
 
 use super::action::misuse;
 use super::{Action, Current, Versioned};
@@ -59,6 +61,9 @@ impl Client {
     }
 
     /// Returns a new idempotency key for `commit_once`. It contains the time, so use it at once.
+    ///
+    /// Each has a sequence slot of its own, and a key remembers 1,024 slots. On a key with more
+    /// such commits in a minute, a repetition can end with `unknown` sooner.
     #[must_use]
     pub fn idempotency_key(&self) -> IdempotencyKey {
         self.engine.idempotency_key()
@@ -96,7 +101,7 @@ impl Client {
                 if let Some(given) = given {
                     refuse_repetition_after_drop(actions, given)?;
                 }
-                let error = match Box::pin(self.engine.commit(actions, given)).await {
+                let error = match Box::pin(self.engine.commit(actions, given, None)).await {
                     Ok(results) => return Ok(results),
                     Err(error) => error,
                 };
@@ -143,18 +148,22 @@ impl Engine {
         self: &Arc<Self>,
         actions: &[Action],
         given: Option<IdempotencyKey>,
+        turn: Option<TurnId>,
     ) -> Result<Vec<ActionResult>, Error> {
+        let slot = self.slots.for_transaction(self.clock.now().wall);
         let mut transaction = wire::Transaction {
             actions: actions.iter().map(Action::request).collect::<Result<_, _>>()?,
-            idempotency_key: given.unwrap_or_else(|| self.idempotency_key()),
+            idempotency_key: given.unwrap_or(slot.idempotency_key),
             is_sent_once: false,
+            turn,
         };
         transaction.check()?;
         let deadline = self
             .deadline(actions.iter().filter_map(|action| action.key.key.options.deadline).min());
 
         loop {
-            match self.send_transaction(actions, &transaction, deadline).await {
+            let request = ClientRequest::Transaction(Box::new(transaction.clone()));
+            match self.send_to_coordinator(actions, &request, deadline).await {
                 Ok(ClientResponse::Transacted(Ok(results))) if results.len() == actions.len() => {
                     return Ok(results);
                 }
@@ -179,10 +188,11 @@ impl Engine {
         IdempotencyKey { slot, stamp: Stamp::of(self.clock.now().wall) }
     }
 
-    async fn send_transaction(
+    /// Sends a transaction, or a request for a turn on the keys of `actions`.
+    pub(super) async fn send_to_coordinator(
         self: &Arc<Self>,
         actions: &[Action],
-        transaction: &wire::Transaction,
+        request: &ClientRequest,
         deadline: Instant,
     ) -> Result<ClientResponse, Error> {
         // The nearest replica of one key coordinates.
@@ -201,19 +211,19 @@ impl Engine {
         replicas.sort_by_cached_key(|target| self.pool.cost(target, grant.actor));
         let farthest =
             replicas.last().map(|target| self.pool.cost(target, grant.actor).0).unwrap_or_default();
+        replicas.sort_by_key(|target| self.routes.is_slow(key.info.spec.class, target));
 
         // A second coordinator aborts the first one, which may only be waiting for an intent.
-        let attempts = if transaction.is_read_only() {
+        let is_snapshot = matches!(request, ClientRequest::Transaction(transaction) if transaction.is_read_only());
+        let attempts = if is_snapshot {
             self.attempts(Repeat::Reads, deadline, &candidates)
         } else {
             self.attempts(Repeat::CountsOnce, deadline, &candidates)
                 .unhedged_for(2 * intent_patience(farthest))
         };
         let send = |target: Arc<Target>, left: Left| async move {
-            let call = || ClientCall {
-                deadline_ms: self.deadline_ms(deadline),
-                request: ClientRequest::Transaction(Box::new(transaction.clone())),
-            };
+            let call =
+                || ClientCall { deadline_ms: self.deadline_ms(deadline), request: request.clone() };
             match self.pool.call(&target, grant, call, &left).await {
                 // A conflict is recorded, so it is the outcome of all attempts.
                 Err(End::Responded(error @ RequestError::Conflict)) => {
@@ -222,7 +232,10 @@ impl Engine {
                 result => result.map(Ok),
             }
         };
-        match self.drive(attempts, &candidates.targets, send).await {
+        let began = self.clock.instant();
+        let reply = self.drive(attempts, &candidates.targets, send).await;
+        self.note_proposer_time(began, farthest);
+        match reply {
             Ok(reply) => reply.response,
             Err(failure) => {
                 let notice =

@@ -3,6 +3,7 @@
 //!
 //! Shape: the function owns its `Transaction`, which shares a `Run` with the loop. If it borrowed
 //! one, the compiler could not prove the future of the loop to be `Send`.
+//! A loop that has lost takes `turns` before it runs again.
 //! Source: Kung and Robinson (1981), "On optimistic methods for concurrency control".
 //! Invariant: each read checks all earlier ones, so the function sees only states that have
 //! existed.
@@ -17,12 +18,14 @@ use shoal_protocol::address::Address;
 use shoal_protocol::conditional::{Change, Unmet};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{ContentType, Value};
-use shoal_protocol::transaction::ActionResult;
-use tokio::time::sleep;
+use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::{ACTIONS_COUNT_MAX, ActionResult, TurnId};
+use tokio::time::{sleep, timeout_at};
 use tracing::Instrument;
 
 use super::action::misuse;
 use super::commit::can_follow;
+use super::turns::NodeTurn;
 use super::{Action, Current, PAUSE_PART, Versioned, inclusive};
 use crate::client::digits::json_after;
 use crate::client::{Client, Filter, Patch, spans};
@@ -70,6 +73,8 @@ struct Run {
     edited: BTreeSet<Address>,
     /// Whether the function must run again, whatever it returns.
     has_conflict: bool,
+    /// The keys whose reads a node has found outdated.
+    outdated: BTreeSet<Address>,
     /// Whether the function has returned.
     has_ended: bool,
 }
@@ -78,6 +83,8 @@ impl Client {
     /// Runs `function`, and commits its writes if all that it has read is unchanged. Otherwise it
     /// runs the function again, which should therefore have no other effects. Returns the result of
     /// the last run. [`Transaction`] has an example.
+    ///
+    /// Calls that compete for a key take turns, so a burst of them is about as fast as a sequence.
     ///
     /// Write the function as `async |tx| { … }`, without `move`. It can borrow handles and values,
     /// but cannot change or consume them, because it may run again.
@@ -152,31 +159,75 @@ impl Client {
     where
         F: Future<Output = Result<T, E>>,
     {
-        let deadline = self.engine.deadline(None);
-        let mut failures = 0;
+        let engine = &self.engine;
+        let deadline = engine.deadline(None);
+        let mut ticket = engine.turns.ticket();
+        let mut contended = BTreeMap::<Address, Versioned>::new();
+        let mut losses_at_nodes = 0;
         loop {
+            // A loop that has lost waits until no other one is about to change its keys.
+            if !contended.is_empty() {
+                let local_turn = ticket.wait_for(contended.keys().cloned().collect());
+                let waited = timeout_at(engine.clock.host(deadline), local_turn).await;
+                waited.map_err(|_| RequestError::Conflict)?;
+            }
+            let mut node_turn = None;
+            if losses_at_nodes > 0 {
+                node_turn = self.take_node_turn(&contended, losses_at_nodes, deadline).await?;
+            }
+
             let tx =
                 Transaction { client: self.clone(), run: Arc::default(), reading: Arc::default() };
-            let returned = function(tx.clone()).await;
-            let actions = locked(&tx.run).end();
-            let committed = match actions.filter(|_| returned.is_ok()) {
-                Some(actions) => tx.send(&actions).await.map(drop),
-                None => Ok(()),
-            };
+            let returned = ticket.lapsing(function(tx.clone())).await;
+            let changed = locked(&tx.run).read_and_written();
+            let actions = locked(&tx.run).end().filter(|_| returned.is_ok());
 
-            if !locked(&tx.run).has_conflict {
+            // If another loop of this client is about to change what this one has read, a commit
+            // would only be refused.
+            let is_overtaken = actions.is_some() && !ticket.claim(changed.keys().cloned());
+            let mut committed = Ok(());
+            if let Some(actions) = actions.filter(|_| !is_overtaken) {
+                let turn = node_turn.take().map(|turn| turn.id);
+                committed = ticket.lapsing(tx.send(&actions, turn)).await.map(drop);
+            }
+            if let Some(unused) = node_turn {
+                unused.end(engine).await;
+            }
+
+            let has_lost_at_node = locked(&tx.run).has_conflict;
+            if !has_lost_at_node && !is_overtaken {
                 return committed.map(|()| returned);
             }
-            if self.engine.clock.instant() >= deadline {
+            if engine.clock.instant() >= deadline {
                 return Err(RequestError::Conflict.into());
             }
 
-            failures += 1;
-            let attempt = failures + 1;
-            tracing::debug!(target: spans::TARGET, attempt, reason = "conflict", "retry");
-            let pause = backoff(failures, &mut *locked(&self.engine.rng)) / PAUSE_PART;
-            sleep(pause).await;
+            tracing::debug!(target: spans::TARGET, reason = "conflict", "retry");
+            losses_at_nodes += u32::from(has_lost_at_node);
+            contended.extend(changed);
+            contended.extend(locked(&tx.run).outdated_keys());
         }
+    }
+
+    /// Waits for a turn at a node. Without one, as for a caller that may not write all keys, it
+    /// pauses at random instead.
+    async fn take_node_turn(
+        &self,
+        keys: &BTreeMap<Address, Versioned>,
+        losses_count: u32,
+        deadline: Instant,
+    ) -> Result<Option<NodeTurn>, Error> {
+        if !keys.is_empty() {
+            let keys = keys.values().take(ACTIONS_COUNT_MAX).map(Versioned::latest).collect();
+            match NodeTurn::take(&self.engine, keys, deadline).await {
+                Ok(turn) => return Ok(Some(turn)),
+                Err(conflict @ Error::Request(RequestError::Conflict)) => return Err(conflict),
+                Err(_) => {}
+            }
+        }
+        let pause = backoff(losses_count, &mut *locked(&self.engine.rng)) / PAUSE_PART;
+        sleep(pause).await;
+        Ok(None)
     }
 }
 
@@ -283,7 +334,7 @@ impl Transaction {
             return Ok(());
         }
 
-        let results = self.send(&actions).await?;
+        let results = self.send(&actions, None).await?;
         let mut run = locked(&self.run);
         for (get, result) in actions[..gets_count].iter().zip(results) {
             run.reads.insert(get.key.key.address().clone(), Current::of(&get.key, result));
@@ -292,15 +343,26 @@ impl Transaction {
     }
 
     /// Sends actions, and notes whether another run can succeed where they have failed.
-    async fn send(&self, actions: &[Action]) -> Result<Vec<ActionResult>, Error> {
-        let error = match Box::pin(self.client.engine.commit(actions, None)).await {
+    async fn send(
+        &self,
+        actions: &[Action],
+        turn: Option<TurnId>,
+    ) -> Result<Vec<ActionResult>, Error> {
+        let error = match Box::pin(self.client.engine.commit(actions, None, turn)).await {
             Ok(results) => return Ok(results),
             Err(error) => error,
         };
         let is_restored = can_follow(actions, &error).await;
 
         let mut run = locked(&self.run);
-        let is_outdated = matches!(&error, Error::Refused(refused) if run.is_outdated(refused));
+        if let Error::Refused(refused) = &error {
+            for action in refused {
+                if run.is_outdated(action) {
+                    run.outdated.insert(action.address.clone());
+                }
+            }
+        }
+        let is_outdated = !run.outdated.is_empty();
         let is_busy = matches!(error, Error::Request(RequestError::Conflict));
         run.has_conflict |= is_outdated || is_busy || is_restored;
         Err(error)
@@ -382,14 +444,28 @@ impl Run {
     }
 
     /// Returns whether an action was refused because its key has changed since it was read.
-    fn is_outdated(&self, refused: &[RefusedAction]) -> bool {
-        refused.iter().any(|action| match self.reads.get(&action.address) {
+    fn is_outdated(&self, action: &RefusedAction) -> bool {
+        match self.reads.get(&action.address) {
             Some(Current { version: Some(_), .. }) => {
                 matches!(action.unmet, Unmet::Changed { .. } | Unmet::Absent)
             }
             Some(_) => matches!(action.unmet, Unmet::Exists { .. }),
             None => false,
-        })
+        }
+    }
+
+    /// Returns the keys whose new values depend on their reads.
+    fn read_and_written(&self) -> BTreeMap<Address, Versioned> {
+        self.read_keys(|address| self.writes.contains_key(address))
+    }
+
+    fn outdated_keys(&self) -> BTreeMap<Address, Versioned> {
+        self.read_keys(|address| self.outdated.contains(address))
+    }
+
+    fn read_keys(&self, is_chosen: impl Fn(&Address) -> bool) -> BTreeMap<Address, Versioned> {
+        let chosen = self.reads.iter().filter(|(address, _)| is_chosen(address));
+        chosen.map(|(address, read)| (address.clone(), read.key.clone())).collect()
     }
 }
 

@@ -194,6 +194,8 @@ impl Account {
                 now,
                 u32::try_from(transaction.actions.len().max(1)).unwrap_or(u32::MAX),
             )
+        } else if let ClientRequest::Turn(turn) = request {
+            self.admit_operations(now, u32::try_from(turn.places.len().max(1)).unwrap_or(u32::MAX))
         } else if matches!(request, ClientRequest::Keyspace(KeyspaceRequest::Show { .. })) {
             // An operation over HTTP can begin with this request, which is served from memory.
             Ok(())

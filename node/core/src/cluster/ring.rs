@@ -38,12 +38,19 @@ use self::replica_sets::AreaRing;
 #[derive(Clone, Debug)]
 pub struct Ring {
     layout: Layout,
-    /// By number. Areas with equal regions share their tables.
-    areas: BTreeMap<u8, Arc<AreaRing>>,
+    /// By number. Equal lists of regions share their tables.
+    areas: BTreeMap<u8, AreaRings>,
     /// For a number that no area has, as in the class of a keyspace that is being created.
     no_area: Arc<AreaRing>,
     /// Returned for a partition index that does not exist.
     no_nodes: PreferenceList,
+}
+
+/// The placements of one area, by the kind of the keyspace.
+#[derive(Clone, Debug)]
+struct AreaRings {
+    merging: Arc<AreaRing>,
+    consistent: Arc<AreaRing>,
 }
 
 impl Ring {
@@ -52,12 +59,14 @@ impl Ring {
         let intent = layout.intent();
         let mut areas = BTreeMap::new();
         let mut shared = BTreeMap::new();
+        let mut ring_of = |regions: &[String]| {
+            let ring = shared.entry(regions.to_vec());
+            Arc::clone(ring.or_insert_with(|| Arc::new(AreaRing::new(intent, regions))))
+        };
         for number in intent.areas.keys().copied().chain([0]) {
-            let regions = intent.regions_of(number);
-            let ring = shared
-                .entry(regions.to_vec())
-                .or_insert_with(|| Arc::new(AreaRing::new(intent, regions)));
-            areas.insert(number, Arc::clone(ring));
+            let merging = ring_of(intent.regions_of(number));
+            let consistent = ring_of(intent.consistent_regions_of(number));
+            areas.insert(number, AreaRings { merging, consistent });
         }
         let no_area = Arc::new(AreaRing::new(intent, &[]));
         Self { layout, areas, no_area, no_nodes: PreferenceList::default() }
@@ -70,13 +79,17 @@ impl Ring {
             if self.layout.intent().areas.get(number).map_or(0, |own| own.generation)
                 < record.generation
             {
-                self.areas.insert(*number, Arc::clone(&target.areas[number]));
+                self.areas.insert(*number, target.areas[number].clone());
             }
         }
     }
 
     fn area(&self, class: ReplicationClass) -> &AreaRing {
-        self.areas.get(&class.area).unwrap_or(&self.no_area)
+        match self.areas.get(&class.area) {
+            Some(rings) if class.is_spread => &rings.consistent,
+            Some(rings) => &rings.merging,
+            None => &self.no_area,
+        }
     }
 
     /// Returns whether the area of a class is newer than this layout. Its holders need not be

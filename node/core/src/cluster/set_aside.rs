@@ -81,7 +81,7 @@ impl SetAside {
                 self.current.contains(&node)
                     && view.alive.contains(&node)
                     && view.gossip.member(node).is_some_and(|member| {
-                        member.condition == MemberCondition::Working
+                        matches!(member.condition, MemberCondition::Working | MemberCondition::Slow)
                             || member.incarnation() == named
                     })
             };

@@ -14,7 +14,7 @@ use shoal_protocol::access::Permission;
 use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::time::Instant;
-use shoal_protocol::transaction::Transaction;
+use shoal_protocol::transaction::{Transaction, TurnRequest};
 
 use self::queued::PendingCall;
 use self::shedding::{Permit, RequestClass};
@@ -28,6 +28,7 @@ use crate::task::batch::Batch;
 use crate::task::groups::gating::{Gated, need_of};
 use crate::task::groups::task::GroupTask;
 use crate::task::transaction::TransactionTask;
+use crate::task::transaction::turn::TurnTask;
 use crate::task::{Execution, Task};
 
 impl<T: Copy> Coordinator<T> {
@@ -89,6 +90,28 @@ impl<T: Copy> Coordinator<T> {
         self.quantum.spend(client.account.tenant(), transaction.written_bytes());
         match TransactionTask::new(cluster, &client, transaction) {
             Ok(task) => self.start_task(cluster, reply, client.with(Task::Transaction(task)), out),
+            Err(error) => self.deliver(cluster, reply, Err(error), out),
+        }
+    }
+
+    /// Starts a request for a turn on busy keys.
+    pub fn start_turn(
+        &mut self,
+        cluster: ClusterView<'_>,
+        from: T,
+        call: Call<TurnRequest>,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let (client, request) = call.split();
+        let Some(reply) =
+            self.reply_slot(cluster.now.instant, RequestClass::Transaction, from, &client)
+        else {
+            return out.push(shed(from, &client.account));
+        };
+        match TurnTask::new(cluster, &client, request) {
+            Ok(task) => {
+                self.start_task(cluster, reply, client.with(Task::Turn(Box::new(task))), out)
+            }
             Err(error) => self.deliver(cluster, reply, Err(error), out),
         }
     }

@@ -47,6 +47,7 @@ impl CoordinatorMetrics {
         match op {
             Op::Read(_) => self.reads.note(took),
             Op::Write(_) => self.writes.note(took),
+            Op::Proposing(proposing) if proposing.waits_for_turn() => {}
             Op::Proposing(proposing) if proposing.is_write() => self.writes.note(took),
             Op::Proposing(_) => self.reads.note(took),
             Op::Scan(_) | Op::Watch(_) | Op::Changes(_) => {}

@@ -61,7 +61,7 @@ impl<T: Copy> Coordinator<T> {
         take: impl FnOnce(&mut Task, &mut TaskContext<'_>),
     ) {
         let response_bytes_max = self.budget.response_bytes_max();
-        let Self { tasks, limits, quantum, gate, pauses, shared_polls, .. } = self;
+        let Self { tasks, limits, quantum, gate, pauses, contention, shared_polls, .. } = self;
         let Some(RunningTask { reply, task, client, steps, is_running, .. }) = tasks.get_mut(&id)
         else {
             return;
@@ -77,6 +77,7 @@ impl<T: Copy> Coordinator<T> {
             quantum,
             gate,
             pauses,
+            contention,
             shared_polls,
             steps,
         };
@@ -147,6 +148,9 @@ impl<T: Copy> Coordinator<T> {
         self.gate.remove(id.0);
         if let Some(at) = wake {
             self.task_timers.remove(&(at, id));
+        }
+        if let Task::Transaction(transaction) = &task {
+            self.contention.leave(transaction.wanted_keys());
         }
         if let Task::TransactionRecovery(recovery) = task {
             self.recovering.remove(&recovery.place);

@@ -144,9 +144,10 @@ impl Principal {
             }
             ClientRequest::Access(_) => rights.check_everywhere(Right::Admin),
             // The coordinator checks requests for data.
-            ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Transaction(_) => {
-                Ok(())
-            }
+            ClientRequest::Data(_)
+            | ClientRequest::Batch(_)
+            | ClientRequest::Transaction(_)
+            | ClientRequest::Turn(_) => Ok(()),
         }
     }
 }

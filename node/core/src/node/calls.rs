@@ -42,6 +42,8 @@ pub(super) enum Owner {
     Quotas,
     /// The probes of an outdated or damaged node, which are repeated.
     SetAside,
+    /// The measurements of neighbors. Both requests of one have its number.
+    SlowNodes,
 }
 
 /// The id of a request to another node.
@@ -131,6 +133,7 @@ impl Node {
             ),
             Owner::Quotas => self.on_usage_response(now.instant, from, number, &received.response),
             Owner::SetAside => self.on_probe_response(now.instant, &received, out),
+            Owner::SlowNodes => self.on_timing_response(now.instant, number, &received),
             Owner::Handoff => self.on_handoff_response(now, received, out),
             // The workers take the responses for their coordinators, proposers and batches.
             Owner::Commands | Owner::Coordinator | Owner::Proposer | Owner::Batches => {}
@@ -162,19 +165,20 @@ impl Node {
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
                 // The directory check was told above, and the response to a command is ignored.
-                // Quotas look at their next tick.
+                // Quotas and measurements look at their next tick.
                 Owner::DuplicateClaims
                 | Owner::DuplicateConnections
                 | Owner::Commands
                 | Owner::Quotas
-                | Owner::SetAside => {}
+                | Owner::SetAside
+                | Owner::SlowNodes => {}
             }
         }
     }
 }
 
 /// All owners. Handoff comes last, because others note what it has to deliver when a node is lost.
-const OWNERS: [Owner; 14] = [
+const OWNERS: [Owner; 15] = [
     Owner::Metadata,
     Owner::DirectoryCheck,
     Owner::DuplicateClaims,
@@ -187,6 +191,7 @@ const OWNERS: [Owner; 14] = [
     Owner::Batches,
     Owner::Commands,
     Owner::SetAside,
+    Owner::SlowNodes,
     Owner::Quotas,
     Owner::Handoff,
 ];

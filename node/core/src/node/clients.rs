@@ -150,6 +150,7 @@ impl Node {
             ClientRequest::Data(_)
             | ClientRequest::Batch(_)
             | ClientRequest::Transaction(_)
+            | ClientRequest::Turn(_)
             | ClientRequest::Access(AccessRequest::Group(_)) => {
                 let mut cx = self.begin_step(now, out);
                 let id = self.worker_of_client(tag.connection);

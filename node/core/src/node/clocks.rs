@@ -23,6 +23,7 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, Instant, Now, WallTime};
 
 use self::trust::TrustedTime;
+use crate::paxos::ClocksSinceStart;
 use crate::rules::Rule;
 
 /// The clocks of this node and of all connected nodes.
@@ -51,9 +52,21 @@ pub(super) struct Clocks {
     differed_at: Option<Instant>,
     /// `None` until the cluster is formed.
     trusted: Option<TrustedTime>,
+    first_agreed: FirstAgreedClock,
     /// Until when this node may lack writes whose clocks it has not seen; `None` while it has no
     /// link to a majority.
     rejoins_until: Option<Instant>,
+}
+
+/// The clock on which this process first agreed with a majority.
+#[derive(Clone, Copy, Debug, Default)]
+enum FirstAgreedClock {
+    #[default]
+    Awaited,
+    /// It is in use, and has run with the monotonic clock `since` then.
+    Running { clock: i64, since: Instant },
+    /// The time in use has jumped, so it cannot measure lifetimes any more.
+    Left,
 }
 
 /// One node's clock, and the time of the last majority that the node has seen.
@@ -221,6 +234,9 @@ impl Clocks {
             let used = self.used();
             let others = self.others.values().filter_map(|clock| clock.trusted);
             self.trusted.get_or_insert(TrustedTime::new(used)).follow(now, used, others);
+            if matches!(self.first_agreed, FirstAgreedClock::Awaited) {
+                self.first_agreed = FirstAgreedClock::Running { clock: used, since: now };
+            }
         }
     }
 
@@ -257,13 +273,45 @@ impl Clocks {
         }
     }
 
+    /// Returns the clocks while a start is doubted; `None` once they are trusted, or if they have
+    /// jumped since the start. As for `passed`, another node must confirm them.
+    pub(super) fn since_start(
+        &self,
+        now: Instant,
+        members_count: usize,
+    ) -> Option<ClocksSinceStart> {
+        let FirstAgreedClock::Running { since, .. } = self.first_agreed else { return None };
+        if self.trusted?.clock >= self.used() || self.dispute_ms.is_some() {
+            return None;
+        }
+
+        let mut reached = wall_at(self.reached, now);
+        if members_count > 1 {
+            let reports = self
+                .others
+                .values()
+                .map(|other| wall_at(other.shows, other.heard_at + REPORT_RUNS_FOR));
+            reached = reached.min(reports.max()?);
+        }
+        Some(ClocksSinceStart { reached, running_ms: now.since(since).as_millis() as u64 })
+    }
+
     const fn used(&self) -> i64 {
         self.own.shows - self.ahead_ms
     }
 
-    /// Compares all clocks, and decides which time to use. A node that is alone keeps its
-    /// correction.
+    /// Compares all clocks, after one of them has changed.
     fn compare(&mut self) {
+        self.choose_time();
+        if let FirstAgreedClock::Running { clock, .. } = self.first_agreed
+            && clock.abs_diff(self.used()) > OFF_MS
+        {
+            self.first_agreed = FirstAgreedClock::Left;
+        }
+    }
+
+    /// Decides which time to use. A node that is alone keeps its correction.
+    fn choose_time(&mut self) {
         let all = self.sorted();
         let own = self.own.shows;
         self.reached = all[(all.len() - 1) / 2];
@@ -546,5 +594,22 @@ mod tests {
     #[test]
     fn a_peer_that_reports_an_absurd_time_is_outvoted() {
         assert_eq!(clocks(&[1 << 63, 1_000_000]).is_off_by_ms(), None);
+    }
+
+    #[test]
+    fn clocks_measure_lifetimes_after_a_start_until_they_jump() {
+        let start = now(0).instant;
+        let mut clocks = Clocks::started(now(9_000_000));
+        clocks.follow(start, 1, Some(WallTime(1_000_000)));
+        let later = start + Duration::from_secs(2);
+        let measured = ClocksSinceStart { reached: WallTime(9_002_000), running_ms: 2_000 };
+        assert_eq!(clocks.since_start(later, 1), Some(measured));
+        assert_eq!(clocks.since_start(later, 3), None, "no other node confirms the time");
+
+        for wall in [50_000_000, 9_000_000] {
+            clocks.read(now(wall));
+            clocks.follow(start, 1, Some(WallTime(1_000_000)));
+            assert_eq!(clocks.since_start(later, 1), None);
+        }
     }
 }

@@ -19,6 +19,7 @@ use crate::cluster::metadata::ClusterMetadata;
 use crate::cluster::quotas::Quotas;
 use crate::cluster::ring::Rings;
 use crate::coordinator::ClusterView;
+use crate::paxos::ExpiryClock;
 use crate::rules::Rule;
 
 #[derive(Debug)]
@@ -49,6 +50,8 @@ pub(super) struct Membership {
     pub(super) reached_by: Option<BTreeSet<NodeId>>,
     /// Nodes that gossip suspects to be down.
     pub(super) suspects: BTreeSet<NodeId>,
+    /// Members that describe themselves as slow, possibly this one.
+    pub(super) slow: BTreeSet<NodeId>,
     /// Nodes in another zone than this one.
     pub(super) in_other_zones: BTreeSet<NodeId>,
     pub(super) clocks: Clocks,
@@ -72,6 +75,7 @@ impl ClusterState {
             alive: BTreeSet::from([me]),
             reached_by: Some(BTreeSet::new()),
             suspects: BTreeSet::new(),
+            slow: BTreeSet::new(),
             in_other_zones: BTreeSet::new(),
             clocks: Clocks::started(now),
             failed_seeds: BTreeMap::new(),
@@ -123,6 +127,7 @@ impl ClusterState {
             view: self.metadata.view(),
             alive: &self.peers.alive,
             suspects: &self.peers.suspects,
+            slow: &self.peers.slow,
             far: self.peers.gossip.far(),
             in_other_zones: &self.peers.in_other_zones,
             replaced: &self.replaced,
@@ -142,6 +147,13 @@ impl ClusterState {
         let trusted =
             self.peers.clocks.trusted(now).filter(|_| !Rule::ActorsEndByTrustedTime.is_broken());
         Calendar { trusted: trusted.map(Day::of), ..self.metadata.calendar() }
+    }
+
+    /// Returns the times by which the values of consistent keyspaces expire.
+    pub(super) fn expiry_clock(&self, now: Instant) -> ExpiryClock {
+        let passed = self.passed(now);
+        let members_count = self.metadata.target().map_or(0, |layout| layout.members().len());
+        ExpiryClock { passed, since_start: self.peers.clocks.since_start(now, members_count) }
     }
 
     /// Returns a time that has certainly passed; see `Clocks::passed`.

@@ -129,6 +129,9 @@ impl Node {
             ClientRequest::Batch(items) => {
                 items.iter().any(|item| !self.knows(item.place().keyspace))
             }
+            ClientRequest::Turn(turn) => {
+                turn.places.iter().any(|place| !self.knows(place.keyspace))
+            }
             ClientRequest::Transaction(transaction) => {
                 transaction.actions.iter().any(|action| !self.knows(action.place.keyspace))
             }

@@ -109,6 +109,7 @@ impl Node {
                     self.update_reachability(now, node, out);
                 }
                 Output::Forgotten(node) => {
+                    self.cluster.peers.slow.remove(&node);
                     self.cluster.peers.in_other_zones.remove(&node);
                     self.update_reachability(now, node, out);
                 }
@@ -127,6 +128,7 @@ impl Node {
     /// Spreads this node's own description, if it has changed.
     pub(super) fn describe(&mut self, now: Now, out: &mut Vec<Effect>) {
         let own = Member { condition: self.condition(now.instant), ..self.own_member() };
+        self.note_condition(own.node, own.condition);
         if *self.cluster.peers.gossip.own() != own {
             self.gossip(now, GossipInput::Describe(own), out);
         }
@@ -155,7 +157,11 @@ impl Node {
             && self.is_synced()
             && !self.cluster.replaced.contains_key(&self.config.node)
         {
-            MemberCondition::Working
+            if self.slow_nodes.is_slow(now) {
+                MemberCondition::Slow
+            } else {
+                MemberCondition::Working
+            }
         } else {
             MemberCondition::Incomplete
         }
@@ -179,11 +185,13 @@ impl Node {
     fn member_changed(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         let Some(member) = self.cluster.peers.gossip.member(node) else { return };
         out.push(Effect::Learn { member: member.clone() });
+        let condition = member.condition;
         if member.zone == self.config.zone {
             self.cluster.peers.in_other_zones.remove(&node);
         } else {
             self.cluster.peers.in_other_zones.insert(node);
         }
+        self.note_condition(node, condition);
         if self.cluster.peers.alive.contains(&node) {
             self.notify_metadata_of(now, node, out);
         }

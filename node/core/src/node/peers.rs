@@ -234,6 +234,7 @@ impl Node {
                 self.pause_workers(now.instant, &keyspaces, command);
                 PeerResponse::Same
             }
+            NodeRequest::Time { is_slow } => self.on_timing_request(now, is_slow, out),
             NodeRequest::Drain => {
                 self.run_decommission(now, decommission::Input::Drain, out);
                 self.members_report(now.instant)

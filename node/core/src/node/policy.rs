@@ -165,8 +165,12 @@ mod tests {
         rig.keyspace_named(KeyspaceName::new("access").unwrap());
         for caller in callers(&mut rig, "main", "write:app/user:{user}") {
             let is_granted = |request: &ClientRequest| {
-                matches!(request, ClientRequest::Batch(_) | ClientRequest::Transaction(_))
-                    || matches!(request, ClientRequest::Data(data) if data.subject().collection.is_some())
+                matches!(
+                    request,
+                    ClientRequest::Batch(_)
+                        | ClientRequest::Transaction(_)
+                        | ClientRequest::Turn(_)
+                ) || matches!(request, ClientRequest::Data(data) if data.subject().collection.is_some())
             };
             let others = requests(&place).filter(|request| !is_granted(request));
             let names = others

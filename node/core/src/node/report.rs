@@ -218,6 +218,7 @@ impl Node {
                 clock_ahead_ms: self.cluster.peers.clocks.is_off_by_ms(),
                 clock_dispute_ms: self.cluster.peers.clocks.dispute_ms(),
                 clock_step_ms: self.cluster.peers.clocks.large_step_ms(),
+                has_late_expiries: self.has_late_expiries(now),
                 calendar_ahead_days: self.config.limits.tombstone_gc.days_ahead(today, wall),
                 failed_seeds: &self.cluster.peers.failed_seeds,
                 issuers: &self.cluster.issuers,

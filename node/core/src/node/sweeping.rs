@@ -9,12 +9,12 @@ use shoal_storage::{CellId, DueRows, is_hint_partition};
 
 use super::work::StepContext;
 use super::{Effect, Node};
-use crate::paxos::ProposerInput;
+use crate::paxos::{ExpiryClock, ProposerInput};
 
 impl Node {
     /// Lets the stores begin the sweeps that are due.
     pub(super) fn sweep(&mut self, now: Instant, out: &mut Vec<Effect>) {
-        let passed = self.cluster.passed(now);
+        let ExpiryClock { passed, since_start } = self.cluster.expiry_clock(now);
         // One store at a time compacts its file, because each copy takes space and the disk's time.
         let compacting = self
             .cells
@@ -23,9 +23,21 @@ impl Node {
             .map(|(cell, _)| cell);
         for (cell, replica) in self.cells.iter_mut() {
             let mut effects = Vec::new();
+            replica.store_mut().set_doubted_time(since_start.map(|clocks| clocks.reached));
             replica.store_mut().sweep(now, passed, compacting == Some(cell), &mut effects);
             out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
         }
+    }
+
+    /// Returns whether a value of a consistent keyspace may be overdue, because the start is
+    /// doubted.
+    pub(super) fn has_late_expiries(&self, now: Instant) -> bool {
+        let Some(clocks) = self.cluster.expiry_clock(now).since_start else { return false };
+        let next_expiries =
+            self.cells.iter().filter_map(|(_, replica)| replica.store().row_stats().next_expiry);
+        let has_votes =
+            self.cluster.metadata.keyspaces().values().any(|info| info.spec.kind.has_votes());
+        has_votes && next_expiries.min().is_some_and(|first| first <= clocks.reached)
     }
 
     /// Gives the proposer of a cell the rows that a sweep has found.

@@ -11,6 +11,7 @@ use shoal_protocol::conditional::{Change, IdempotencyKey, Stamp};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::time::Instant;
 use shoal_protocol::transaction::{StepResult, Transaction, TransactionStep, intent_wait};
 
 use super::ledger::{Draft, Unapplied, record_in};
@@ -44,15 +45,35 @@ impl<T> Proposer<T> {
 
         for mut waiter in std::mem::take(&mut queue.batch) {
             let lack = waiter.lack_of_space(at.cluster, &queue.place);
-            match self.apply_request(&mut waiter, draft, lack) {
-                Ok(()) => queue.batch.push(waiter),
+            match self.apply_request(&queue.place, &mut waiter, draft, lack) {
+                Ok(()) => {
+                    self.note_contention(at.cluster.now.instant, &queue.place, &mut waiter);
+                    queue.batch.push(waiter);
+                }
                 Err(error) => self.give_up(at, waiter, error),
             }
         }
     }
 
+    /// Notes that a transaction was blocked, or tells one that has prepared the key that others
+    /// were. Its coordinator then lets later ones take turns.
+    fn note_contention(&mut self, now: Instant, place: &Place, waiter: &mut Waiter<T>) {
+        if waiter.step().is_none() {
+            return;
+        }
+        let Some(PeerResponse::Stepped(result)) = &mut waiter.outcome else { return };
+        let result = result.of_action_mut();
+
+        if let StepResult::Prepared { is_busy, .. } = result {
+            *is_busy = self.busy.contains(now, place.row_hash());
+        } else if matches!(result, StepResult::Blocked { .. }) {
+            self.busy.insert(now, place.row_hash());
+        }
+    }
+
     fn apply_request(
         &mut self,
+        place: &Place,
         waiter: &mut Waiter<T>,
         draft: &mut Draft,
         lack: Option<RequestError>,
@@ -60,7 +81,12 @@ impl<T> Proposer<T> {
         let Some(write) = waiter.write.as_deref() else { return Ok(()) };
         let applied = if let Change::Step(step) = &write.change {
             draft
-                .step(write.idempotency_key, step, lack.is_some() && write.change.brings_content())
+                .step(
+                    place,
+                    write.idempotency_key,
+                    step,
+                    lack.is_some() && write.change.brings_content(),
+                )
                 .map(stepped)
         } else if lack.is_some() {
             draft.apply_removal(write).map(PeerResponse::Decided)
@@ -100,17 +126,9 @@ impl<T> Proposer<T> {
             at.out.push(unsettled(&queue.place, state));
         }
 
-        let now = at.cluster.now.instant;
+        set_blocked_aside(at, queue);
         let mut shown = None;
         for mut waiter in std::mem::take(&mut queue.batch) {
-            if waiter.is_blocked() {
-                let until =
-                    waiter.deadline.min(now + intent_wait(at.cluster.farthest(queue.partition)));
-                if now < *waiter.blocked_until.get_or_insert(until) {
-                    queue.blocked.push(waiter);
-                    continue;
-                }
-            }
             let response = match (waiter.outcome.take(), waiter.record) {
                 (Some(outcome), _) => outcome,
                 (None, Some(key)) => stepped(record_in(&state.ledger, key)),
@@ -138,14 +156,17 @@ impl<T> Waiter<T> {
     }
 
     pub(super) fn rank(&self) -> BatchRank {
-        if let (Some(TransactionStep::Prepare { arrived, .. }), Some(write)) =
-            (self.step(), &self.write)
-        {
-            BatchRank::Prepare { arrived: *arrived, slot: write.idempotency_key.slot }
-        } else if matches!(self.step(), Some(TransactionStep::Resolve { .. })) {
-            BatchRank::Resolve
-        } else {
-            BatchRank::Plain
+        use TransactionStep::{
+            Abort, Begin, Commit, Finish, Prepare, ReadRecord, Refuse, Resolve, Turn,
+        };
+        let (Some(step), Some(write)) = (self.step(), &self.write) else { return BatchRank::Plain };
+        match step {
+            Begin { arrived, .. } | Prepare { arrived, .. } => {
+                BatchRank::Prepare { arrived: *arrived, slot: write.idempotency_key.slot }
+            }
+            // The steps that decide an attempt resolve the anchor's intent.
+            Resolve { .. } | Commit { .. } | Abort(_) | Refuse { .. } => BatchRank::Resolve,
+            Finish(_) | ReadRecord | Turn(_) => BatchRank::Plain,
         }
     }
 
@@ -158,6 +179,15 @@ impl<T> Waiter<T> {
 
     pub(super) fn is_blocked(&self) -> bool {
         matches!(&self.outcome, Some(PeerResponse::Stepped(result)) if matches!(**result, StepResult::Blocked { .. }))
+    }
+}
+
+/// Takes the blocked writes out of the batch. They wait for the next `Resolve`, or for `end_waits`.
+pub(super) fn set_blocked_aside<T>(at: &Moment<'_, T>, queue: &mut KeyQueue<T>) {
+    for mut waiter in queue.batch.extract_if(.., |waiter| waiter.is_blocked()) {
+        let wait = intent_wait(at.cluster.farthest(queue.partition));
+        waiter.blocked_until.get_or_insert(waiter.deadline.min(at.cluster.now.instant + wait));
+        queue.blocked.push(waiter);
     }
 }
 

@@ -26,7 +26,7 @@ impl<T> Proposer<T> {
                 ensure("a poll waits only for votes in flight", are_in_flight)?;
             }
         }
-        self.shares.check_invariants(&all)?;
+        self.shares.check_invariants(&all, self.turns.requests())?;
 
         let timers = all
             .iter()
@@ -70,6 +70,7 @@ pub(super) mod tests {
             view: ViewId(0),
             alive: &(1..=4).map(NodeId).collect(),
             suspects: &BTreeSet::new(),
+            slow: &BTreeSet::new(),
             far: &BTreeMap::new(),
             in_other_zones: &BTreeSet::new(),
             replaced: &BTreeMap::new(),

@@ -129,6 +129,7 @@ pub(super) fn rank(cluster: ClusterView<'_>, key: &RowKey) -> Option<u32> {
     let mut owners = cluster.rings.owners(key.partition());
     order_proposers(&key.place(), &mut owners);
     cluster.prefer_first_region(key.partition(), &mut owners);
+    owners.sort_by_key(|node| cluster.slow.contains(node));
     let reachable = owners.iter().filter(|node| cluster.alive.contains(node));
     (0..).zip(reachable).find_map(|(rank, node)| (*node == cluster.me).then_some(rank))
 }

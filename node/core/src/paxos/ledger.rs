@@ -30,6 +30,8 @@ use crate::rules::Rule;
 pub struct StoredResultLimits {
     /// So many are kept however old they are.
     pub count_min: usize,
+    /// The number of concurrent writers whose results are kept for the whole age. Each round sends
+    /// all results, so a key with so many writers has rounds of about 40 KB.
     pub count_max: usize,
     /// Age at which further ones are dropped.
     pub age_ms_max: u64,
@@ -63,7 +65,7 @@ pub(super) enum Unapplied {
 impl Default for StoredResultLimits {
     /// The age is above the time for which clients repeat a write by default.
     fn default() -> Self {
-        Self { count_min: 2, count_max: 256, age_ms_max: 15_000 }
+        Self { count_min: 2, count_max: 1_024, age_ms_max: 15_000 }
     }
 }
 
@@ -155,6 +157,11 @@ impl Draft {
         Ok(outcome)
     }
 
+    /// Returns the state that the draft began with. All requests must have been left unapplied.
+    pub(super) fn into_unchanged(self) -> Versioned {
+        self.state
+    }
+
     /// Drops old stored results and records, and returns the state with its ballot.
     pub(super) fn finish(mut self) -> Versioned {
         self.drop_old_records();
@@ -218,7 +225,7 @@ impl Draft {
 
     fn write(&mut self, value: Option<Value>, lease: Option<LeaseTerms>) -> Done {
         self.last.0 += 1;
-        self.state.set_value(value);
+        self.set_value(value);
         self.state.written_at = self.state.written_at.next_write(self.wall);
         self.state.ledger.lease = lease;
         self.state.ledger.version = Version(self.last.0);
@@ -386,7 +393,7 @@ mod tests {
         let future = Stamp::of(WallTime(NOW.0 + CLOCK_AHEAD_MS_MAX)).0;
         let taken = (1..1_000)
             .filter(|slot| flooded.apply(&write(*slot, future - 1, add(0, None, None))).is_ok());
-        assert_eq!(taken.count(), 64);
+        assert_eq!(taken.count(), 256);
         assert!(
             flooded.apply(&write(1, future, add(0, None, None))).is_ok(),
             "a slot keeps its place"
@@ -410,7 +417,7 @@ mod tests {
     #[test]
     fn a_proposer_with_a_slow_clock_names_stamps_whose_stored_results_are_kept() {
         let mut first = draft();
-        for slot in 1..1_000 {
+        for slot in 1..4_000 {
             _ = first.apply(&write(slot, Stamp::of(NOW).0 + slot, add(0, None, None)));
         }
         let mut slow =
@@ -429,5 +436,21 @@ mod tests {
                 .iter()
                 .any(|stored| stored.idempotency_key.slot == 0)
         );
+    }
+
+    #[test]
+    fn a_result_outlasts_any_number_of_writes_by_a_thousand_other_writers() {
+        let mut state = draft();
+        let repeated = write(0, Stamp::of(NOW).0, add(1, None, None));
+        let outcome = state.apply(&repeated);
+        for n in 1..5_000 {
+            state
+                .apply(&write(1 + n % 1_000, Stamp::of(NOW).0 + n, add(1, None, None)))
+                .unwrap()
+                .unwrap();
+        }
+        let mut next =
+            Draft::new(state.finish(), Ballot(20_000), NOW, StoredResultLimits::default());
+        assert_eq!(next.apply(&repeated), outcome);
     }
 }

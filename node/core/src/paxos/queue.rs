@@ -231,6 +231,12 @@ impl<T> KeyQueue<T> {
         self.batch.iter().chain(&self.waiting).chain(&self.blocked)
     }
 
+    /// Returns whether the batch has writes, and an intent has held off all of them from the start.
+    pub(super) fn has_only_blocked_writes(&self) -> bool {
+        let mut writes = self.batch.iter().filter(|waiter| waiter.write.is_some());
+        self.has_writes() && writes.all(|waiter| waiter.is_blocked() && !waiter.was_proposed)
+    }
+
     /// Returns the tenant of the first write of the round.
     pub(super) fn writer(&self) -> Option<Tenant> {
         self.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.tenant)
@@ -430,14 +436,18 @@ impl ProposerShares {
         }
     }
 
-    /// Recounts the shares from the queues of all keys.
-    pub(super) fn check_invariants<T>(&self, all: &[&KeyQueue<T>]) -> Result<(), Violation> {
+    /// Recounts the shares from the queues of all keys, and the requests that wait for turns.
+    pub(super) fn check_invariants<'a, T>(
+        &self,
+        all: &[&'a KeyQueue<T>],
+        in_turns: impl Iterator<Item = &'a Waiter<T>>,
+    ) -> Result<(), Violation> {
         let mut found = Self::default();
+        for waiter in all.iter().flat_map(|queue| queue.waiters()).chain(in_turns) {
+            found.bytes.add(waiter.tenant, waiter.bytes);
+            found.tenants.entry(waiter.tenant).or_default();
+        }
         for queue in all {
-            for waiter in queue.waiters() {
-                found.bytes.add(waiter.tenant, waiter.bytes);
-                found.tenants.entry(waiter.tenant).or_default();
-            }
             for tenant in &queue.queues {
                 found.enqueue(*tenant, queue.place.clone());
             }
@@ -458,8 +468,8 @@ impl ProposerShares {
     }
 }
 
-/// Most requests in one round. A key keeps twice as many stored results, so the writes of a failed
-/// round still find theirs.
+/// Most requests in one round. A key keeps far more stored results, so the writes of a failed round
+/// still find theirs.
 pub(super) const BATCH_COUNT_MAX: usize = 128;
 /// A patch counts as so many requests, because it parses the whole value, and a round is decided in
 /// one step. Guess.

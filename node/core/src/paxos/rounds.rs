@@ -18,9 +18,11 @@ use shoal_protocol::id::{NodeId, Tenant, ViewId};
 use shoal_protocol::object::{StoredResult, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::intent_patience;
 use shoal_storage::invariants::Violation;
 use shoal_storage::{LockLease, RowKey};
 
+use super::batch::set_blocked_aside;
 use super::fair_cache::{ENTRY_BYTES, FairCache};
 use super::in_flight::VoterShare;
 use super::lease_ages::LeaseAges;
@@ -37,9 +39,17 @@ use crate::rules::Rule;
 #[derive(Debug)]
 pub(super) struct Remembered {
     /// The last state that this proposer has written, in an epoch that it may still have.
-    epochs: FairCache<Place, (ViewId, Versioned)>,
+    epochs: FairCache<Place, KeptEpoch>,
     leases: LeaseAges,
     pub(super) timers: LeaseTimers,
+}
+
+#[derive(Debug)]
+struct KeptEpoch {
+    view: ViewId,
+    state: Versioned,
+    /// When the majority was asked to accept the state.
+    proposed_at: Instant,
 }
 
 impl Remembered {
@@ -83,16 +93,16 @@ impl<T> Proposer<T> {
             queue.release_permit(&mut self.shares);
         } else if !queue.has_writes() {
             self.begin_poll(at, queue, RoundPhase::Read, Versioned::default());
-        } else if let Some((view, state)) = self.remembered.epochs.remove(&queue.place)
+        } else if let Some(kept) = self.remembered.epochs.remove(&queue.place)
             // Under a new horizon, the delete that has followed the kept state may be purged.
-            && (view == at.cluster.view || Rule::CachesEndWithTheHorizon.is_broken())
+            && (kept.view == at.cluster.view || Rule::CachesEndWithTheHorizon.is_broken())
         {
-            if state.ballot.epoch() >= Epoch::floor(at.cluster.calendar.today)
-                && has_ballots_left(state.ballot)
+            let ballot = kept.state.ballot;
+            if ballot.epoch() >= Epoch::floor(at.cluster.calendar.today) && has_ballots_left(ballot)
             {
-                self.propose(at, queue, state.ballot, state);
+                self.continue_epoch(at, queue, kept);
             } else {
-                self.prepare(at, queue, state);
+                self.prepare(at, queue, kept.state);
             }
         } else {
             self.begin_poll(at, queue, RoundPhase::Peek, Versioned::default());
@@ -207,7 +217,7 @@ impl<T> Proposer<T> {
             RoundPhase::Read if self.remembered.has_lease_ended(now, queue, &poll.newest) => {
                 self.prepare(at, queue, poll.newest);
             }
-            RoundPhase::Read if has_expired(&poll.newest, self.passed) => {
+            RoundPhase::Read if has_expired(&poll.newest, self.expiry_clock) => {
                 if Rule::ExpiryIsAWrite.is_broken() {
                     return self.finish(at, queue, &Versioned { value: None, ..poll.newest });
                 }
@@ -217,11 +227,16 @@ impl<T> Proposer<T> {
                 self.shares.note_value(tenant, value_bytes(&poll.newest));
                 self.finish(at, queue, &poll.newest);
             }
-            RoundPhase::Prepare(epoch) => self.propose(at, queue, epoch.start(), poll.newest),
+            RoundPhase::Prepare(epoch) => {
+                let draft = self.draft(at, queue, epoch.start(), poll.newest);
+                self.propose(at, queue, draft);
+            }
             RoundPhase::Accept => {
                 self.note_pending_handoffs(at, queue, &poll);
                 self.finish(at, queue, &poll.newest);
-                self.keep_epoch(tenant, &queue.place, poll);
+                let kept =
+                    KeptEpoch { view: poll.view, state: poll.newest, proposed_at: poll.began };
+                self.keep_epoch(tenant, &queue.place, kept);
             }
         }
     }
@@ -265,17 +280,38 @@ impl<T> Proposer<T> {
         self.begin_poll(at, queue, RoundPhase::Prepare(queue.promised), newest);
     }
 
-    /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot
-    /// after `after`.
-    fn propose(
+    /// Runs a round in the epoch that this proposer has kept, unless it would change nothing.
+    fn continue_epoch(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, kept: KeptEpoch) {
+        let KeptEpoch { view, state, proposed_at } = kept;
+        let draft = self.draft(at, queue, state.ballot, state);
+
+        // Another proposer may have resolved the intent, and only a round would show that. So the
+        // kept state blocks writes only while its transaction is not overdue.
+        let patience = intent_patience(at.cluster.farthest(queue.partition));
+        let is_recent = at.cluster.now.instant.since(proposed_at) < patience;
+        if !(is_recent && queue.has_only_blocked_writes()) {
+            return self.propose(at, queue, draft);
+        }
+
+        let kept = KeptEpoch { view, state: draft.into_unchanged(), proposed_at };
+        self.keep_epoch(queue.payer(), &queue.place, kept);
+        set_blocked_aside(at, queue);
+        if queue.batch.is_empty() {
+            queue.release_permit(&mut self.shares);
+        } else {
+            self.begin_poll(at, queue, RoundPhase::Read, Versioned::default());
+        }
+    }
+
+    /// Applies the batch to `state`, with ballots after `after`.
+    fn draft(
         &mut self,
         at: &mut Moment<'_, T>,
         queue: &mut KeyQueue<T>,
         after: Ballot,
         state: Versioned,
-    ) {
+    ) -> Draft {
         let now = at.cluster.now;
-        let tenant = queue.payer();
         let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
         queue.value_bytes = value_bytes(&state);
         let mut draft = Draft::new(state, after, now.wall, self.limits);
@@ -284,16 +320,21 @@ impl<T> Proposer<T> {
         }
         let ttl_s =
             at.cluster.keyspaces.get(&queue.place.keyspace).and_then(|info| info.spec.ttl_s);
-        draft.begin_expiry(self.passed, ttl_s);
+        draft.begin_expiry(self.expiry_clock, ttl_s);
 
         // Requests that have come meanwhile need not wait for another round.
         queue.fill_batch();
         self.apply_batch(at, queue, &mut draft);
 
+        draft
+    }
+
+    /// Asks the replicas to accept the result of a draft.
+    fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, draft: Draft) {
         let state = draft.finish();
-        self.shares.note_value(tenant, value_bytes(&state));
+        self.shares.note_value(queue.payer(), value_bytes(&state));
         // The age of a lease begins here.
-        self.remembered.has_lease_ended(now.instant, queue, &state);
+        self.remembered.has_lease_ended(at.cluster.now.instant, queue, &state);
         self.begin_poll(at, queue, RoundPhase::Accept, state);
     }
 
@@ -347,8 +388,8 @@ impl<T> Proposer<T> {
         queue.release_permit(&mut self.shares);
     }
 
-    fn keep_epoch(&mut self, owner: Tenant, place: &Place, poll: Poll) {
-        let mut state = poll.newest;
+    fn keep_epoch(&mut self, owner: Tenant, place: &Place, mut kept: KeptEpoch) {
+        let state = &mut kept.state;
         // Values can be parts of a large message, which the cache must not keep.
         let pending =
             state.ledger.intent.as_mut().and_then(|intent| intent.write.as_mut()?.value.as_mut());
@@ -360,10 +401,10 @@ impl<T> Proposer<T> {
             + size_of::<Versioned>()
             + place.collection.len()
             + place.key.len()
-            + value_bytes(&state)
+            + value_bytes(state)
             + RECORD_OVERHEAD * records_bytes(&state.ledger)
             + state.ledger.stored_results.capacity() * size_of::<StoredResult>();
-        self.remembered.epochs.insert(owner, detached(place), (poll.view, state), bytes);
+        self.remembered.epochs.insert(owner, detached(place), kept, bytes);
     }
 
     /// Notes for handoff the replicas that do not accept the state.
@@ -443,9 +484,9 @@ fn value_bytes(state: &Versioned) -> usize {
 }
 
 /// Returns whether the epoch of `ballot` has ballots left for a whole batch, the end of a lease and
-/// an expiry.
+/// an expiry. A step can take two: one for a value that it lets expire, and one for its intent.
 const fn has_ballots_left(ballot: Ballot) -> bool {
-    ballot.0 % Ballot::PER_EPOCH + BATCH_COUNT_MAX as u64 + 3 < Ballot::PER_EPOCH
+    ballot.0 % Ballot::PER_EPOCH + 2 * BATCH_COUNT_MAX as u64 + 3 < Ballot::PER_EPOCH
 }
 
 /// Returns how long a poll waits for its votes. The time grows, so that slow disks and links get

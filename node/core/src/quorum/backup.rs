@@ -61,7 +61,7 @@ impl ChangeListing {
         let (tally, _) = scope.quorum(cluster, partition, r, |numbers| numbers.r)?;
         let mut readable = cluster.rings.owners(partition);
         readable.retain(|node| tally.lists(*node) && cluster.is_readable(*node));
-        let waiting: SortedMap<_, _> = match after {
+        let mut waiting: SortedMap<_, _> = match after {
             Some(after) => after
                 .into_iter()
                 .filter(|at| readable.contains(&at.node))
@@ -69,6 +69,14 @@ impl ChangeListing {
                 .collect(),
             None => readable.iter().map(|node| (*node, None)).collect(),
         };
+
+        // Each read of the backup waits for all replicas that it follows. So it leaves a slow one
+        // behind like a dead one, if the others are a quorum.
+        let (quick_count, needed) =
+            tally.reach(|node| waiting.contains_key(node) && !cluster.slow.contains(node));
+        if quick_count >= needed {
+            waiting.retain(|node, _| !cluster.slow.contains(node));
+        }
         Ok(Self {
             keyspace,
             partition,

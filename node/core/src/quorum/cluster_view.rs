@@ -50,6 +50,9 @@ pub struct ClusterView<'a> {
     pub alive: &'a BTreeSet<NodeId>,
     /// Reachable nodes that gossip suspects to be down. They are asked last.
     pub suspects: &'a BTreeSet<NodeId>,
+    /// Nodes that report themselves as much slower than their neighbors, possibly this one. They
+    /// are passed over as proposers.
+    pub slow: &'a BTreeSet<NodeId>,
     /// Nodes that are not near this one.
     pub far: &'a BTreeMap<NodeId, Distance>,
     /// Nodes in another zone than this one.
@@ -182,6 +185,7 @@ impl ClusterView<'_> {
         let after_me = |node: &NodeId| if is_replica { node.0.wrapping_sub(self.me.0) } else { 0 };
         if self.replaced.is_empty()
             && self.suspects.is_empty()
+            && self.slow.is_empty()
             && self.far.is_empty()
             && self.in_other_zones.is_empty()
         {
@@ -192,6 +196,7 @@ impl ClusterView<'_> {
             (
                 doubts,
                 *node != self.me,
+                self.slow.contains(node),
                 self.far.get(node),
                 self.in_other_zones.contains(node),
                 after_me(node),

@@ -21,6 +21,7 @@ use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::peer::{ApplyCause, LinkStream, ListRequest, ReplicaRequest};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
+use shoal_protocol::transaction::TransactionStep;
 use shoal_protocol::watch::WatchRequest;
 use shoal_storage::invariants::{Violation, ensure_count};
 
@@ -328,6 +329,13 @@ fn weight(request: &ReplicaRequest) -> usize {
         | ReplicaRequest::Bind { .. } => request.written_bytes().map_or(0, written),
         // The largest response has twice this size, and a link buffers four shares.
         ReplicaRequest::Propose(proposal) if proposal.write.is_none() => MEDIUM_BYTES as usize,
+        // The proposer limits the turns that wait. They must not fill the window for the steps of
+        // the transactions that they wait for.
+        ReplicaRequest::Propose(proposal)
+            if matches!(proposal.step(), Some(TransactionStep::Turn(_))) =>
+        {
+            0
+        }
         ReplicaRequest::Propose(proposal) => written(proposal.written_bytes()),
         // The proposer limits its requests itself.
         ReplicaRequest::Vote { .. } => 0,

@@ -1,13 +1,14 @@
 //! Passes a read or write of a consistent keyspace to the key's proposer, and its response to the
 //! client.
 //!
-//! Shape: the proposer is the first replica that can be reached. If it is lost or silent, the next
-//! one is asked as well, and the first response counts. The idempotency key of a write makes that
-//! safe.
+//! Shape: the proposer is the first replica that can be reached and is not slow. If it is lost or
+//! silent, the next one is asked as well, and the first response counts. The idempotency key of a
+//! write makes that safe.
 //! Source: docs/design/conditional-writes.md#proposers.
 //! Invariant: once a proposer may have applied a write, the response is its outcome or `unknown`.
 
 use bytes::Bytes;
+use shoal_protocol::address::Place;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{ClientResponse, Get, Got};
 use shoal_protocol::conditional::{Change, Proposal, order_proposers, proposer_patience};
@@ -17,7 +18,9 @@ use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Day;
-use shoal_protocol::transaction::{IntentName, StepResult, TransactionStep};
+use shoal_protocol::transaction::{
+    IntentName, RecordState, StepResult, TURN_POLL, TransactionStep, TurnStep,
+};
 
 use super::{ClusterView, OpContext, Scope, Step, VIEW_RETRY, validate};
 use crate::rules::Rule;
@@ -86,7 +89,8 @@ impl Proposing {
         };
         candidates.retain(|node| cluster.alive.contains(node) && has_memory(node));
         candidates.sort_by_key(|node| {
-            (!proposal.is_failover || *node != cluster.me, cluster.suspects.contains(node))
+            let is_failover_here = proposal.is_failover && *node == cluster.me;
+            (cluster.suspects.contains(node), cluster.slow.contains(node), !is_failover_here)
         });
 
         let (majorities, _) = Scope::LOCAL.quorum(cluster, partition, None, |numbers| numbers.w)?;
@@ -135,9 +139,11 @@ impl Proposing {
         cx.send_request(node, ReplicaRequest::Propose(self.proposal.clone()));
         // This node's own proposer needs no time limit, because it cannot die alone.
         if node != cx.cluster.me {
-            cx.wake_at(
-                cx.cluster.now.instant + proposer_patience(cx.cluster.farthest(self.partition)),
-            );
+            let mut patience = proposer_patience(cx.cluster.farthest(self.partition));
+            if self.waits_for_turn() {
+                patience += TURN_POLL;
+            }
+            cx.wake_at(cx.cluster.now.instant + patience);
         }
         Step::Pending
     }
@@ -219,8 +225,12 @@ impl Proposing {
     }
 
     pub(crate) fn is_write(&self) -> bool {
-        self.proposal.write.is_some()
-            && !matches!(self.proposal.step(), Some(TransactionStep::ReadRecord))
+        self.proposal.write.is_some() && self.proposal.step().is_none_or(TransactionStep::is_write)
+    }
+
+    /// Returns whether the proposer holds the request back on purpose.
+    pub(crate) fn waits_for_turn(&self) -> bool {
+        matches!(self.proposal.step(), Some(TransactionStep::Turn(TurnStep::Take { .. })))
     }
 
     pub(crate) const fn is_finished(&self) -> bool {
@@ -247,6 +257,26 @@ impl Proposing {
     fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
         self.responded = true;
         Step::Respond(result)
+    }
+}
+
+/// Returns whether the intent at `place` must be applied or dropped; `None` while its attempt is
+/// pending. The record must have been read after the intent.
+pub(crate) fn verdict(
+    intent: &IntentName,
+    place: &Place,
+    record: Option<&RecordState>,
+) -> Option<bool> {
+    match record {
+        Some(RecordState::Pending { attempt, .. }) if *attempt == intent.attempt => None,
+        // A late copy of a `Prepare` leaves an intent of the same attempt, but with another
+        // version.
+        Some(RecordState::Committed { attempt, keys }) if *attempt == intent.attempt => {
+            let is_listed =
+                keys.iter().any(|key| key.intent == intent.version && key.place == *place);
+            Some(is_listed || Rule::RecordsNameIntents.is_broken())
+        }
+        Some(_) | None => Some(false),
     }
 }
 

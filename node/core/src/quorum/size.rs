@@ -99,6 +99,7 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Credentials(_)
         | ClientResponse::RepairRate(_)
         | ClientResponse::PauseSent
+        | ClientResponse::Turn
         | ClientResponse::BackupRecorded
         | ClientResponse::Regions(_)
         | ClientResponse::Indexes(_)

@@ -114,10 +114,8 @@ fn restricted_change(proposal: &mut Proposal) -> Result<Option<&mut Change>, Wri
     let (change, fence) = match proposal.write.as_deref_mut() {
         None => return Ok(None),
         Some(ConditionalWrite { change: Change::Step(step), .. }) => {
-            if matches!(**step, TransactionStep::Begin { .. }) {
-                return Ok(None);
-            }
-            let TransactionStep::Prepare { kind: ActionKind::Write(change), fence, .. } =
+            let (TransactionStep::Begin { kind: ActionKind::Write(change), fence, .. }
+            | TransactionStep::Prepare { kind: ActionKind::Write(change), fence, .. }) =
                 &mut **step
             else {
                 return Err(WriteRefusal::Holds);

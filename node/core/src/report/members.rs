@@ -111,10 +111,19 @@ impl OperatorView<'_> {
             let preference = ring.preference(Partition { class, index: index_of });
             preference.primaries.iter().filter_map(index).collect()
         };
+        let is_slow = |node: NodeId| {
+            let member = if node == self.own.node {
+                Some(self.gossip.own())
+            } else {
+                self.gossip.member(node)
+            };
+            member.is_some_and(|member| member.condition == MemberCondition::Slow)
+        };
         Some(Routes {
             view: self.metadata.view(),
             preference: (0..PARTITIONS_COUNT).map(list).collect(),
             nodes: nodes.iter().map(|&node| self.endpoint(node)).collect(),
+            slow: nodes.iter().filter(|node| is_slow(**node)).filter_map(index).collect(),
         })
     }
 

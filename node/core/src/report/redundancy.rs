@@ -61,7 +61,10 @@ fn storage_warning(member: &MemberStatus) -> Option<String> {
     let fault = match member.condition {
         MemberCondition::StoreFailed => "a failed store",
         MemberCondition::DiskStalled => "a disk that hangs",
-        MemberCondition::Working | MemberCondition::Incomplete | MemberCondition::DiskFull => {
+        MemberCondition::Working
+        | MemberCondition::Slow
+        | MemberCondition::Incomplete
+        | MemberCondition::DiskFull => {
             return None;
         }
     };

@@ -69,13 +69,20 @@ impl<T: Copy> ReportView<'_, T> {
                      in another region, and restore it from a backup (docs/runbooks/lost-region.md#it-will-not-return)"
                 ));
             }
-            if info.spec.class.is_spread && rings.target().regions(info.spec.class).count() == 2 {
-                let subject = match audience {
-                    Audience::Anyone => "a consistent keyspace".to_owned(),
-                    Audience::Readers => format!("the consistent keyspace `{}`", info.name),
+            let regions: Vec<&str> = rings.target().regions(info.spec.class).collect();
+            if let ([home, _], Some(area), true) =
+                (&regions[..], &info.area, info.spec.class.is_spread)
+            {
+                // An area can have the name of a keyspace.
+                let (subject, area) = match audience {
+                    Audience::Anyone => ("a consistent keyspace".to_owned(), "AREA"),
+                    Audience::Readers => {
+                        (format!("the consistent keyspace `{}`", info.name), area.name.as_str())
+                    }
                 };
                 warnings.push(format!(
-                    "{subject} is in two regions, so the loss of either can stop its keys: give it one region or three"
+                    "{subject} is in two regions, so the loss of either can stop its keys: give it one region or three, \
+                     as with `shoal area set {area} --consistent-regions {home}`"
                 ));
             }
         }

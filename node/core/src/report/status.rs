@@ -201,6 +201,13 @@ impl<T: Copy> ReportView<'_, T> {
         }
         warnings.extend(self.health.clock_dispute_ms.map(clock_dispute));
         warnings.extend(self.health.clock_step_ms.map(clock_step));
+        if self.health.has_late_expiries {
+            warnings.push(
+                "the clocks are not trusted for ten minutes after a start of the whole cluster: until then, values of \
+                 consistent keyspaces that were written before the start can expire late"
+                    .into(),
+            );
+        }
         if let Some(days) = self.health.calendar_ahead_days {
             warnings.push(format!(
                 "the calendar of tombstone GC is {days} days ahead of the clocks: check them; if they are right, \

@@ -115,6 +115,8 @@ pub(crate) struct NodeHealth<'a> {
     /// How far the time in use is ahead of the trusted time, or behind it if negative; `None`
     /// unless that is very far.
     pub(crate) clock_step_ms: Option<i64>,
+    /// Whether a value is due by clocks that are still doubted after a start.
+    pub(crate) has_late_expiries: bool,
     /// Days by which the calendar is ahead of the date; `None` if they are few.
     pub(crate) calendar_ahead_days: Option<u16>,
     /// Configured seeds that could not be reached, each with the last error.

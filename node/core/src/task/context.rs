@@ -10,6 +10,7 @@ use shoal_protocol::object::Limits;
 use shoal_protocol::time::Instant;
 
 use super::RequestResult;
+use super::contention::Contention;
 use super::groups::Validity;
 use super::groups::gate::{GateVerdict, GroupGate};
 use super::pauses::TransactionPauses;
@@ -31,6 +32,7 @@ pub(crate) struct TaskContext<'a> {
     pub(crate) quantum: &'a mut Quantum,
     pub(crate) gate: &'a mut GroupGate,
     pub(crate) pauses: &'a TransactionPauses,
+    pub(crate) contention: &'a mut Contention,
     pub(crate) shared_polls: &'a mut SharedPolls,
     pub(crate) steps: &'a mut VecDeque<TaskStep>,
 }

@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::error::{RequestError, Resource};
@@ -21,7 +20,7 @@ use shoal_protocol::transaction::{
 use super::{RequestResult, TaskContext};
 use crate::quorum::OP_BYTES;
 use crate::quorum::op::Op;
-use crate::quorum::proposing::{BlockedRequest, Proposing};
+use crate::quorum::proposing::{BlockedRequest, Proposing, verdict};
 use crate::rules::Rule;
 
 #[derive(Debug)]
@@ -36,26 +35,6 @@ pub(crate) struct IntentSettling {
     asked: Option<IntentName>,
     /// The error of the last step, if too few replicas could be reached.
     unavailable: Option<RequestError>,
-}
-
-/// Returns whether the intent at `place` must be applied or dropped; `None` while its attempt is
-/// pending. The record must have been read after the intent.
-pub(crate) fn verdict(
-    intent: &IntentName,
-    place: &Place,
-    record: Option<&RecordState>,
-) -> Option<bool> {
-    match record {
-        Some(RecordState::Pending { attempt, .. }) if *attempt == intent.attempt => None,
-        // A late copy of a `Prepare` leaves an intent of the same attempt, but with another
-        // version.
-        Some(RecordState::Committed { attempt, keys }) if *attempt == intent.attempt => {
-            let is_listed =
-                keys.iter().any(|key| key.intent == intent.version && key.place == *place);
-            Some(is_listed || Rule::RecordsNameIntents.is_broken())
-        }
-        Some(_) | None => Some(false),
-    }
 }
 
 impl IntentSettling {
@@ -209,6 +188,7 @@ impl IntentSettling {
 
     /// Returns whether the request is a `Prepare` of an older transaction than that of the intent.
     /// If both are of the same transaction, the pending attempt has replaced that of the request.
+    /// A `Begin` holds no key, so it cannot be part of a deadlock, and waits for younger ones, too.
     fn is_older(&self) -> bool {
         let BlockedRequest { proposal, by, .. } = &self.blocked;
         let (Some(TransactionStep::Prepare { arrived, .. }), Some(write)) =

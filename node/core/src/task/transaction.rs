@@ -2,7 +2,7 @@
 //!
 //! Shape: this file checks the request. `commit` carries out a transaction that writes, and
 //! `snapshot` one that only reads. `recovery` ends those whose coordinator has gone. All three send
-//! their requests in rounds (`round`).
+//! their requests in rounds (`round`). On busy keys, the first two wait for a `turn`.
 //! Source: docs/design/transactions.md#the-coordinator, docs/decisions/0128.
 //! Invariant: the coordinator stores nothing, so its task may end between any two steps.
 
@@ -10,6 +10,7 @@ mod commit;
 pub(crate) mod recovery;
 mod round;
 mod snapshot;
+pub(crate) mod turn;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +26,7 @@ use shoal_protocol::transaction::{
     intent_patience,
 };
 
-use self::commit::TwoPhaseCommit;
+use self::commit::{TurnPolicy, TwoPhaseCommit};
 pub(crate) use self::round::UNAWAITED;
 use self::snapshot::SnapshotRead;
 use super::{Call, RequestResult, TaskContext, TaskStep};
@@ -52,11 +53,25 @@ impl TransactionTask {
         Ok(if transaction.is_read_only() {
             Self::Snapshot(Box::new(SnapshotRead::new(cluster, client, transaction)?))
         } else {
-            Self::Commit(Box::new(TwoPhaseCommit::new(cluster, client, transaction)?))
+            Self::Commit(Box::new(TwoPhaseCommit::new(
+                cluster,
+                client,
+                transaction,
+                TurnPolicy::IfBusy,
+            )?))
         })
     }
 
+    /// Returns the keys that count in the coordinator's `Contention` while this task runs.
+    pub(crate) fn wanted_keys(&self) -> &[u64] {
+        match self {
+            Self::Commit(commit) => commit.key_hashes(),
+            Self::Snapshot(_) => &[],
+        }
+    }
+
     pub(super) fn start(&mut self, cx: &mut TaskContext<'_>) {
+        cx.contention.enter(cx.cluster.now.instant, self.wanted_keys());
         if cx.reservation.grow_to(OP_BYTES) {
             self.advance(cx)
         } else {
@@ -126,12 +141,7 @@ fn check_keys<'a>(
     for KeyAction { place, kind, .. } in actions {
         validate::names(&place.collection, &place.key)?;
         let info = validate::keyspace(cluster, place.keyspace)?;
-        let action = Action {
-            right,
-            keyspace: &info.name,
-            collection: Some(&place.collection),
-            key: Some(&place.key),
-        };
+        let action = key_action(right, info, place);
         // The `Prepare` of a restricted write is checked like the single write.
         let right = match kind {
             ActionKind::Write(Change::Delete { .. }) => Right::Delete,
@@ -141,18 +151,33 @@ fn check_keys<'a>(
         if rights.decide(Action { right, ..action }) == Verdict::Forbidden {
             return Err(rights.refusal(action));
         }
-        if !info.spec.kind.has_versions() {
-            let reason = format!(
-                "keyspace `{}` is not consistent, so its keys cannot be part of a transaction or snapshot; use a keyspace \
-                 created with `--consistent`",
-                info.name
-            );
-            return Err(RequestError::BadRequest { reason });
-        }
-        validate::place(info, place)?;
+        check_consistent(info, place)?;
         keyspaces.push(info);
     }
     Ok(keyspaces)
+}
+
+/// Returns the use of `right` on one key, for access control.
+fn key_action<'a>(right: Right, info: &'a KeyspaceInfo, place: &'a Place) -> Action<'a> {
+    Action {
+        right,
+        keyspace: &info.name,
+        collection: Some(&place.collection),
+        key: Some(&place.key),
+    }
+}
+
+/// Checks that a place is a valid key of a consistent keyspace.
+fn check_consistent(info: &KeyspaceInfo, place: &Place) -> Result<(), RequestError> {
+    if !info.spec.kind.has_versions() {
+        let reason = format!(
+            "keyspace `{}` is not consistent, so its keys cannot be part of a transaction or snapshot; use a keyspace \
+             created with `--consistent`",
+            info.name
+        );
+        return Err(RequestError::BadRequest { reason });
+    }
+    validate::place(info, place).map(drop)
 }
 
 /// Checks that a record in either keyspace survives what the other survives, and is as confined.
@@ -161,12 +186,14 @@ fn check_regions(one: &KeyspaceInfo, other: &KeyspaceInfo) -> Result<(), Request
         return Ok(());
     }
     let areas = [one, other].map(|info| info.area.as_ref());
-    let regions = areas.map(|area| area.map(|area| area.regions.iter().collect::<BTreeSet<_>>()));
-    let is_confined = areas.map(|area| area.is_some_and(|area| area.is_confined));
-    let difference = if regions[0] != regions[1] {
+    let stored_in = areas.map(|area| area.map(|area| BTreeSet::from_iter(area.regions_for(true))));
+    let confined_to = areas.map(|area| {
+        area.filter(|area| area.is_confined).map(|area| BTreeSet::from_iter(&area.regions))
+    });
+    let difference = if stored_in[0] != stored_in[1] {
         "they are stored in different regions"
-    } else if is_confined[0] != is_confined[1] {
-        "only one of them is confined to its regions"
+    } else if confined_to[0] != confined_to[1] {
+        "they are not confined to the same regions"
     } else {
         return Ok(());
     };
@@ -207,8 +234,12 @@ fn patience(cluster: ClusterView<'_>, place: &Place) -> Duration {
     )
 }
 
-/// Returns a number that tells this task from those of all nodes and processes. The factor scatters
-/// the ids of nodes.
+/// Returns a number that tells this task from those of all nodes and processes.
 const fn coordinator_number(cx: &TaskContext<'_>) -> u64 {
-    cx.cluster.me.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ cx.id.0
+    node_number(cx) ^ cx.id.0
+}
+
+/// Returns a number that is far from those of all other nodes, even if their ids are close.
+const fn node_number(cx: &TaskContext<'_>) -> u64 {
+    cx.cluster.me.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

@@ -46,6 +46,7 @@ fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError>
         // Decoded items take far more memory than their bytes.
         ClientRequest::Batch(items) => check_batch(items),
         ClientRequest::Transaction(transaction) => transaction.check_size(),
+        ClientRequest::Turn(turn) => turn.check(),
         ClientRequest::Data(DataRequest::Backup(request)) => request.check_replicas_count(),
         ClientRequest::Data(DataRequest::Find(find)) => Ok(find.query.check()?),
         ClientRequest::Data(_) => Ok(()),
@@ -72,6 +73,7 @@ pub(crate) fn list_bytes(request: &ClientRequest) -> usize {
     match request {
         ClientRequest::Batch(items) => items.iter().map(of_item).sum(),
         ClientRequest::Transaction(transaction) => size_of_val(transaction.actions.as_slice()),
+        ClientRequest::Turn(turn) => size_of_val(turn.places.as_slice()),
         ClientRequest::Data(DataRequest::Write(write)) => of_contexts(&write.contexts),
         ClientRequest::Data(DataRequest::OperateOnCopy(operate)) => of_contexts(&operate.contexts),
         ClientRequest::Data(_)

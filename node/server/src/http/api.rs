@@ -153,6 +153,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("post", "/v1/query/{*address}", post(queries::run)),
         ("post", BATCH, post(batch::run)),
         ("post", TRANSACTION, post(transaction::run)),
+        ("post", "/v1/turn", post(transaction::turn)),
         ("post", "/v1/sessions", post(sessions::grant)),
         ("get", "/v1/keyspaces", get(keyspaces::list)),
         ("get", "/v1/keyspaces/{name}", get(keyspaces::show)),

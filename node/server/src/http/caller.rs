@@ -234,7 +234,8 @@ fn may_write(request: &ClientRequest) -> bool {
                     | ClusterRequest::Quotas(QuotaRequest::Set { .. })
             )
         }
-        ClientRequest::Access(AccessRequest::Caller | AccessRequest::Policy) => false,
+        ClientRequest::Access(AccessRequest::Caller | AccessRequest::Policy)
+        | ClientRequest::Turn(_) => false,
         ClientRequest::Access(AccessRequest::Group(request)) => request.is_write(),
         ClientRequest::Transaction(transaction) => !transaction.is_read_only(),
         ClientRequest::Batch(_) | ClientRequest::Access(_) => true,

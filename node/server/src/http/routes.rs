@@ -62,6 +62,8 @@ pub(super) struct Site {
     pub(super) measured: Arc<Registry>,
     pub(super) history: Arc<RecentSamples>,
     pub(super) profiles: Arc<Mutex<api::RecentProfiles>>,
+    /// For the conditional writes and transactions that name no idempotency key.
+    pub(super) sequence_slots: Arc<shoal_client::slots::SequenceSlots>,
 }
 
 pub(super) fn routes(site: Arc<Site>) -> Router {

@@ -277,7 +277,9 @@ impl EventLoop<'_> {
                 if reply_to.is_closed()
                     && matches!(
                         call.request,
-                        ClientRequest::Data(_) | ClientRequest::Transaction(_)
+                        ClientRequest::Data(_)
+                            | ClientRequest::Transaction(_)
+                            | ClientRequest::Turn(_)
                     ) => {}
             Event::Request { credentials, call, name, reply_to } => {
                 match self.caller(now, &credentials) {

@@ -333,7 +333,8 @@ fn change(request: &ClientRequest) -> Option<String> {
         ClientRequest::Cluster(_)
         | ClientRequest::Data(_)
         | ClientRequest::Batch(_)
-        | ClientRequest::Transaction(_) => None,
+        | ClientRequest::Transaction(_)
+        | ClientRequest::Turn(_) => None,
     }
 }
 

@@ -138,6 +138,7 @@ pub(crate) fn operation(request: &ClientRequest) -> &'static str {
         ClientRequest::Batch(_) => "batch",
         ClientRequest::Transaction(transaction) if transaction.is_read_only() => "snapshot",
         ClientRequest::Transaction(_) => "transaction",
+        ClientRequest::Turn(_) => "turn",
         ClientRequest::Keyspace(_) => "keyspaces",
         ClientRequest::Cluster(
             ClusterRequest::ChangeLayout(_)

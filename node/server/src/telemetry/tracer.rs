@@ -48,8 +48,10 @@ impl RequestName {
     /// Adds the id to the following log lines. A span is costly, so a request for data gets one
     /// only in a debug log.
     pub(crate) fn enter_span(&self, request: &ClientRequest) -> Option<EnteredSpan> {
-        let is_wanted = !matches!(request, ClientRequest::Data(_) | ClientRequest::Transaction(_))
-            || LevelFilter::current() >= LevelFilter::DEBUG;
+        let is_wanted = !matches!(
+            request,
+            ClientRequest::Data(_) | ClientRequest::Transaction(_) | ClientRequest::Turn(_)
+        ) || LevelFilter::current() >= LevelFilter::DEBUG;
         is_wanted.then(|| info_span!("request", id = &*self.id).entered())
     }
 }

@@ -37,6 +37,9 @@ pub struct Sweep {
     pub dropped: Arc<DroppedKeyspaces>,
     /// Values that have expired by this time lose their bytes; with `None`, no value does.
     pub expired_by: Option<WallTime>,
+    /// A later time that may have passed. The values of consistent keyspaces are listed by it,
+    /// because their proposers decide.
+    pub doubted_time: Option<WallTime>,
     /// Keyspaces that keep only the last writer's value.
     pub lww: Arc<LwwKeyspaces>,
     /// The indexes to build and keep. All others are removed.
@@ -129,6 +132,7 @@ pub(crate) struct Sweeper {
     /// While a sweep runs: the store's count of drops when it began.
     running: Option<u64>,
     next_at: Instant,
+    doubted_time: Option<WallTime>,
     pub(crate) purger: Purger,
 }
 
@@ -177,6 +181,11 @@ impl Store {
             self.sweeper.is_outdated = true;
             self.sweeper.is_flush_wanted = true;
         }
+    }
+
+    /// Sets `Sweep::doubted_time` for the next sweeps.
+    pub const fn set_doubted_time(&mut self, time: Option<WallTime>) {
+        self.sweeper.doubted_time = time;
     }
 
     /// Returns the content of the rows at the last sweep.
@@ -247,8 +256,12 @@ impl Store {
         let is_scheduled = is_scheduled && (is_copying || self.dropping().next().is_none());
         let sweeper = &mut self.sweeper;
         let expired_by = expired_by.filter(|_| has_free_space);
-        let is_expiry_due =
-            sweeper.row_stats.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);
+        let doubted_time = sweeper.doubted_time;
+        let is_expiry_due = sweeper
+            .row_stats
+            .next_expiry
+            .zip(expired_by.max(doubted_time))
+            .is_some_and(|(next, by)| next <= by);
         let may_compact = is_scheduled
             && sweeper.row_stats.compaction != Compaction::Needless
             && self.free_space < DiskSpace::Low;
@@ -265,6 +278,7 @@ impl Store {
             let sweep = Sweep {
                 dropped,
                 expired_by,
+                doubted_time,
                 lww,
                 indexes,
                 may_compact,

@@ -271,3 +271,42 @@ async fn files_are_listed_read_in_ranges_verified_and_swept() {
     assert_eq!(files.put_stream(NewFile::new("half"), broken).await.unwrap_err().code(), "value");
     assert_eq!(keys.scan().count().await.unwrap().rows, 1, "only the empty file is left");
 }
+
+#[tokio::test]
+async fn a_burst_of_invoices_from_several_clients_has_no_failure_and_few_repeated_runs() {
+    const EACH: usize = 20;
+    let cluster = Cluster::start(3).await.unwrap();
+    let runs_count = &std::sync::atomic::AtomicUsize::new(0);
+    let mut calls = Vec::new();
+    for _ in 0..3 {
+        let client = connect(&cluster).await;
+        let last = client
+            .keyspace("core")
+            .await
+            .unwrap()
+            .collection("invoices")
+            .unwrap()
+            .versioned("last")
+            .unwrap();
+        for _ in 0..EACH {
+            let client = client.clone();
+            let last = last.clone();
+            calls.push(async move {
+                let next_number = async |tx: shoal_client::Transaction| {
+                    runs_count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                    let number = tx.get::<usize>(&last).await?.unwrap_or(0) + 1;
+                    tx.put(&last, &number)?;
+                    Ok(number)
+                };
+                client.transaction(next_number).await
+            });
+        }
+    }
+
+    let mut numbers = futures_util::future::try_join_all(calls).await.unwrap();
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(1..=3 * EACH));
+    // A call loses in its own client, then at a node, and then has its turn.
+    let runs_count = runs_count.load(std::sync::atomic::Ordering::Relaxed);
+    assert!(runs_count <= 4 * 3 * EACH, "{runs_count} runs");
+}

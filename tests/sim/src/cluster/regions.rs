@@ -70,10 +70,16 @@ impl Sim {
                 self.world.count("area changes asked for");
                 self.world.allow_residency(&regions);
                 let is_confined = self.scenario.is_confined();
-                self.ask_for(LayoutChange::SetArea(Area {
-                    is_confined,
-                    ..Area::new(AREA, regions)
-                }));
+                let mut area = Area { is_confined, ..Area::new(AREA, regions) };
+                // Votes must survive a region that is lost, so they then stay spread.
+                let loses_region =
+                    self.scenario.region_steps.iter().any(|(_, step)| step.victim().is_some());
+                if !loses_region && self.world.dice.percent(40) {
+                    self.world.count("consistent keyspaces moved to one region");
+                    let home = area.regions[self.world.dice.index(area.regions.len())].clone();
+                    area = area.with_consistent_regions(vec![home]);
+                }
+                self.ask_for(LayoutChange::SetArea(area));
             }
             RegionStep::Remove(region) => {
                 self.world.count("region removals asked for");

@@ -10,14 +10,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientCall, KeyspaceLayout, KeyspaceSpec};
+use shoal_protocol::client::{ClientCall, ClientRequest, KeyspaceLayout, KeyspaceSpec};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Limits, Object, Versioned};
 use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::transaction::{TurnCommand, TurnId, TurnRequest};
 
 use super::dice::Dice;
-use super::faults::Act;
+use super::faults::{Act, DiskAct};
 use super::regions::MARKER;
 use super::rot::HEAL_MAX;
 use super::scenario::{COLLECTION, Scenario};
@@ -148,6 +149,8 @@ struct TransactingClients<'a> {
 impl TransactingClients<'_> {
     fn work(&mut self, has_days: bool) {
         let mut leavers = self.sim.scenario.leavers.clone();
+        let mut recovery =
+            if self.sim.world.dice.percent(25) { Some(self.begin_gray_failure()) } else { None };
         for burst in 1..=self.sim.scenario.steps.div_ceil(BURST_CALLS_COUNT) {
             self.burst();
             if self.sim.world.dice.percent(30) {
@@ -155,6 +158,12 @@ impl TransactingClients<'_> {
             }
             if burst == 6 && self.sim.world.dice.percent(25) {
                 self.burst_with_wrong_clocks();
+            }
+            if self.sim.world.dice.percent(15) {
+                self.take_turn();
+            }
+            if let Some(act) = recovery.take_if(|_| burst == 5) {
+                self.sim.world.act(act);
             }
             if has_days && burst == 4 {
                 self.succeeds(&ActionList::delete_all(), 2);
@@ -165,6 +174,34 @@ impl TransactingClients<'_> {
         if has_days && self.sim.sum("gc_purged_rows") > 0 {
             self.sim.world.count("rows purged during faults");
         }
+    }
+
+    /// Makes a node slow, and waits until its neighbors can have noticed. Returns the act that ends
+    /// this.
+    fn begin_gray_failure(&mut self) -> Act {
+        let world = &mut self.sim.world;
+        let node = world.dice.index(self.sim.scenario.nodes);
+        let (failure, recovery) = if world.dice.percent(50) {
+            (Act::SlowNode(node, 20), Act::SlowNode(node, 1))
+        } else {
+            (Act::Disk(node, DiskAct::Slow(50)), Act::Disk(node, DiskAct::Slow(1)))
+        };
+        world.count("gray failures");
+        world.act(failure);
+        self.receive_for(Duration::from_secs(4));
+        recovery
+    }
+
+    /// Takes a turn on all keys, like a client that dies before it reads.
+    fn take_turn(&mut self) {
+        let Some(node) = self.coordinator() else { return };
+        let Some(grant) = self.sim.world.grant_session(self.sim.scenario.clients, node) else {
+            return;
+        };
+        let id = TurnId(self.sim.world.dice.number());
+        let turn = TurnRequest { id, places: self.log.places.to_vec(), command: TurnCommand::Take };
+        let call = ClientCall { deadline_ms: 1_000, request: ClientRequest::Turn(Box::new(turn)) };
+        self.sim.send(node, ClientMessage::Call(grant, Box::new(call)));
     }
 
     /// Sends calls that are a few steps of a transaction apart, and pauses.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use shoal_core::cluster::ring::Rings;
 use shoal_core::coordinator::ClusterView;
 use shoal_core::paxos::{
-    OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput,
+    ExpiryClock, OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput,
     StoredResultLimits,
 };
 use shoal_core::replica::vote;
@@ -288,7 +288,9 @@ impl Model {
 
     fn feed(&mut self, node: usize, input: ProposerInput<u64>) {
         let wall = client_clock(self.now, self.nodes[node].skew_ms).wall;
-        self.nodes[node].proposer.set_passed(Some(wall));
+        self.nodes[node]
+            .proposer
+            .set_expiry_clock(ExpiryClock { passed: Some(wall), since_start: None });
         let around = ClusterView {
             now: client_clock(self.now, self.nodes[node].skew_ms),
             clock_ahead_ms: 0,
@@ -301,6 +303,7 @@ impl Model {
             view: ViewId(self.calendar.horizon.0.into()),
             alive: &(0..NODES_COUNT).map(id).collect(),
             suspects: &BTreeSet::new(),
+            slow: &BTreeSet::new(),
             far: &BTreeMap::new(),
             in_other_zones: &BTreeSet::new(),
             replaced: &BTreeMap::new(),

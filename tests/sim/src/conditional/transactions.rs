@@ -75,7 +75,15 @@ impl TransactionLog {
     }
 
     pub(crate) fn begin(&mut self, dice: &mut Dice, now: Now, actions: ActionList) -> usize {
-        let idempotency_key = IdempotencyKey { slot: dice.number(), stamp: Stamp::of(now.wall) };
+        // Clients use a sequence slot again once its last call has an outcome.
+        let stamp = Stamp::of(now.wall);
+        let is_free = |slot: &u64| {
+            let mut calls = self.calls.iter().filter(|call| call.idempotency_key.slot == *slot);
+            calls.all(|call| call.outcome.is_some() && call.idempotency_key.stamp < stamp)
+        };
+        let reused = (0..4).find(is_free).filter(|_| dice.percent(50));
+        let idempotency_key =
+            IdempotencyKey { slot: reused.unwrap_or_else(|| dice.number()), stamp };
         // The call follows the responses of this instant.
         let began = now.instant.0 + 1;
         self.calls.push(LoggedCall {
@@ -123,6 +131,7 @@ impl TransactionLog {
             actions,
             idempotency_key,
             is_sent_once: false,
+            turn: None,
         }))
     }
 

@@ -5,6 +5,8 @@
 //! `cargo run --profile sim -p shoal-sim --bin sim -- 0 --count 5000 --transactions`.
 
 mod accounts;
+mod contention;
+mod disturbances;
 
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use shoal_sim::cluster::{Options, run};
 use shoal_storage::rules::StorageRule;
 use shoal_testkit::tier;
 
-use self::accounts::{A, Accounts, B, ScriptedAttempt, balance_in, outcome_in};
+use self::accounts::{A, Accounts, B, C, ScriptedAttempt, balance_in, outcome_in};
 
 const DEPOSIT: Change = Change::Add { by: 10, least: None, most: None };
 const WITHDRAWAL: Change = Change::Add { by: -10, least: Some(0), most: None };
@@ -47,6 +49,7 @@ fn random_histories_are_strictly_serializable_and_leave_no_intent() {
             "rows purged during faults",
             "clocks wrong by years",
             "bits flipped",
+            "gray failures",
         ];
         for event in
             faults.into_iter().chain(["changed", "too_little", "held", "fenced", "unknown"])
@@ -66,15 +69,12 @@ fn prepare_deposits(accounts: &mut Accounts) -> (ScriptedAttempt, [PreparedKey; 
     (attempt, TWO_DEPOSITS.map(|(key, kind)| accounts.prepare(attempt, key, kind)))
 }
 
-/// Commits a deposit to each account, and resolves only that of `A`. Returns the step that resolves
+/// Commits a deposit to each account, which resolves that of `A`. Returns the step that resolves
 /// the other one.
 fn commit_deposits(accounts: &mut Accounts) -> (ScriptedAttempt, TransactionStep) {
     let (attempt, keys) = prepare_deposits(accounts);
     assert!(accounts.commit(attempt, &keys));
-    let [first, second] =
-        keys.map(|key| TransactionStep::Resolve { intent: key.intent, commits: true });
-    accounts.step(attempt, A, first);
-    (attempt, second)
+    (attempt, TransactionStep::Resolve { intent: keys[1].intent, commits: true })
 }
 
 fn put_expiring(accounts: &mut Accounts) {
@@ -96,12 +96,13 @@ fn is_resolve(proposal: &Proposal) -> bool {
 #[test]
 fn the_late_commit_of_a_replaced_attempt_changes_no_key() {
     needs(Rule::CommitNeedsItsAttempt, |accounts| {
-        let (attempt, keys) = prepare_deposits(accounts);
+        let (attempt, [a, b]) = prepare_deposits(accounts);
+        let c = accounts.prepare(attempt, C, ActionKind::Write(DEPOSIT));
         accounts.begin_over(attempt);
         // This read drops the intent.
         assert_eq!(accounts.read(B), None);
-        accounts.commit(attempt, &keys);
-        accounts.read(A).is_none()
+        accounts.commit(attempt, &[a, b, c]);
+        accounts.read(C).is_none()
     });
 }
 
@@ -141,7 +142,9 @@ fn a_read_that_overtakes_a_resolve_does_not_drop_a_committed_write() {
     needs(Rule::RecordsOutliveIntents, |accounts| {
         let request = accounts.transaction(&TWO_DEPOSITS);
         let attempt = accounts.stall(request, is_resolve).unwrap();
-        accounts.read(B);
+        for key in [A, B] {
+            accounts.read(key);
+        }
         outcome_in(accounts.resume(attempt)).unwrap();
         [A, B].map(|key| accounts.read(key)) == [Some(10); 2]
     });

@@ -67,6 +67,11 @@ impl MetadataState {
 
         if let Some((number, known)) = self.area_named(name) {
             let differs = !wanted.regions.is_empty() && wanted.regions != known.area.regions;
+            let differs = differs
+                || wanted
+                    .consistent_regions
+                    .as_ref()
+                    .is_some_and(|wanted| wanted != known.area.regions_for(true));
             if differs || (wanted.is_confined && !known.area.is_confined) {
                 return Err(bad(format!(
                     "area `{name}` exists with other settings; name another area"
@@ -79,6 +84,9 @@ impl MetadataState {
             return Err(bad(UNNAMED.into()));
         }
         check_regions(&wanted, &intent)?;
+        // Only the creator of a consistent keyspace means its regions to be spread over.
+        let wanted = if spec.class.is_spread { wanted } else { wanted.avoiding_two_regions() };
+        let name = &wanted.name;
 
         // The search begins at a hash, so that concurrent claims meet if they have one name, and
         // rarely otherwise.
@@ -164,11 +172,9 @@ impl MetadataState {
 
         let unnamed = AreaRecord::first(vec![String::new()]);
         let known = intent.areas.get(&0).unwrap_or(&unnamed);
-        let mut seen = BTreeSet::new();
-        let named =
-            known.area.regions.iter().map(|one| if one.is_empty() { region } else { one.as_str() });
-        let regions = named.filter(|one| seen.insert(*one)).map(str::to_owned).collect();
-        change.areas.insert(0, known.changed_to(Area { regions, ..known.area.clone() }));
+        let area = Area { regions: renamed(&known.area.regions, region), ..known.area.clone() };
+        let area = area.with_consistent_regions(renamed(known.area.regions_for(true), region));
+        change.areas.insert(0, known.changed_to(area));
         Ok(change)
     }
 
@@ -187,10 +193,10 @@ impl MetadataState {
             return Err(refused(format!("`{region}` is the only region")));
         }
         for (number, known) in self.areas() {
-            let mut area = known.area.clone();
-            area.regions.retain(|listed| listed != region);
-            if !area.regions.is_empty() {
-                change.areas.insert(number, known.changed_to(area));
+            let mut regions = known.area.regions.clone();
+            regions.retain(|listed| listed != region);
+            if !regions.is_empty() {
+                change.areas.insert(number, known.changed_to(known.area.with_regions(regions)));
             }
         }
         Ok(change)
@@ -200,6 +206,7 @@ impl MetadataState {
     pub(super) fn check_areas_keep_members(&self, change: &Intent) -> Result<(), RequestError> {
         let before = self.intent();
         let after = before.join(change);
+        self.check_consistent_regions_keep_members(&before, &after)?;
         let has_members = |intent: &Intent, area: u8| {
             intent.regions_of(area).iter().any(|one| intent.has_members_in(one))
         };
@@ -213,6 +220,35 @@ impl MetadataState {
                 "no node would be left to hold the data of area `{name}`; add a node or a region to it first"
             )))
         })
+    }
+
+    /// Refuses a change after which consistent keyspaces would fall back to all regions of their
+    /// area.
+    fn check_consistent_regions_keep_members(
+        &self,
+        before: &Intent,
+        after: &Intent,
+    ) -> Result<(), RequestError> {
+        let records = self.keyspaces.records.values();
+        for record in
+            records.filter(|record| record.is_established && record.created_as.class.is_spread)
+        {
+            let number = area_of(record);
+            let is_at_home = |intent: &Intent| {
+                let home = intent.area(number).and_then(|area| area.consistent_regions.as_ref());
+                home.is_none_or(|home| home.iter().any(|region| intent.has_members_in(region)))
+            };
+            if let Some(area) =
+                after.area(number).filter(|_| is_at_home(before) && !is_at_home(after))
+            {
+                return Err(refused(format!(
+                    "no node would be left to hold the consistent keyspaces of area `{0}`; move them first, with \
+                     `shoal area set {0} --consistent-regions REGION`",
+                    area.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn check_nothing_staged(&self) -> Result<(), RequestError> {
@@ -236,6 +272,13 @@ fn roles_changed(intent: &Intent, region: &str, change: impl Fn(&mut NodeRole)) 
     Intent::of(nodes)
 }
 
+/// Returns a list of regions in which the unnamed one has this name.
+fn renamed(regions: &[String], name: &str) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let named = regions.iter().map(|region| if region.is_empty() { name } else { region.as_str() });
+    named.filter(|region| seen.insert(*region)).map(str::to_owned).collect()
+}
+
 fn check_regions(area: &Area, intent: &Intent) -> Result<(), RequestError> {
     let count = area.regions.len();
     if !(1..=REGIONS_COUNT_MAX).contains(&count) || BTreeSet::from_iter(&area.regions).len() < count
@@ -243,6 +286,16 @@ fn check_regions(area: &Area, intent: &Intent) -> Result<(), RequestError> {
         return Err(bad(format!(
             "area `{}` needs 1 to {REGIONS_COUNT_MAX} different regions",
             area.name
+        )));
+    }
+    let consistent = area.regions_for(true);
+    let is_part = consistent.iter().all(|region| area.lists(region));
+    if consistent.is_empty() || !is_part || BTreeSet::from_iter(consistent).len() < consistent.len()
+    {
+        return Err(bad(format!(
+            "the consistent keyspaces of area `{}` need different ones of its regions, which are {}",
+            area.name,
+            area.regions.join(",")
         )));
     }
     for region in &area.regions {

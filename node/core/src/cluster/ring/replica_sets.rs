@@ -1,8 +1,8 @@
 //! Replica sets: the holders of a partition among which quorums are counted.
 //!
 //! Shape: a class has one set in each region of its area, placed on that region's members alone. A
-//! *spread* class has one set over the whole area, in which regions take the place of zones. A
-//! region without members counts as unlisted.
+//! *spread* class has one set over the area's consistent regions, which take the place of zones.
+//! A region without members counts as unlisted.
 //! Source: docs/design/regions.md#placement.
 //! Invariants: there is at least one set, which is empty only if the area has no members; sets
 //! share no node.

@@ -9,7 +9,8 @@ use shoal_protocol::object::Versioned;
 use shoal_protocol::region::Area;
 use shoal_protocol::transaction::{
     ActionKind, ActionResult, AttemptId, AttemptTimeouts, IntentName, KeyAction, PreparedKey,
-    RecordState, StepResult, Transaction, TransactionRecord, TransactionStep, UnmetAction,
+    RecordState, StepResult, Transaction, TransactionRecord, TransactionStep, TurnStep,
+    UnmetAction,
 };
 
 use super::*;
@@ -57,8 +58,12 @@ impl ScriptedProposers {
             kind,
             fence: None,
         });
-        let transaction =
-            Transaction { actions: actions.into(), idempotency_key: KEY, is_sent_once: true };
+        let transaction = Transaction {
+            actions: actions.into(),
+            idempotency_key: KEY,
+            is_sent_once: true,
+            turn: None,
+        };
         let call =
             Call { rights: Rights::of(&[grant.parse().unwrap()]), ..self.scene.call(transaction) };
         self.run(|coordinator, cluster, out| coordinator.start_transaction(cluster, 9, call, out));
@@ -79,17 +84,10 @@ impl ScriptedProposers {
         self.run(|coordinator, cluster, out| coordinator.on_response(cluster, id, response, out));
     }
 
-    /// Grants the `Begin`, prepares `a`, and responds to the `Prepare` of `b`.
+    /// Grants the `Begin`, which prepares `a`, and responds to the `Prepare` of `b`.
     fn prepare(&mut self, of_b: PeerResponse) {
-        let Some(&TransactionStep::Begin { coordinator, timeouts, .. }) = self.open[0].1.step()
-        else {
-            panic!("{:?}", self.open)
-        };
-        self.reply(
-            "a Begin",
-            record(RecordState::Pending { attempt: ATTEMPT, coordinator, timeouts }),
-        );
-        self.reply("a Prepare", prepared());
+        let PeerResponse::Stepped(action) = prepared() else { unreachable!() };
+        self.reply("a Begin", stepped(StepResult::Begun { attempt: ATTEMPT, action }));
         self.reply("b Prepare", of_b);
     }
 
@@ -140,6 +138,7 @@ fn prepared() -> PeerResponse {
     stepped(StepResult::Prepared {
         intent: Version(5),
         result: ActionResult { value: Some(Value::json("1")), ..result() },
+        is_busy: false,
     })
 }
 
@@ -177,7 +176,6 @@ fn a_commit_is_reported_and_finished_after_its_last_resolve() {
     let mut script = ScriptedProposers::writing();
     script.prepare(prepared());
     script.reply("a Commit", record(committed()));
-    script.resolve("a", true);
     script.reply("b Resolve", failure(OVERLOADED));
     script.wait(10);
     assert_eq!((script.outcome(), script.open.len()), ("open", 1));
@@ -198,7 +196,6 @@ fn an_unmet_condition_is_no_refusal_if_a_repetition_has_committed() {
     ] {
         let mut script = ScriptedProposers::writing();
         script.prepare(stepped(StepResult::Unmet(Unmet::Absent)));
-        script.resolve("a", false);
         script.reply("a Refuse", record(state));
         if let Some(version) = version {
             script.reply("b Read", current(version));
@@ -211,7 +208,6 @@ fn an_unmet_condition_is_no_refusal_if_a_repetition_has_committed() {
 fn a_full_disk_aborts_the_attempt_and_leaves_no_outcome() {
     let mut script = ScriptedProposers::writing();
     script.prepare(failure(RequestError::DiskFull));
-    script.resolve("a", false);
     script.reply("a Abort", record(None));
     assert_eq!(script.outcome(), "disk_full");
 }
@@ -227,7 +223,6 @@ fn a_refused_stamp_is_replaced_only_before_a_commit_was_sent() {
     script.reply("a Begin", refusal());
     script.prepare(prepared());
     script.reply("a Commit", record(None));
-    script.resolve("a", false);
     script.resolve("b", false);
     script.reply("a Begin", refusal());
     assert_eq!(script.outcome(), "unknown");
@@ -246,15 +241,27 @@ fn a_repetition_takes_a_pending_attempt_over_after_a_second() {
 }
 
 #[test]
-fn a_snapshot_needs_two_equal_passes_and_only_a_writer_locks_busy_keys() {
+fn a_snapshot_needs_two_equal_passes_and_locks_busy_keys_only_in_its_turn() {
     let mut reader = ScriptedProposers::new().start(ActionKind::Get, "read:*");
     let mut writer = ScriptedProposers::new().start(ActionKind::Get, "write:*");
     for version in 1..=3 {
         reader.pass(version);
         writer.pass(version);
     }
-    assert!(matches!(writer.open[0].1.step(), Some(TransactionStep::Begin { .. })));
-    writer.reply("", failure(RequestError::DiskFull));
+    for (script, as_reader) in [(&mut reader, true), (&mut writer, false)] {
+        for _keyspace in 0..2 {
+            let step = script.open[0].1.step();
+            assert!(
+                matches!(step, Some(TransactionStep::Turn(TurnStep::Take { is_reader, .. })) if *is_reader == as_reader)
+            );
+            script.reply("turns Turn", stepped(StepResult::Turn { is_granted: true }));
+        }
+        assert!(matches!(script.open[0].1.step(), Some(TransactionStep::Begin { .. })));
+        script.reply("", failure(RequestError::DiskFull));
+        for _keyspace in 0..2 {
+            script.reply("turns Turn(End)", stepped(StepResult::Turn { is_granted: false }));
+        }
+    }
     writer.pass(3);
 
     reader.pass(4);
@@ -331,7 +338,6 @@ fn recovery_finishes_a_committed_record_only_after_all_resolves() {
         script.run(|coordinator, cluster, _| coordinator.recover(cluster, at("a"), None, records));
         script.wait(3_000);
         script.reply("a ReadRecord", record(committed()));
-        script.resolve("a", true);
         script.reply("b Resolve", of_b);
     }
     script.reply("a Finish", record(None));

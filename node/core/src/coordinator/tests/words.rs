@@ -68,6 +68,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Batch(_)
         | PeerResponse::Voted(_)
         | PeerResponse::Stepped(_)
+        | PeerResponse::Timed { .. }
         | PeerResponse::Current { .. }
         | PeerResponse::ChangedKeys { .. }
         | PeerResponse::Entries(_)

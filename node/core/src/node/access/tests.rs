@@ -14,7 +14,9 @@ use shoal_protocol::conditional::{
 };
 use shoal_protocol::id::{KeyspaceId, NodeId};
 use shoal_protocol::object::Operation;
-use shoal_protocol::transaction::{ActionKind, KeyAction, Transaction};
+use shoal_protocol::transaction::{
+    ActionKind, KeyAction, Transaction, TurnCommand, TurnId, TurnRequest,
+};
 use shoal_protocol::watch::Watch;
 use shoal_storage::{RowStats, SizedCollection, StoreDone, Swept};
 
@@ -34,8 +36,14 @@ pub(in crate::node) fn after(last: Option<&ClientRequest>, place: &Place) -> Opt
             actions: vec![KeyAction { place: place.clone(), kind: ActionKind::Get, fence: None }],
             idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) },
             is_sent_once: true,
+            turn: None,
         })),
-        Some(ClientRequest::Transaction(_)) => ClientRequest::Keyspace(KeyspaceRequest::Show {
+        Some(ClientRequest::Transaction(_)) => ClientRequest::Turn(Box::new(TurnRequest {
+            id: TurnId(1),
+            places: vec![place.clone()],
+            command: TurnCommand::Take,
+        })),
+        Some(ClientRequest::Turn(_)) => ClientRequest::Keyspace(KeyspaceRequest::Show {
             name: KeyspaceName::new("app").unwrap(),
         }),
         Some(ClientRequest::Keyspace(last)) => {

@@ -63,6 +63,11 @@ impl WorkerRun<'_> {
                     coordinator.start_transaction(view, tag, client.with(*transaction), effects);
                 })
             }
+            ClientRequest::Turn(request) => {
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start_turn(view, tag, client.with(*request), effects);
+                })
+            }
             ClientRequest::Access(AccessRequest::Group(request)) => {
                 let call = client
                     .with(GroupCall { request: *request, policy: self.node.policy().clone() });
@@ -137,6 +142,7 @@ impl WorkerRun<'_> {
                 ClientRequest::Data(_)
                     | ClientRequest::Batch(_)
                     | ClientRequest::Transaction(_)
+                    | ClientRequest::Turn(_)
                     | ClientRequest::Access(AccessRequest::Group(_))
             )
             && !is_watch

@@ -24,7 +24,7 @@ impl WorkerRun<'_> {
     ) {
         let Some(view) = self.node.cluster.view(self.node.config.node, cx.now) else { return };
         let mut effects = Vec::new();
-        self.state.proposer.set_passed(self.node.cluster.passed(cx.now.instant));
+        self.state.proposer.set_expiry_clock(self.node.cluster.expiry_clock(cx.now.instant));
         self.state.proposer.handle(view, input, &mut effects);
         cx.work.extend(
             effects.into_iter().map(|effect| Work::Worker(self.id, WorkerWork::Proposer(effect))),

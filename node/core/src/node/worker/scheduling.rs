@@ -149,6 +149,7 @@ impl WorkerRun<'_> {
                 ClientRequest::Data(_)
                     | ClientRequest::Batch(_)
                     | ClientRequest::Transaction(_)
+                    | ClientRequest::Turn(_)
                     | ClientRequest::Keyspace(KeyspaceRequest::Show { .. })
             );
             (!is_for_data).then(|| self.account_of(caller).tenant())

@@ -6,39 +6,71 @@
 //! different clocks agree.
 
 use shoal_protocol::conditional::{Change, Unmet, Version};
-use shoal_protocol::object::Versioned;
+use shoal_protocol::object::{Value, Versioned};
 use shoal_protocol::time::WallTime;
 
 use super::Draft;
 use crate::paxos::apply::{NextContent, apply};
 use crate::rules::Rule;
 
+/// The times by which values expire. A delete is final, so each of them must be certain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ExpiryClock {
+    /// A time that has certainly passed; `None` if there is none.
+    pub passed: Option<WallTime>,
+    /// The clocks after a start, while `passed` is still behind them.
+    pub since_start: Option<ClocksSinceStart>,
+}
+
+/// Clocks that are not trusted yet, but have run with the monotonic clock since this node's start.
+/// They may show a wrong date, and still measure a lifetime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClocksSinceStart {
+    /// The time that most of them have reached.
+    pub reached: WallTime,
+    /// How long they have run.
+    pub running_ms: u64,
+}
+
 /// The times by which a round treats lifetimes.
 pub(super) struct Lifetimes {
-    /// See `Proposer::set_passed`.
-    passed: Option<WallTime>,
+    clock: ExpiryClock,
     /// The expiry of a new value that has none.
     default_end: Option<WallTime>,
 }
 
 impl Lifetimes {
-    pub(super) const NONE: Self = Self { passed: None, default_end: None };
+    pub(super) const NONE: Self =
+        Self { clock: ExpiryClock { passed: None, since_start: None }, default_end: None };
 }
 
 impl Draft {
     /// Sets the time that has passed and the keyspace's default lifetime, and deletes the value if
     /// it has expired.
-    pub(in crate::paxos) fn begin_expiry(&mut self, passed: Option<WallTime>, ttl_s: Option<u32>) {
+    pub(in crate::paxos) fn begin_expiry(&mut self, clock: ExpiryClock, ttl_s: Option<u32>) {
         let default_end =
             ttl_s.map(|ttl_s| WallTime(self.wall.0.saturating_add(1_000 * u64::from(ttl_s))));
-        self.lifetimes = Lifetimes { passed, default_end };
+        self.lifetimes = Lifetimes { clock, default_end };
         self.expire();
     }
 
     /// Deletes the value if it has expired. That takes one ballot.
     pub(super) fn expire(&mut self) {
-        if has_expired(&self.state, self.lifetimes.passed) {
+        if has_expired(&self.state, self.lifetimes.clock) {
             self.write(None, None);
+        }
+    }
+
+    /// Replaces the value, and notes the length of a new lifetime.
+    pub(super) fn set_value(&mut self, value: Option<Value>) {
+        let earlier_end = self.state.ledger.expires_at;
+        self.state.set_value(value);
+
+        // A write that keeps the expiry may be made by a clock that has become wrong since.
+        let ledger = &mut self.state.ledger;
+        if ledger.expires_at != earlier_end {
+            let left_ms = ledger.expires_at.map(|end| end.0.saturating_sub(self.wall.0));
+            ledger.lifetime_ms = left_ms.filter(|ms| *ms > 0);
         }
     }
 
@@ -64,20 +96,35 @@ impl Draft {
 
 /// Returns whether the value must be deleted now. Under an intent it stays, because a transaction
 /// relies on it.
-pub(in crate::paxos) fn has_expired(state: &Versioned, passed: Option<WallTime>) -> bool {
-    state.ledger.expires_at.zip(passed).is_some_and(|(end, passed)| end <= passed)
-        && (state.ledger.intent.is_none() || Rule::ExpiryWaitsForIntents.is_broken())
+pub(in crate::paxos) fn has_expired(state: &Versioned, clock: ExpiryClock) -> bool {
+    let ledger = &state.ledger;
+    let Some(end) = ledger.expires_at else { return false };
+    if ledger.intent.is_some() && !Rule::ExpiryWaitsForIntents.is_broken() {
+        return false;
+    }
+    if clock.passed.is_some_and(|passed| end <= passed) {
+        return true;
+    }
+
+    // A value from after the start got its expiry from the same clocks, so their date does not
+    // matter. An older one has had its whole lifetime once this node has run for as long.
+    let (Some(clocks), Some(lifetime_ms)) = (clock.since_start, ledger.lifetime_ms) else {
+        return false;
+    };
+    end <= clocks.reached && lifetime_ms <= clocks.running_ms
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::conditional::{Ballot, Condition, ConditionalWrite, IdempotencyKey, Stamp};
-    use shoal_protocol::object::Value;
-
     use super::*;
     use crate::paxos::StoredResultLimits;
+    use shoal_protocol::conditional::{Ballot, Condition, ConditionalWrite, IdempotencyKey, Stamp};
 
     const ADD: Change = Change::Add { by: 1, least: None, most: None };
+
+    fn passed(ms: u64) -> ExpiryClock {
+        ExpiryClock { passed: Some(WallTime(ms)), since_start: None }
+    }
 
     fn until(end: Option<u64>) -> Value {
         Value { expires_at: end.map(WallTime), ..Value::json("1") }
@@ -111,7 +158,7 @@ mod tests {
             WallTime(0),
             StoredResultLimits::default(),
         );
-        draft.begin_expiry(None, ttl_s);
+        draft.begin_expiry(ExpiryClock::default(), ttl_s);
         for (stamp, change) in (1..).zip(changes) {
             draft.apply(&write(stamp, change)).unwrap().unwrap();
         }
@@ -134,11 +181,27 @@ mod tests {
     #[test]
     fn an_expiry_takes_a_version_and_a_repeated_put_does_not_undo_it() {
         let mut draft = after(None, vec![put(Some(5))]);
-        draft.begin_expiry(Some(WallTime(4)), None);
+        draft.begin_expiry(passed(4), None);
         assert_eq!(draft.state.version(), Some(Version(10_001)));
 
-        draft.begin_expiry(Some(WallTime(5)), None);
+        draft.begin_expiry(passed(5), None);
         assert_eq!(draft.apply(&write(1, put(Some(9)))).unwrap().unwrap().version, Version(10_001));
         assert_eq!((draft.state.value, draft.state.ledger.version), (None, Version(10_002)));
+    }
+
+    #[test]
+    fn after_a_start_a_value_expires_only_when_its_whole_lifetime_has_run() {
+        let mut draft = after(None, vec![put(Some(2_000))]);
+        // A later addition, by a clock that is nearly at the expiry, does not shorten the lifetime.
+        draft.wall = WallTime(1_999);
+        draft.apply(&write(2, ADD)).unwrap().unwrap();
+
+        let has_expired_at = |reached, running_ms| {
+            let since_start = Some(ClocksSinceStart { reached: WallTime(reached), running_ms });
+            has_expired(&draft.state, ExpiryClock { since_start, ..passed(0) })
+        };
+        assert!(has_expired_at(2_000, 2_000));
+        assert!(!has_expired_at(1_999, 60_000));
+        assert!(!has_expired_at(u64::MAX, 1_999), "the clocks may be wrong");
     }
 }

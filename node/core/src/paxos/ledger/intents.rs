@@ -5,7 +5,8 @@
 //! Invariant: while a key has an intent, only its `Resolve` changes the value, version or fencing
 //! token.
 
-use shoal_protocol::conditional::{ConditionalWrite, IdempotencyKey, Unmet, Version};
+use shoal_protocol::address::Place;
+use shoal_protocol::conditional::{ConditionalWrite, IdempotencyKey, Stamp, Unmet, Version};
 use shoal_protocol::object::LeaseTerms;
 use shoal_protocol::transaction::{
     ActionKind, ActionResult, AttemptId, IntentName, PendingWrite, RecordState, StepResult,
@@ -14,42 +15,75 @@ use shoal_protocol::transaction::{
 
 use super::{Draft, Unapplied};
 use crate::paxos::detached;
+use crate::quorum::proposing::verdict;
 use crate::rules::Rule;
 
+/// The action of a transaction on this key, before it is prepared.
+struct Preparation<'a> {
+    anchor: &'a Place,
+    idempotency_key: IdempotencyKey,
+    arrived: Stamp,
+    kind: &'a ActionKind,
+    fence: Option<Version>,
+    lacks_space: bool,
+}
+
 impl Draft {
-    /// Applies a step of the transaction with this idempotency key. If it `lacks_space`, it stores
-    /// no new intent.
+    /// Applies a step of the transaction with this idempotency key to the key at `place`. If it
+    /// `lacks_space`, it stores no new intent.
     pub(in crate::paxos) fn step(
         &mut self,
+        place: &Place,
         idempotency_key: IdempotencyKey,
         step: &TransactionStep,
         lacks_space: bool,
     ) -> Result<StepResult, Unapplied> {
         match *step {
-            TransactionStep::Prepare { ref anchor, attempt, arrived, ref kind, fence } => {
-                let version = Version(self.last.0 + 1);
-                let name = IntentName {
-                    anchor: detached(anchor),
+            TransactionStep::Begin {
+                digest,
+                coordinator,
+                overdue,
+                timeouts,
+                arrived,
+                ref kind,
+                fence,
+            } => {
+                self.check_record_key(idempotency_key, digest)?;
+                let action = Preparation {
+                    anchor: place,
                     idempotency_key,
-                    attempt,
                     arrived,
-                    version,
+                    kind,
+                    fence,
+                    lacks_space,
                 };
-                return self.prepare(name, kind, fence, lacks_space);
+
+                match self.record(idempotency_key) {
+                    // This step is applied twice.
+                    Some(&RecordState::Pending { attempt, coordinator: of, .. })
+                        if of == coordinator =>
+                    {
+                        let action = Box::new(self.prepare(attempt, &action)?);
+                        return Ok(StepResult::Begun { attempt, action });
+                    }
+                    Some(RecordState::Pending { attempt, .. }) if Some(*attempt) == overdue => {}
+                    Some(record) => return Ok(StepResult::Record(Some(record.clone()))),
+                    None => self.check_room_for_record()?,
+                }
+
+                let (attempt, action) = self.prepare_anchor(&action)?;
+                let pending = RecordState::Pending { attempt, coordinator, timeouts };
+                self.set_record(idempotency_key, digest, pending);
+                return Ok(StepResult::Begun { attempt, action: Box::new(action) });
+            }
+            TransactionStep::Prepare { ref anchor, attempt, arrived, ref kind, fence } => {
+                let action =
+                    Preparation { anchor, idempotency_key, arrived, kind, fence, lacks_space };
+                return self.prepare(attempt, &action);
             }
             TransactionStep::Resolve { intent, commits } => {
                 self.resolve(intent, commits);
-                // The next request of the batch may bring another intent.
-                self.expire();
                 return Ok(StepResult::Resolved);
-            }
-            TransactionStep::Begin { digest, coordinator, overdue, timeouts } => {
-                let pending = RecordState::Pending {
-                    attempt: AttemptId(self.last.0 + 1),
-                    coordinator,
-                    timeouts,
-                };
-                self.begin_record(idempotency_key, digest, pending, overdue)?;
             }
             TransactionStep::Commit { attempt, ref keys } => {
                 self.commit_record(idempotency_key, attempt, keys)?
@@ -59,7 +93,15 @@ impl Draft {
                 self.refuse_record(idempotency_key, digest, unmet)?
             }
             TransactionStep::Finish(attempt) => self.finish_record(idempotency_key, attempt),
-            TransactionStep::ReadRecord => {}
+            // The proposer serves these without a draft.
+            TransactionStep::ReadRecord | TransactionStep::Turn(_) => {}
+        }
+
+        // The record is in the same row as the anchor's intent, so that needs no round of its own.
+        if let Some(intent) = self.intent_of(place, idempotency_key)
+            && let Some(commits) = verdict(intent, place, self.record(idempotency_key))
+        {
+            self.resolve(intent.version, commits);
         }
         Ok(super::record_in(&self.state.ledger, idempotency_key))
     }
@@ -77,13 +119,41 @@ impl Draft {
         Err(Unapplied::Blocked(Box::new(intent.name.clone())))
     }
 
+    /// Returns the key's intent, if it belongs to this transaction.
+    fn intent_of(&self, anchor: &Place, idempotency_key: IdempotencyKey) -> Option<&IntentName> {
+        let name = &self.state.ledger.intent.as_ref()?.name;
+        (name.idempotency_key == idempotency_key && name.anchor == *anchor).then_some(name)
+    }
+
+    /// Prepares the anchor for a new attempt. After an error, the draft has not changed.
+    fn prepare_anchor(
+        &mut self,
+        action: &Preparation<'_>,
+    ) -> Result<(AttemptId, StepResult), Unapplied> {
+        if action.lacks_space {
+            return Err(Unapplied::TakesSpace);
+        }
+        // The new attempt replaces the one that has left this intent.
+        if let Some(replaced) = self.intent_of(action.anchor, action.idempotency_key) {
+            self.resolve(replaced.version, false);
+        }
+
+        // The attempt shares its ballot with the intent, and takes it also if there is none.
+        let attempt = AttemptId(self.last.0 + 1);
+        let result = self.prepare(attempt, action)?;
+        self.last.0 = attempt.0;
+        Ok((attempt, result))
+    }
+
     fn prepare(
         &mut self,
-        name: IntentName,
-        kind: &ActionKind,
-        fence: Option<Version>,
-        lacks_space: bool,
+        attempt: AttemptId,
+        action: &Preparation<'_>,
     ) -> Result<StepResult, Unapplied> {
+        let &Preparation { anchor, idempotency_key, arrived, kind, fence, lacks_space } = action;
+        let version = Version(self.last.0 + 1);
+        let name =
+            IntentName { anchor: detached(anchor), idempotency_key, attempt, arrived, version };
         if let Some(intent) = &self.state.ledger.intent {
             let held = &intent.name;
             if held.attempt == name.attempt
@@ -144,7 +214,7 @@ impl Draft {
             let value = self.state.expiring_value().filter(|_| *kind == ActionKind::Get);
             ActionResult { version: self.state.version(), number: None, value }
         };
-        StepResult::Prepared { intent: intent.name.version, result }
+        StepResult::Prepared { intent: intent.name.version, result, is_busy: false }
     }
 
     fn resolve(&mut self, version: Version, commits: bool) {
@@ -155,10 +225,12 @@ impl Draft {
         if let Some(WriteIntent { name, write: Some(write) }) =
             taken.filter(|_| commits).map(|intent| *intent)
         {
-            self.state.set_value(write.value);
+            self.set_value(write.value);
             self.state.written_at = self.state.written_at.next_write(self.wall);
             self.state.ledger.fence = write.fence;
             self.state.ledger.version = name.version;
         }
+        // The next request of the batch may bring another intent.
+        self.expire();
     }
 }

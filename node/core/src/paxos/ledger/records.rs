@@ -2,7 +2,8 @@
 //!
 //! Source: docs/design/transactions.md#steps. Units: bytes are estimates of the encoded size.
 //! Invariants: an open record is never dropped. A transaction without a record whose stamp is above
-//! `Ledger::records_dropped` has no outcome yet.
+//! `Ledger::records_dropped`, and above those of the closed records of its slot, has no outcome
+//! yet.
 
 use shoal_protocol::conditional::{IdempotencyKey, Stamp};
 use shoal_protocol::object::Ledger;
@@ -26,27 +27,31 @@ pub(in crate::paxos) fn records_bytes(ledger: &Ledger) -> usize {
 }
 
 impl Draft {
-    pub(super) fn begin_record(
-        &mut self,
-        key: IdempotencyKey,
-        digest: u32,
-        pending: RecordState,
-        overdue: Option<AttemptId>,
-    ) -> Result<(), Unapplied> {
-        self.check_record_key(key, digest)?;
-        if let Some(state) = self.record_mut(key) {
-            if !overdue.is_some_and(|attempt| is_pending_with(state, attempt)) {
-                return Ok(());
-            }
-            *state = pending;
-        } else if self.open_bytes() > RECORDS_BYTES_MAX / 2 {
-            // The other half lets pending records commit.
-            return Err(Unapplied::TooManyRecords);
+    pub(super) fn record(&self, key: IdempotencyKey) -> Option<&RecordState> {
+        let record =
+            self.state.ledger.records.iter().rfind(|record| record.idempotency_key == key)?;
+        Some(&record.state)
+    }
+
+    /// Checks that one more transaction can begin. Half of the room is left for pending records to
+    /// commit.
+    pub(super) fn check_room_for_record(&self) -> Result<(), Unapplied> {
+        if self.open_bytes() > RECORDS_BYTES_MAX / 2 {
+            Err(Unapplied::TooManyRecords)
         } else {
-            self.insert_record(TransactionRecord { idempotency_key: key, digest, state: pending });
+            Ok(())
         }
-        self.last.0 += 1;
-        Ok(())
+    }
+
+    /// Replaces the record of a transaction, or creates it.
+    pub(super) fn set_record(&mut self, key: IdempotencyKey, digest: u32, state: RecordState) {
+        if let Some(known) = self.record_mut(key) {
+            *known = state;
+            return;
+        }
+        let records = &mut self.state.ledger.records;
+        let at = records.partition_point(|other| other.idempotency_key.stamp <= key.stamp);
+        records.insert(at, TransactionRecord { idempotency_key: key, digest, state });
     }
 
     pub(super) fn commit_record(
@@ -90,15 +95,9 @@ impl Draft {
         unmet: &[UnmetAction],
     ) -> Result<(), Unapplied> {
         self.check_record_key(key, digest)?;
-        let refused = RecordState::Refused(unmet.to_vec());
-        match self.record_mut(key) {
-            Some(state) if matches!(state, RecordState::Pending { .. }) => *state = refused,
-            Some(_) => {}
-            None => self.insert_record(TransactionRecord {
-                idempotency_key: key,
-                digest,
-                state: refused,
-            }),
+        if matches!(self.record(key), None | Some(RecordState::Pending { .. })) {
+            self.set_record(key, digest, RecordState::Refused(unmet.to_vec()));
+            self.drop_earlier_records(key);
         }
         Ok(())
     }
@@ -110,7 +109,16 @@ impl Draft {
         {
             let results = keys.iter().map(|key| key.result.clone()).collect();
             *state = RecordState::Finished(results);
+            self.drop_earlier_records(key);
         }
+    }
+
+    /// Drops the closed records that a newly closed one replaces. Its sender has their outcomes, or
+    /// it would not have used the sequence slot again. An open record cannot replace them, because
+    /// an abort would leave nothing to refuse their late repetitions.
+    fn drop_earlier_records(&mut self, closed: IdempotencyKey) {
+        let records = &mut self.state.ledger.records;
+        records.retain(|record| record.state.is_open() || !follows(closed, record.idempotency_key));
     }
 
     /// Drops the closed records that exceed the limits, those with the lowest stamps first.
@@ -138,7 +146,11 @@ impl Draft {
 
     /// Checks that an idempotency key names the record of this transaction, or may get a new
     /// record. Stamps of the future are limited as for stored results.
-    fn check_record_key(&self, key: IdempotencyKey, digest: u32) -> Result<(), Unapplied> {
+    pub(super) fn check_record_key(
+        &self,
+        key: IdempotencyKey,
+        digest: u32,
+    ) -> Result<(), Unapplied> {
         let records = &self.state.ledger.records;
         let dropped = self.state.ledger.records_dropped;
         if let Some(record) = records.iter().rfind(|record| record.idempotency_key == key) {
@@ -154,7 +166,11 @@ impl Draft {
             && (key.stamp > self.stamp_in(CLOCK_AHEAD_MS_MAX)
                 || newest_first().take_while(is_ahead).count() >= ahead_count_max);
 
-        if is_too_far_ahead || (key.stamp <= dropped && !Rule::DroppedRecordsCount.is_broken()) {
+        let is_replaced = records
+            .iter()
+            .any(|later| !later.state.is_open() && follows(later.idempotency_key, key));
+        let may_have_had_outcome = key.stamp <= dropped || is_replaced;
+        if is_too_far_ahead || (may_have_had_outcome && !Rule::DroppedRecordsCount.is_broken()) {
             return Err(Unapplied::IdempotencyKey {
                 fitting: nth_newest(0).min(present).next(self.wall),
             });
@@ -168,17 +184,15 @@ impl Draft {
         Some(&mut record.state)
     }
 
-    fn insert_record(&mut self, record: TransactionRecord) {
-        let records = &mut self.state.ledger.records;
-        let at = records
-            .partition_point(|other| other.idempotency_key.stamp <= record.idempotency_key.stamp);
-        records.insert(at, record);
-    }
-
     fn open_bytes(&self) -> usize {
         let states = self.state.ledger.records.iter().map(|record| &record.state);
         states.filter(|state| state.is_open()).map(bytes_of).sum()
     }
+}
+
+/// Returns whether both idempotency keys have one sequence slot, and `later` the greater stamp.
+fn follows(later: IdempotencyKey, earlier: IdempotencyKey) -> bool {
+    later.slot == earlier.slot && later.stamp > earlier.stamp
 }
 
 fn is_pending_with(state: &RecordState, wanted: AttemptId) -> bool {

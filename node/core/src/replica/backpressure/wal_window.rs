@@ -24,6 +24,8 @@ pub(crate) struct WalWindow {
     /// One bit for each of the last eight timed records: whether its sync was slow.
     slow_bits: u8,
     slow_until: Instant,
+    /// When the last timed record was synced, and how long it had waited.
+    last_sync: Option<(Instant, Duration)>,
 }
 
 impl Default for WalWindow {
@@ -34,6 +36,7 @@ impl Default for WalWindow {
             timed: None,
             slow_bits: 0,
             slow_until: Instant(0),
+            last_sync: None,
         }
     }
 }
@@ -52,6 +55,14 @@ impl WalWindow {
         now < self.slow_until
     }
 
+    /// Returns how long the last timed record has waited, unless that was long ago. A disk that
+    /// hangs counts with the wait so far.
+    pub(crate) fn sync_time(&self, now: Instant) -> Option<Duration> {
+        let last = self.last_sync.filter(|(at, _)| now.since(*at) < SYNC_TIME_LASTS);
+        let waiting = self.timed.map(|(_, since, _)| now.since(since));
+        last.map(|(_, delay)| delay).max(waiting)
+    }
+
     pub(crate) fn appended(&mut self, now: Instant, lsn: Lsn) {
         self.timed.get_or_insert((lsn, now, 0));
     }
@@ -63,6 +74,7 @@ impl WalWindow {
             return;
         };
         let delay = now.since(since);
+        self.last_sync = Some((now, delay));
         self.slow_bits = (self.slow_bits << 1) | u8::from(delay > SLOW_AFTER);
         if delay > SLOW_AFTER && self.slow_bits.count_ones() >= 4 {
             self.slow_until = now + SLOW_FOR;
@@ -93,6 +105,9 @@ const SLOW_AFTER: Duration = Duration::from_millis(500);
 /// How long a disk then counts as slow, so that the warning does not flap, and ends without further
 /// writes.
 const SLOW_FOR: Duration = Duration::from_secs(100);
+/// How long one sync speaks for the disk. With a longer time, a single pause of an idle node would
+/// make it seem slow.
+const SYNC_TIME_LASTS: Duration = Duration::from_secs(2);
 /// A sync of this size takes little longer than an empty one.
 pub(super) const WINDOW_BYTES_MIN: usize = 64 << 10;
 

@@ -1,14 +1,18 @@
 //! Two-phase commit, as its coordinator sees it: begin, prepare, commit, resolve, respond, finish.
 //!
+//! Shape: the anchor is prepared by the step that begins the record, and resolved by the one that
+//! commits it. On busy keys, the transaction first waits for its turn (`queueing`).
 //! Source: docs/design/transactions.md#the-coordinator.
 //! Invariants: each outcome comes from the record, because another node may work on a repetition.
 //! Only the task that has begun an attempt commits it. While the transaction may have taken effect,
 //! each error is `unknown`.
 
+mod queueing;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_protocol::access::Right;
+use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::conditional::{Stamp, Version};
@@ -19,6 +23,8 @@ use shoal_protocol::transaction::{
     StepResult, Transaction, TransactionStep, UnmetAction,
 };
 
+use self::queueing::Queueing;
+pub(super) use self::queueing::TurnPolicy;
 use super::round::{StepRound, is_lasting, record_in, send_unawaited, state_in, step_call};
 use super::{
     TransactionEnd, check_keys, check_read_bytes, check_regions, coordinator_number, give_up_at,
@@ -33,7 +39,10 @@ use crate::task::{Call, RequestResult, TaskContext};
 pub(crate) struct TwoPhaseCommit {
     transaction: Transaction,
     anchor: Place,
+    /// The position of the anchor among the actions.
+    anchor_index: usize,
     digest: u32,
+    queueing: Queueing,
     /// The same in all attempts, so that the transaction becomes the oldest in the end.
     arrived: Stamp,
     give_up_at: Instant,
@@ -54,6 +63,7 @@ pub(crate) struct TwoPhaseCommit {
 #[derive(Debug)]
 enum CommitStage {
     New,
+    WaitingForTurn,
     /// With the pending attempt of another coordinator, and the time at which it is overdue.
     Beginning(Option<(AttemptId, Instant)>),
     Preparing(AttemptId, Vec<UnmetAction>),
@@ -70,16 +80,23 @@ impl TwoPhaseCommit {
         cluster: ClusterView<'_>,
         client: &Call<()>,
         transaction: Transaction,
+        policy: TurnPolicy,
     ) -> Result<Self, RequestError> {
         // Checks and gets hold other writers off, too.
-        for pair in
-            check_keys(cluster, &client.rights, Right::Write, &transaction.actions)?.windows(2)
-        {
+        let right = if policy == TurnPolicy::AsReader { Right::Read } else { Right::Write };
+        for pair in check_keys(cluster, &client.rights, right, &transaction.actions)?.windows(2) {
             check_regions(pair[0], pair[1])?;
         }
-        let anchor = transaction.anchor(|id| cluster.keyspaces[&id].spec.class.n).cloned();
+        let places = || transaction.actions.iter().map(|action| &action.place);
+        let anchor = transaction.anchor(|id| cluster.keyspaces[&id].spec.class.n);
+        let anchor_index =
+            places().position(|place| Some(place) == anchor).ok_or(RequestError::Unsupported)?;
+
+        let queueing = Queueing::new(cluster, client, &transaction, policy);
         Ok(Self {
-            anchor: anchor.ok_or(RequestError::Unsupported)?,
+            anchor: transaction.actions[anchor_index].place.clone(),
+            anchor_index,
+            queueing,
             digest: transaction.digest(),
             arrived: Stamp::of(cluster.now.wall),
             give_up_at: give_up_at(cluster, client),
@@ -95,7 +112,33 @@ impl TwoPhaseCommit {
         })
     }
 
+    pub(super) fn key_hashes(&self) -> &[u64] {
+        &self.queueing.key_hashes
+    }
+
+    /// Sends the first requests, or those that have waited for the timer.
     pub(super) fn advance(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
+        let end = self.send_due(cx)?;
+        self.end_turn(cx);
+        Some(end)
+    }
+
+    pub(super) fn on_result(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        result: RequestResult,
+    ) -> TransactionEnd {
+        let end = if matches!(self.stage, CommitStage::WaitingForTurn) {
+            self.on_turn_result(cx, result)?
+        } else {
+            self.on_step_result(cx, index, result)?
+        };
+        self.end_turn(cx);
+        Some(end)
+    }
+
+    fn send_due(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
         let now = cx.cluster.now.instant;
         if self.round.is_running() {
             self.round.repeat(cx);
@@ -112,9 +155,9 @@ impl TwoPhaseCommit {
             .iter()
             .filter_map(|action| cx.pauses.end(now, action.place.keyspace));
         match ends.max().filter(|_| !self.transaction.is_read_only()) {
-            None => self.begin(cx, None),
+            None => self.queue_or_begin(cx),
             Some(_) if self.give_up_at <= now + LOOK_EVERY => {
-                Some(Err(RequestError::overloaded(Resource::Requests)))
+                self.fail(cx, RequestError::overloaded(Resource::Requests))
             }
             Some(end) => {
                 cx.sleep_until(end.min(now + LOOK_EVERY));
@@ -123,15 +166,21 @@ impl TwoPhaseCommit {
         }
     }
 
-    pub(super) fn on_result(
+    fn on_step_result(
         &mut self,
         cx: &mut TaskContext<'_>,
         index: usize,
         result: RequestResult,
     ) -> TransactionEnd {
         let response = self.round.on_result(cx, index, result);
+        if let Some(ClientResponse::Stepped(result)) = &response
+            && let StepResult::Begun { attempt, action } = &**result
+        {
+            _ = self.round.end();
+            return self.prepare(cx, *attempt, action);
+        }
         if let Some(response) = &response
-            && let Err(error) = self.note(index, response)
+            && let Err(error) = self.note(cx, index, response)
         {
             self.round.fail(error);
         }
@@ -141,15 +190,9 @@ impl TwoPhaseCommit {
             (CommitStage::Preparing(attempt, unmet), ended) => {
                 self.decide(cx, attempt, unmet, ended)
             }
-            (CommitStage::Resolving(attempt, results), Ok(())) => {
-                send_unawaited(
-                    cx,
-                    &self.anchor,
-                    self.transaction.idempotency_key,
-                    TransactionStep::Finish(attempt),
-                );
-                self.succeed(cx, results)
-            }
+            (CommitStage::Resolving(attempt, results), Ok(())) => self.finish(cx, attempt, results),
+            // The anchor was busy for all the time. Only the record makes that the outcome.
+            (CommitStage::Beginning(_), Err(RequestError::Conflict)) => self.refuse(cx, Vec::new()),
             (CommitStage::Reading(results), Ok(())) => Some(Ok(Ok(results))),
             (CommitStage::Closing(error), Err(_)) if is_lasting(&error) => self.fail(cx, error),
             (stage, ended) => match ended.and_then(|()| record_in(response)) {
@@ -162,6 +205,7 @@ impl TwoPhaseCommit {
     /// Notes that the client has gone. Returns whether the transaction has begun, and must go on.
     pub(super) fn detach(&mut self) -> bool {
         self.request_bytes = self.transaction.written_bytes();
+        self.queueing.is_abandoned = true;
         !matches!(self.stage, CommitStage::New)
     }
 
@@ -190,60 +234,113 @@ impl TwoPhaseCommit {
         let blocking_ms = self.blocking_timeout.min(left).as_millis() as u64;
         let recovery_ms = left.as_millis() as u64;
         let timeouts = AttemptTimeouts { blocking_ms, recovery_ms };
+        let KeyAction { kind, fence, .. } = self.transaction.actions[self.anchor_index].clone();
         let step = TransactionStep::Begin {
             digest: self.digest,
             coordinator: coordinator_number(cx),
             overdue,
             timeouts,
+            arrived: self.arrived,
+            kind,
+            fence,
         };
-        self.send_to_anchor(cx, step, CommitStage::Beginning(awaited))
+        self.send_action(cx, self.anchor_index, step);
+        self.stage = CommitStage::Beginning(awaited);
+        None
     }
 
-    fn prepare(&mut self, cx: &mut TaskContext<'_>, attempt: AttemptId) -> TransactionEnd {
+    /// Prepares the other keys, after `Begin` has started this task's attempt.
+    fn prepare(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        attempt: AttemptId,
+        of_anchor: &StepResult,
+    ) -> TransactionEnd {
         // `Begin` would have shown an earlier commit, or have refused the idempotency key.
         self.may_have_committed = false;
         self.attempt_began = cx.cluster.now.instant;
         self.prepared.clear();
-        for (index, KeyAction { place, kind, fence }) in
-            self.transaction.actions.iter().cloned().enumerate()
-        {
-            let anchor = self.anchor.clone();
-            let arrived = self.arrived;
-            let step = TransactionStep::Prepare { anchor, attempt, arrived, kind, fence };
-            let call = step_call(cx, &place, self.transaction.idempotency_key, step);
-            self.round.send(cx, index, Call { deadline: self.give_up_at, ..call });
+        let mut unmet = Vec::new();
+        let noted =
+            self.note_action(cx, self.anchor_index, of_anchor).map(|refusal| unmet.extend(refusal));
+        if noted.is_err() || self.transaction.actions.len() == 1 {
+            return self.decide(cx, attempt, unmet, noted);
         }
-        self.stage = CommitStage::Preparing(attempt, Vec::new());
+
+        for index in 0..self.transaction.actions.len() {
+            if index != self.anchor_index {
+                let KeyAction { kind, fence, .. } = self.transaction.actions[index].clone();
+                let anchor = self.anchor.clone();
+                let step = TransactionStep::Prepare {
+                    anchor,
+                    attempt,
+                    arrived: self.arrived,
+                    kind,
+                    fence,
+                };
+                self.send_action(cx, index, step);
+            }
+        }
+        self.stage = CommitStage::Preparing(attempt, unmet);
         None
     }
 
+    /// Sends the step that prepares the action at `index`.
+    fn send_action(&mut self, cx: &mut TaskContext<'_>, index: usize, step: TransactionStep) {
+        let place = &self.transaction.actions[index].place;
+        let mut call = step_call(cx, place, self.transaction.idempotency_key, step);
+        call.deadline = self.give_up_at;
+        if self.queueing.policy == TurnPolicy::AsReader {
+            call.rights = Rights::ALL;
+        }
+        self.round.send(cx, index, call);
+    }
+
     /// Keeps what a `Prepare` or a read has found for the action at `index`.
-    fn note(&mut self, index: usize, response: &ClientResponse) -> Result<(), RequestError> {
+    fn note(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        response: &ClientResponse,
+    ) -> Result<(), RequestError> {
         if let CommitStage::Reading(results) = &mut self.stage {
             let state = state_in(response)?;
             let result = &mut results[index];
             result.value = state.expiring_value().filter(|_| state.version() == result.version);
-        } else if let CommitStage::Preparing(_, refused) = &mut self.stage {
+        } else if let CommitStage::Preparing(..) = self.stage {
             let ClientResponse::Stepped(stepped) = response else {
                 return Err(RequestError::Unsupported);
             };
-            match &**stepped {
-                StepResult::Prepared { intent, result } => {
-                    let fits = check_read_bytes(self.read_bytes() + value_bytes(result));
-                    let result =
-                        if fits.is_ok() { result.clone() } else { ActionResult::default() };
-                    self.prepared.insert(index, (*intent, result));
-                    return fits;
-                }
-                StepResult::Unmet(unmet) => {
-                    refused.push(UnmetAction { index: index as u16, unmet: *unmet })
-                }
-                StepResult::Record(_) | StepResult::Resolved | StepResult::Blocked { .. } => {
-                    return Err(RequestError::Unsupported);
-                }
+            let refusal = self.note_action(cx, index, stepped)?;
+            if let CommitStage::Preparing(_, unmet) = &mut self.stage {
+                unmet.extend(refusal);
             }
         }
         Ok(())
+    }
+
+    /// Keeps the intent of a prepared action, or returns why it was refused.
+    fn note_action(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        index: usize,
+        stepped: &StepResult,
+    ) -> Result<Option<UnmetAction>, RequestError> {
+        if let StepResult::Unmet(unmet) = stepped {
+            return Ok(Some(UnmetAction { index: index as u16, unmet: *unmet }));
+        }
+        let StepResult::Prepared { intent, result, is_busy } = stepped else {
+            return Err(RequestError::Unsupported);
+        };
+        if *is_busy {
+            cx.contention.busy.insert(cx.cluster.now.instant, self.queueing.key_hashes[index]);
+        }
+
+        // The intent must be dropped even if its value is too much to keep.
+        let fits = check_read_bytes(self.read_bytes() + value_bytes(result));
+        let result = if fits.is_ok() { result.clone() } else { ActionResult::default() };
+        self.prepared.insert(index, (*intent, result));
+        fits.map(|()| None)
     }
 
     /// Commits, refuses or aborts, after the last `Prepare`.
@@ -318,19 +415,13 @@ impl TwoPhaseCommit {
             (Some(RecordState::Refused(unmet)), _) => Some(Ok(Err(unmet))),
             (_, CommitStage::Closing(error)) => self.fail(cx, error),
             (
-                Some(RecordState::Pending { attempt, coordinator, timeouts }),
+                Some(RecordState::Pending { attempt, timeouts, .. }),
                 CommitStage::Beginning(awaited),
-            ) => {
-                if coordinator == coordinator_number(cx) {
-                    self.prepare(cx, attempt)
-                } else {
-                    self.wait_for(cx, attempt, timeouts, awaited)
-                }
-            }
+            ) => self.wait_for(cx, attempt, timeouts, awaited),
             // Another request has aborted the attempt.
             (None | Some(RecordState::Pending { .. }), _) => {
                 if now < self.give_up_at {
-                    self.begin(cx, None)
+                    self.queue_or_begin(cx)
                 } else {
                     self.refuse(cx, Vec::new())
                 }
@@ -394,9 +485,34 @@ impl TwoPhaseCommit {
         } else if Rule::SuccessWaitsForResolves.is_broken() {
             return self.succeed(cx, results);
         }
-        self.round.resolve(cx, self.transaction.idempotency_key, &keys);
+        self.round.resolve(cx, &self.anchor, self.transaction.idempotency_key, &keys);
+        if !self.round.is_running() {
+            return self.finish(cx, attempt, results);
+        }
+
+        // The steps of the next transaction can wait for these at the proposers. A client that has
+        // taken a turn reads first, and would have to settle the intents.
+        if self.queueing.policy == TurnPolicy::IfBusy && self.transaction.turn.is_none() {
+            self.end_turn(cx);
+        }
         self.stage = CommitStage::Resolving(attempt, results);
         None
+    }
+
+    /// Closes the record, after all intents are resolved.
+    fn finish(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        attempt: AttemptId,
+        results: Vec<ActionResult>,
+    ) -> TransactionEnd {
+        send_unawaited(
+            cx,
+            &self.anchor,
+            self.transaction.idempotency_key,
+            TransactionStep::Finish(attempt),
+        );
+        self.succeed(cx, results)
     }
 
     /// Ends with the results of the record, once the gets have their values.
@@ -442,8 +558,11 @@ impl TwoPhaseCommit {
         }
     }
 
+    /// Drops the intents of an attempt that will not commit. The anchor's goes with the record.
     fn drop_intents(&self, cx: &mut TaskContext<'_>) {
-        for (index, (intent, _)) in &self.prepared {
+        for (index, (intent, _)) in
+            self.prepared.iter().filter(|(index, _)| **index != self.anchor_index)
+        {
             let step = TransactionStep::Resolve { intent: *intent, commits: false };
             send_unawaited(
                 cx,

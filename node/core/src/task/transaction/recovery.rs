@@ -15,7 +15,7 @@ use shoal_protocol::transaction::{
 
 use super::patience;
 use super::round::{StepRound, is_dropped, record_in, step_call};
-use crate::task::settling::verdict;
+use crate::quorum::proposing::verdict;
 use crate::task::{RequestResult, TaskContext, TaskStep};
 
 #[derive(Debug)]
@@ -139,8 +139,11 @@ impl TransactionRecovery {
             // with the first again.
             cx.client.deadline =
                 cx.client.deadline + patience(cx.cluster, &self.place) * keys.len() as u32;
-            self.round.resolve(cx, open.idempotency_key, &keys);
+            self.round.resolve(cx, &self.place, open.idempotency_key, &keys);
             self.stage = RecoveryStage::Resolving(attempt);
+            if !self.round.is_running() {
+                self.send(cx, TransactionStep::Finish(attempt), RecoveryStage::LastStep);
+            }
         }
     }
 

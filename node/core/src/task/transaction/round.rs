@@ -39,14 +39,16 @@ impl StepRound {
         self.send(cx, index, call);
     }
 
-    /// Applies the intents of a committed transaction.
+    /// Applies the intents of a committed transaction. That of the anchor was applied by the
+    /// commit.
     pub(super) fn resolve(
         &mut self,
         cx: &mut TaskContext<'_>,
+        anchor: &Place,
         idempotency_key: IdempotencyKey,
         keys: &[PreparedKey],
     ) {
-        for (index, key) in keys.iter().enumerate() {
+        for (index, key) in keys.iter().enumerate().filter(|(_, key)| key.place != *anchor) {
             let step = TransactionStep::Resolve { intent: key.intent, commits: true };
             let call = step_call(cx, &key.place, idempotency_key, step);
             self.send(cx, index, call);
@@ -127,8 +129,7 @@ pub(super) fn step_call(
     idempotency_key: IdempotencyKey,
     step: TransactionStep,
 ) -> Call {
-    let sender = if matches!(step, TransactionStep::Begin { .. } | TransactionStep::Prepare { .. })
-    {
+    let sender = if step.action().is_some() {
         cx.client.clone()
     } else {
         Call::of_node(cx.client.account.clone(), cx.client.deadline)

@@ -2,14 +2,15 @@
 //! existed together between the passes.
 //!
 //! Shape: if the keys keep changing, the snapshot tries once to hold their writers off, by a
-//! two-phase commit of its own.
+//! two-phase commit of its own. Callers that may only read share a tenth of each key's time for
+//! that.
 //! Source: docs/design/transactions.md#snapshots; the double collect of Afek et al. (1993), "Atomic
 //! snapshots of shared memory".
 //! Invariant: a pass begins after all reads of the one before it have ended.
 
 use std::time::Duration;
 
-use shoal_protocol::access::Right;
+use shoal_protocol::access::{Right, Verdict};
 use shoal_protocol::conditional::{IdempotencyKey, Stamp, Unmet, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Versioned;
@@ -18,10 +19,10 @@ use shoal_protocol::transaction::{
     ActionKind, ActionResult, KeyAction, Transaction, TransactionOutcome, UnmetAction,
 };
 
-use super::commit::TwoPhaseCommit;
+use super::commit::{TurnPolicy, TwoPhaseCommit};
 use super::round::{StepRound, state_in};
 use super::{
-    TransactionEnd, check_keys, check_read_bytes, coordinator_number, give_up_at, value_bytes,
+    TransactionEnd, check_keys, check_read_bytes, give_up_at, key_action, node_number, value_bytes,
 };
 use crate::quorum::ClusterView;
 use crate::rules::Rule;
@@ -38,6 +39,8 @@ pub(crate) struct SnapshotRead {
     /// The versions of the pass before it.
     versions: Vec<Version>,
     locking: Option<TwoPhaseCommit>,
+    /// The results of the two-phase commit, while a last pass checks the caller's rights again.
+    unconfirmed: Option<Vec<ActionResult>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -64,6 +67,7 @@ impl SnapshotRead {
             reads: Vec::new(),
             versions: Vec::new(),
             locking: None,
+            unconfirmed: None,
         })
     }
 
@@ -115,7 +119,8 @@ impl SnapshotRead {
     /// Returns the bytes of the values of gets.
     pub(super) fn held_bytes(&self) -> usize {
         let read_bytes: usize = self.reads.iter().map(|read| value_bytes(&read.result)).sum();
-        read_bytes + self.locking.as_ref().map_or(0, TwoPhaseCommit::held_bytes)
+        let unconfirmed_bytes: usize = self.unconfirmed.iter().flatten().map(value_bytes).sum();
+        read_bytes + unconfirmed_bytes + self.locking.as_ref().map_or(0, TwoPhaseCommit::held_bytes)
     }
 
     fn note(
@@ -124,6 +129,9 @@ impl SnapshotRead {
         index: usize,
         state: &Versioned,
     ) -> Result<(), RequestError> {
+        if self.unconfirmed.is_some() {
+            return Ok(());
+        }
         let mut result =
             ActionResult { version: state.version(), number: None, value: state.expiring_value() };
         let mut unmet = None;
@@ -143,6 +151,9 @@ impl SnapshotRead {
     }
 
     fn end_pass(&mut self, cx: &mut TaskContext<'_>) -> TransactionEnd {
+        if let Some(results) = self.unconfirmed.take() {
+            return Some(Ok(Ok(results)));
+        }
         let reads = std::mem::take(&mut self.reads);
         let unmet: Vec<_> = reads
             .iter()
@@ -159,14 +170,19 @@ impl SnapshotRead {
         }
 
         if self.passes_count == PASSES_BEFORE_LOCKING && !reads.iter().any(|read| read.has_lease) {
-            // The client's idempotency key could find the record of an earlier snapshot.
-            let idempotency_key = IdempotencyKey {
-                slot: coordinator_number(cx),
-                stamp: Stamp::of(cx.cluster.now.wall),
+            let idempotency_key = own_idempotency_key(cx);
+            let transaction = Transaction {
+                actions: self.actions.clone(),
+                idempotency_key,
+                is_sent_once: true,
+                turn: None,
             };
-            let transaction =
-                Transaction { actions: self.actions.clone(), idempotency_key, is_sent_once: true };
-            self.locking = TwoPhaseCommit::new(cx.cluster, cx.client, transaction).ok();
+            let policy = if self.is_granted(cx, Right::Write) {
+                TurnPolicy::Always
+            } else {
+                TurnPolicy::AsReader
+            };
+            self.locking = TwoPhaseCommit::new(cx.cluster, cx.client, transaction, policy).ok();
         }
         self.try_again(cx)
     }
@@ -184,9 +200,22 @@ impl SnapshotRead {
                 action.kind != ActionKind::Get || result.version.is_none() || result.value.is_some()
             })
         {
-            return Some(Ok(Ok(results)));
+            if self.is_granted(cx, Right::Read) {
+                return Some(Ok(Ok(results)));
+            }
+            // The caller reads as the member of a group, which it may have left while it waited.
+            self.unconfirmed = Some(results);
+            return self.advance(cx);
         }
         self.try_again(cx)
+    }
+
+    /// Returns whether the caller's own grants, without any group, give `right` on all keys.
+    fn is_granted(&self, cx: &TaskContext<'_>, right: Right) -> bool {
+        self.actions.iter().all(|KeyAction { place, .. }| {
+            let Some(info) = cx.cluster.keyspaces.get(&place.keyspace) else { return false };
+            cx.client.rights.decide(key_action(right, info, place)) == Verdict::Allowed
+        })
     }
 
     /// Goes on while there is time. Late passes come in pairs, with a growing delay between the
@@ -204,6 +233,19 @@ impl SnapshotRead {
     }
 }
 
+/// Returns an idempotency key for the two-phase commit. That of the client could find the record of
+/// an earlier snapshot.
+///
+/// A node uses few slots, so that the records of its snapshots replace each other. The stamp tells
+/// the snapshots of one millisecond apart.
+fn own_idempotency_key(cx: &TaskContext<'_>) -> IdempotencyKey {
+    let slot = node_number(cx).wrapping_add(cx.id.0 % SLOTS_COUNT);
+    let stamp = Stamp(Stamp::of(cx.cluster.now.wall).0 + cx.id.0 % 1_000);
+    IdempotencyKey { slot, stamp }
+}
+
+/// With fewer slots, concurrent snapshots would more often need a second idempotency key.
+const SLOTS_COUNT: u64 = 17;
 /// Guess: so many passes cost less than a two-phase commit.
 const PASSES_BEFORE_LOCKING: u32 = 3;
 /// This allows about a hundred passes in five seconds.

@@ -15,7 +15,6 @@ use shoal_protocol::group::AccessRow;
 use shoal_protocol::object::{Object, Value, Versioned};
 use shoal_protocol::policy::{ACCESS_KEYSPACE, Profile, UserId};
 
-use super::conditional::new_idempotency_key;
 use super::{HttpCaller, Problem, keyspaces, listing};
 use crate::http::memory::RequestMemory;
 
@@ -52,13 +51,11 @@ impl AccessKeyspace {
     }
 
     pub(super) async fn change_profile(&self, id: UserId, change: Change) -> Result<(), Problem> {
-        let write = ConditionalWrite {
-            change,
-            fence: None,
-            idempotency_key: new_idempotency_key(&self.caller)?,
-        };
-        let request =
-            DataRequest::ProposeOnce(self.proposal(Profile::key(id), Some(Box::new(write))));
+        let mut proposal = self.proposal(Profile::key(id), None);
+        let slot = self.caller.site.sequence_slots.for_write(&proposal.place, self.caller.now());
+        let write = ConditionalWrite { change, fence: None, idempotency_key: slot.idempotency_key };
+        proposal.write = Some(Box::new(write));
+        let request = DataRequest::ProposeOnce(proposal);
         let response = self.caller.request(None, ClientRequest::Data(request)).await?;
         let ClientResponse::Decided(outcome) = response else { return Err(Problem::senseless()) };
         outcome.map(drop).map_err(Problem::from)

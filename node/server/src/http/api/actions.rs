@@ -1,7 +1,7 @@
 //! The JSON of a transaction and of its results. `shoal transaction` uses it, too.
 //!
-//! Shape: `{"idempotency_key"?, "actions": [{"at": ADDRESS, ...}]}`, or only the list. A write has
-//! the members of the same operation on one key.
+//! Shape: `{"idempotency_key"?, "turn"?, "actions": [{"at": ADDRESS, ...}]}`, or only the list. A
+//! write has the members of the same operation on one key.
 //! Source: docs/reference/http.md#transactions.
 
 use axum::http::StatusCode;
@@ -13,7 +13,9 @@ use shoal_protocol::conditional::{Change, Condition, IdempotencyKey, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::View;
 use shoal_protocol::time::WallTime;
-use shoal_protocol::transaction::{ACTIONS_COUNT_MAX, ActionKind, ActionResult, UnmetAction};
+use shoal_protocol::transaction::{
+    ACTIONS_COUNT_MAX, ActionKind, ActionResult, TurnId, UnmetAction,
+};
 
 use super::Problem;
 use super::conditional::{RequestedChange, Terms, parse_idempotency_key};
@@ -27,6 +29,8 @@ use crate::json::reports::Versioning;
 #[derive(Debug)]
 pub struct JsonTransaction {
     pub idempotency_key: Option<IdempotencyKey>,
+    /// The turn that the transaction ends.
+    pub turn: Option<TurnId>,
     pub actions: Vec<JsonAction>,
 }
 
@@ -64,16 +68,19 @@ impl JsonTransaction {
     pub fn parse(text: &[u8], now: WallTime) -> Result<Self, RequestError> {
         let bad = |reason| RequestError::BadRequest { reason };
         let invalid = |error: serde_json::Error| bad(format!("invalid transaction: {error}"));
-        let (idempotency_key, list) = if text.trim_ascii_start().starts_with(b"[") {
-            (None, None)
+        let (idempotency_key, turn, list) = if text.trim_ascii_start().starts_with(b"[") {
+            (None, None, None)
         } else {
             let mut members = operation::members(text).map_err(invalid)?;
             let key = take::<String>(&mut members, "idempotency_key").map_err(bad)?;
+            let turn = take::<String>(&mut members, "turn").map_err(bad)?;
+            let turn = turn.as_deref().map(parse_turn_id).transpose().map_err(bad)?;
             let list = members.remove("actions").filter(|_| members.is_empty());
             let list = list.ok_or_else(|| {
-                bad("a transaction has `actions`, and optionally `idempotency_key`".to_owned())
+                bad("a transaction has `actions`, and optionally `idempotency_key` and `turn`"
+                    .to_owned())
             })?;
-            (key.as_deref().map(parse_idempotency_key).transpose().map_err(bad)?, Some(list))
+            (key.as_deref().map(parse_idempotency_key).transpose().map_err(bad)?, turn, Some(list))
         };
 
         let list = list.as_ref().map_or(text, |list| list.get().as_bytes());
@@ -91,7 +98,7 @@ impl JsonTransaction {
                     .map_err(|reason| bad(format!("action {index}: {reason}")))?,
             );
         }
-        Ok(Self { idempotency_key, actions })
+        Ok(Self { idempotency_key, turn, actions })
     }
 
     /// Returns the response to the committed transaction: `{"results": [...]}`.
@@ -141,6 +148,11 @@ impl JsonTransaction {
         Problem::new(StatusCode::CONFLICT, "refused", reasons.join("; "))
             .with(json!({ "unmet": documents }))
     }
+}
+
+pub(super) fn parse_turn_id(text: &str) -> Result<TurnId, String> {
+    let invalid = |_| "the id of a turn must be 1 to 16 hexadecimal digits".to_owned();
+    u64::from_str_radix(text, 16).map(TurnId).map_err(invalid)
 }
 
 fn read_action(item: &RawValue, now: WallTime) -> Result<JsonAction, String> {

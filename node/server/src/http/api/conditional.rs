@@ -231,13 +231,14 @@ impl AddressedObject {
         }
         change.expire_by_default(expiry);
         let is_acquire = matches!(change, Change::Acquire { .. });
-        let write = ConditionalWrite {
-            change,
-            fence: terms.fence,
-            idempotency_key: terms
-                .idempotency_key
-                .map_or_else(|| new_idempotency_key(caller), Ok)?,
+        let own_slot;
+        let idempotency_key = if let Some(given) = terms.idempotency_key {
+            given
+        } else {
+            own_slot = caller.site.sequence_slots.for_write(&self.place, caller.now());
+            own_slot.idempotency_key
         };
+        let write = ConditionalWrite { change, fence: terms.fence, idempotency_key };
 
         let proposal = Proposal {
             place: self.place.clone(),
@@ -339,14 +340,6 @@ fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>
         (value, None) => Ok(value),
         (_, Some(_)) => Err(Problem::request(format!("{name}: duplicate header; send it once"))),
     }
-}
-
-/// Returns an idempotency key for a request that has none.
-pub(super) fn new_idempotency_key(caller: &HttpCaller) -> Result<IdempotencyKey, Problem> {
-    Ok(IdempotencyKey {
-        slot: getrandom::u64().map_err(Problem::damaged)?,
-        stamp: Stamp::of(caller.now()),
-    })
 }
 
 pub(super) fn parse_idempotency_key(text: &str) -> Result<IdempotencyKey, String> {

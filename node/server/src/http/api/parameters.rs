@@ -239,7 +239,9 @@ mod tests {
         let defaults = match method {
             _ if path.ends_with("}/collections") => json!(CollectionsParameters::default()),
             _ if path.starts_with(QUERY) => json!(QueryParameters::default()),
-            _ if path == TRANSACTION => json!(TransactionParameters::default()),
+            _ if path == TRANSACTION || path == "/v1/turn" => {
+                json!(TransactionParameters::default())
+            }
             "get" if path == USERS => json!(UsersParameters::default()),
             "get" if path == GROUPS => json!(GroupsParameters::default()),
             _ if !path.starts_with(DATA) && path != BATCH => json!({}),

@@ -1,4 +1,5 @@
-//! Transactions and snapshots: `POST /v1/transaction`. Their JSON is in `actions`.
+//! Transactions and snapshots: `POST /v1/transaction`. Their JSON is in `actions`. `POST /v1/turn`
+//! waits for a turn on busy keys.
 //!
 //! Source: docs/reference/http.md#transactions.
 //! Invariant: the response to a commit is never replaced by `overloaded`, which would say that
@@ -8,11 +9,15 @@ use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
 use shoal_protocol::client::{ClientRequest, ClientResponse};
-use shoal_protocol::transaction::{KeyAction, Transaction};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::transaction::{
+    ACTIONS_COUNT_MAX, KeyAction, Transaction, TurnCommand, TurnRequest,
+};
 
-use super::actions::{JsonAction, JsonTransaction};
-use super::conditional::{Terms, new_idempotency_key};
+use super::actions::{JsonAction, JsonTransaction, parse_turn_id};
+use super::conditional::Terms;
 use super::parameters::{self, TransactionParameters};
 use super::{AddressedObject, HttpCaller, JSON, Problem};
 
@@ -33,8 +38,15 @@ pub(super) async fn run(
         let place = AddressedObject::find(&caller, at).await?.place;
         actions.push(KeyAction { place, kind: kind.clone(), fence: *fence });
     }
-    let idempotency_key = given.map_or_else(|| new_idempotency_key(&caller), Ok)?;
-    let transaction = Transaction { actions, idempotency_key, is_sent_once: given.is_none() };
+    let own_slot;
+    let idempotency_key = if let Some(given) = given {
+        given
+    } else {
+        own_slot = caller.site.sequence_slots.for_transaction(caller.now());
+        own_slot.idempotency_key
+    };
+    let transaction =
+        Transaction { actions, idempotency_key, is_sent_once: given.is_none(), turn: sent.turn };
     let is_read_only = transaction.is_read_only();
 
     let response =
@@ -52,3 +64,48 @@ pub(super) async fn run(
     }
     Ok(([(CONTENT_TYPE, JSON)], Box::<str>::from(text).into_string()).into_response())
 }
+
+/// The body of `POST /v1/turn`. Exactly one of the lists is given.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TurnDocument {
+    id: String,
+    take: Option<Vec<String>>,
+    end: Option<Vec<String>>,
+}
+
+pub(super) async fn turn(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Response, Problem> {
+    let TransactionParameters { timeout_ms } = parameters::read(&uri)?;
+    if body.len() > TURN_BYTES_MAX {
+        let limit = "transaction_bytes".into();
+        return Err(RequestError::Limit {
+            limit,
+            actual: body.len() as u64,
+            max: TURN_BYTES_MAX as u64,
+        }
+        .into());
+    }
+    let sent =
+        caller.beside(body.len(), move || serde_json::from_slice::<TurnDocument>(&body)).await?;
+    let sent = sent.map_err(|error| Problem::request(format!("invalid turn: {error}")))?;
+
+    let id = parse_turn_id(&sent.id).map_err(Problem::request)?;
+    let (command, addresses) = match (sent.take, sent.end) {
+        (Some(addresses), None) => (TurnCommand::Take, addresses),
+        (None, Some(addresses)) => (TurnCommand::End, addresses),
+        _ => return Err(Problem::request("a turn has either `take` or `end`")),
+    };
+    // One address too many is enough for the node to refuse the request.
+    let mut places = Vec::new();
+    for at in addresses.iter().take(ACTIONS_COUNT_MAX + 1) {
+        places.push(AddressedObject::find(&caller, at).await?.place);
+    }
+
+    caller
+        .request(timeout_ms, ClientRequest::Turn(Box::new(TurnRequest { id, places, command })))
+        .await?;
+    Ok(([(CONTENT_TYPE, JSON)], "{}").into_response())
+}
+
+/// Largest body of a turn: the longest addresses, with each byte escaped.
+const TURN_BYTES_MAX: usize = 512 << 10;

@@ -61,6 +61,9 @@ struct SettingsMembers {
     area: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     confined: bool,
+    /// Left out if the area's consistent keyspaces are in all its regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    consistent_regions: Option<Vec<String>>,
 }
 
 const fn three() -> u8 {
@@ -116,6 +119,7 @@ impl From<&KeyspaceInfo> for KeyspaceSettings {
 
 impl From<KeyspaceSettings> for SettingsMembers {
     fn from(KeyspaceSettings { spec, area }: KeyspaceSettings) -> Self {
+        let consistent_regions = area.as_ref().and_then(|area| area.consistent_regions.clone());
         let (area, regions, confined) =
             area.map(|area| (area.name, area.regions, area.is_confined)).unwrap_or_default();
         let size = |size| if size == 0 { Size::Majority } else { Size::Count(size) };
@@ -138,6 +142,7 @@ impl From<KeyspaceSettings> for SettingsMembers {
             regions,
             area,
             confined,
+            consistent_regions,
         }
     }
 }
@@ -165,13 +170,26 @@ impl TryFrom<SettingsMembers> for KeyspaceSettings {
         };
 
         let class = ReplicationClass::new(settings.n, size(settings.r), size(settings.w));
-        let SettingsMembers { level, regions, area: name, confined: is_confined, .. } = settings;
+        let SettingsMembers {
+            level,
+            regions,
+            area: name,
+            confined: is_confined,
+            consistent_regions,
+            ..
+        } = settings;
         let is_placed = !regions.is_empty() || !name.is_empty();
         if is_confined && !is_placed {
             return Err("`confined` needs `regions`");
         }
+        if consistent_regions.is_some() && !is_placed {
+            return Err("`consistent_regions` needs `regions`");
+        }
         let spec = KeyspaceSpec { class, layout, kind, no_dictionary, ttl_s, level };
-        Ok(Self { spec, area: is_placed.then_some(Area { name, regions, is_confined }) })
+        Ok(Self {
+            spec,
+            area: is_placed.then_some(Area { name, regions, is_confined, consistent_regions }),
+        })
     }
 }
 

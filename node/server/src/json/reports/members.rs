@@ -80,6 +80,7 @@ pub const fn state_word(liveness: Liveness) -> &'static str {
 const fn condition_word(condition: MemberCondition) -> &'static str {
     match condition {
         MemberCondition::Working => "working",
+        MemberCondition::Slow => "slow",
         MemberCondition::Incomplete => "incomplete",
         MemberCondition::DiskFull => "disk_full",
         MemberCondition::DiskStalled => "disk_stalled",

@@ -119,7 +119,7 @@ impl RowsWriter {
         self.check_next_dictionary()?;
         if let Some(by) = work.expired_by {
             self.collect_expired(work, by, &mut swept)?;
-            self.list_expired(by, &mut swept)?;
+            self.list_expired(work.doubted_time.map_or(by, |doubted| doubted.max(by)), &mut swept)?;
         }
         let smaller = work
             .pass

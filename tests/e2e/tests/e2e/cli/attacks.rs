@@ -73,6 +73,7 @@ pub(super) fn send_request(
         ("PUT", "/v1/keyspaces/app/indexes/i") => r#"{"paths":["due"]}"#,
         ("PATCH", "/v1/quotas") => r#"{"scope":"app","limit_bytes":null}"#,
         ("POST", "/v1/transaction") => r#"{"actions":[{"at":"app/c/k","get":true}]}"#,
+        ("POST", "/v1/turn") => r#"{"id":"1","take":["app/c/k"]}"#,
         ("POST", "/v1/groups") => r#"{"kind":"project"}"#,
         ("PATCH", _) if path.starts_with("/v1/groups/") => r#"{"public":true}"#,
         ("POST", _) if path.ends_with("/members") => {

@@ -79,6 +79,22 @@ fn a_confined_keyspace_is_restored_as_confined_and_moves_only_on_command() {
     run("region add ap --wait").ok();
     let app: Value = serde_json::from_str(&run("keyspace show app --json").ok()).unwrap();
     assert_eq!(app["regions"], json!(["eu", "us", "ap"]));
+    // The consistent keyspaces have not followed. The remedy that `status` names works as it
+    // stands.
+    let consistent_regions = || {
+        let core: Value = serde_json::from_str(&run("keyspace show core --json").ok()).unwrap();
+        core["consistent_regions"].clone()
+    };
+    assert_eq!(consistent_regions(), json!(["eu", "us"]));
+    let status = run("status");
+    let said = status.out + &status.err;
+    let remedy =
+        said.split('`').find_map(|part| part.strip_prefix("shoal area set ")).expect(&said);
+    run(&format!("area set {remedy} --wait")).ok();
+    assert_eq!(consistent_regions(), json!(["eu"]));
+    run("keyspace set core --regions us").fails("usage", 2);
+    run("area set default --consistent-regions mars").fails("bad_request", 2);
+
     run("region remove eu").fails("layout_refused", 5);
     run("keyspace set copy --regions us --wait").ok();
     assert_eq!(run("get copy/users/ada --via-region us").ok(), "1\n");

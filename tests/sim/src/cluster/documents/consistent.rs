@@ -49,6 +49,7 @@ impl Application<'_> {
                 actions,
                 idempotency_key,
                 is_sent_once: true,
+                turn: None,
             }))
         } else {
             let write = Some(Box::new(ConditionalWrite { change, fence, idempotency_key }));

@@ -213,6 +213,7 @@ impl Tale {
             | PeerResponse::Regions(_)
             | PeerResponse::Decided(_)
             | PeerResponse::Stepped(_)
+            | PeerResponse::Timed { .. }
             | PeerResponse::Processes { .. }
             | PeerResponse::Members(_)
             | PeerResponse::Watch(_)

@@ -53,6 +53,9 @@ impl World {
             Act::Halt(node) => self.halt(node),
             Act::Boot(node) => self.boot(node),
             Act::Freeze(node, time) => {
+                if self.hosts[node].still_until < self.now && self.is_running(node) {
+                    self.network.note_running(node);
+                }
                 let until = &mut self.hosts[node].still_until;
                 *until = (*until).max(self.now + time);
             }

@@ -158,6 +158,22 @@ impl Network {
         connection.silent_since.is_some_and(|since| now.since(since) >= notice)
     }
 
+    /// Notes that a callee runs at this moment, so that those who reach it have just heard from it.
+    /// `is_broken` only takes samples, and would mistake many short freezes for a long one.
+    pub(super) fn note_running(&mut self, callee: usize) {
+        let heard: Vec<Pair> = self
+            .connections
+            .keys()
+            .copied()
+            .filter(|&(from, to)| {
+                to == callee && self.passes((from, to)) && self.passes((to, from))
+            })
+            .collect();
+        for pair in heard {
+            self.connections.entry(pair).and_modify(|connection| connection.silent_since = None);
+        }
+    }
+
     /// Closes a connection at the callee. Its calls are lost from now on, and the caller notices
     /// that later.
     pub(super) fn close_by_callee(&mut self, pair: Pair) {

@@ -8,8 +8,7 @@ use shoal_protocol::client::{ClientRequest, ClusterRequest};
 use shoal_protocol::conditional::{IdempotencyKey, Proposal, Stamp};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::transaction::{
-    ActionKind, AttemptTimeouts, KeyAction, PreparedKey, RecordState, StepResult, Transaction,
-    TransactionStep,
+    ActionKind, AttemptTimeouts, KeyAction, PreparedKey, StepResult, Transaction, TransactionStep,
 };
 
 use super::*;
@@ -55,7 +54,7 @@ impl Bank {
             fence: None,
         };
         let actions = vec![action(from, -amount), action(from + 1, amount)];
-        let transaction = Transaction { actions, idempotency_key, is_sent_once: true };
+        let transaction = Transaction { actions, idempotency_key, is_sent_once: true, turn: None };
         self.stage.send_in_background(1, ClientRequest::Transaction(transaction.into()))
     }
 
@@ -196,11 +195,12 @@ fn a_backup_waits_for_the_outcome_of_an_intent_before_its_position() {
                     coordinator: 0,
                     overdue: None,
                     timeouts: AttemptTimeouts::NONE,
+                    arrived: key.stamp,
+                    kind: add(-1),
+                    fence: None,
                 },
             );
-            let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = begun else {
-                panic!("{begun:?}")
-            };
+            let StepResult::Begun { attempt, .. } = begun else { panic!("{begun:?}") };
             let keys = [(0, -1), (1, 1)].map(|(account, by)| {
                 let anchor = anchor.clone();
                 let arrived = key.stamp;
@@ -210,7 +210,7 @@ fn a_backup_waits_for_the_outcome_of_an_intent_before_its_position() {
                     key,
                     TransactionStep::Prepare { anchor, attempt, arrived, kind, fence: None },
                 );
-                let StepResult::Prepared { intent, result } = prepared else {
+                let StepResult::Prepared { intent, result, .. } = prepared else {
                     panic!("{prepared:?}")
                 };
                 PreparedKey { place: bank.accounts[account].place.clone(), intent, result }

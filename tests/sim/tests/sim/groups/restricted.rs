@@ -29,6 +29,7 @@ fn transact(teams: &mut Teams, places: &[Place], change: &Change) -> ClientReque
         actions,
         idempotency_key,
         is_sent_once: true,
+        turn: None,
     }))
 }
 
@@ -139,7 +140,8 @@ fn an_action_of_a_transaction_is_restricted_like_its_single_write() {
                     fence: None,
                 },
             ];
-            let transaction = Transaction { actions, idempotency_key, is_sent_once: true };
+            let transaction =
+                Transaction { actions, idempotency_key, is_sent_once: true, turn: None };
             expect(teams, user, ClientRequest::Transaction(Box::new(transaction)), wanted)?;
             same(state_at(teams, ADA, other).value.is_some(), wanted == "ok")?;
         }

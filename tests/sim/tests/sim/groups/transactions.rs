@@ -27,6 +27,7 @@ fn a_transaction_needs_the_group_of_each_key_whichever_is_the_anchor() {
                 actions: actions.collect(),
                 idempotency_key: fresh_key(teams),
                 is_sent_once: true,
+                turn: None,
             };
             expect(teams, user, ClientRequest::Transaction(Box::new(transaction)), wanted)?;
             same(

@@ -18,9 +18,10 @@ use shoal_protocol::transaction::{
 use shoal_sim::cluster::stage::{CONSISTENT, Stage};
 use shoal_sim::conditional::history::number_in;
 
-/// The anchor of scripted attempts, and another key. Both are absent at first.
+/// The anchor of scripted attempts, and two other keys. All are absent at first.
 pub(super) const A: &str = "a";
 pub(super) const B: &str = "b";
+pub(super) const C: &str = "c";
 
 pub(super) struct Accounts {
     pub(super) stage: Stage,
@@ -64,6 +65,7 @@ impl Accounts {
             actions,
             idempotency_key,
             is_sent_once: false,
+            turn: None,
         }))
     }
 
@@ -127,25 +129,24 @@ impl Accounts {
         self.stage.newest_state(&place)
     }
 
+    /// Begins an attempt that deposits to `A`. A `prepare` of `A` then finds its intent.
     pub(super) fn begin(&mut self) -> ScriptedAttempt {
         let idempotency_key = self.idempotency_key();
         self.begin_over(ScriptedAttempt { idempotency_key, id: AttemptId(0) })
     }
 
     pub(super) fn begin_over(&mut self, earlier: ScriptedAttempt) -> ScriptedAttempt {
-        let result = self.step(
-            earlier,
-            A,
-            TransactionStep::Begin {
-                digest: 1,
-                coordinator: earlier.id.0,
-                overdue: Some(earlier.id),
-                timeouts: AttemptTimeouts::NONE,
-            },
-        );
-        let StepResult::Record(Some(RecordState::Pending { attempt, .. })) = result else {
-            panic!("{result:?}")
+        let begin = TransactionStep::Begin {
+            digest: 1,
+            coordinator: earlier.id.0,
+            overdue: Some(earlier.id),
+            timeouts: AttemptTimeouts::NONE,
+            arrived: earlier.idempotency_key.stamp,
+            kind: ActionKind::Write(super::DEPOSIT),
+            fence: None,
         };
+        let result = self.step(earlier, A, begin);
+        let StepResult::Begun { attempt, .. } = result else { panic!("{result:?}") };
         ScriptedAttempt { id: attempt, ..earlier }
     }
 
@@ -162,7 +163,7 @@ impl Accounts {
             key,
             TransactionStep::Prepare { anchor, attempt: attempt.id, arrived, kind, fence: None },
         ) {
-            StepResult::Prepared { intent, result } => {
+            StepResult::Prepared { intent, result, .. } => {
                 PreparedKey { place: self.place(key), intent, result }
             }
             other => panic!("{other:?} to a prepare"),

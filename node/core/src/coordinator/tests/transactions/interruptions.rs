@@ -11,7 +11,6 @@ fn a_transaction_frees_its_keys_after_its_client_has_gone() {
     script.prepare(prepared());
     script.run(|coordinator, cluster, _| coordinator.forget(cluster.now.instant, |_| true));
     script.reply("a Commit", record(committed()));
-    script.resolve("a", true);
     script.resolve("b", true);
     script.reply("a Finish", record(None));
     assert_eq!((script.outcome(), script.scene.coordinator.budget.held()), ("open", 0));
@@ -25,7 +24,7 @@ fn an_attempt_asks_for_twice_the_time_of_the_aborted_one() {
     script.reply("a Commit", record(None));
     let wanted = AttemptTimeouts { blocking_ms: 3_000, recovery_ms: 3_500 };
     assert!(
-        matches!(script.open[2].1.step(), Some(TransactionStep::Begin { timeouts, .. }) if *timeouts == wanted)
+        matches!(script.open[1].1.step(), Some(TransactionStep::Begin { timeouts, .. }) if *timeouts == wanted)
     );
 }
 
@@ -72,7 +71,6 @@ fn a_key_of_a_dropped_keyspace_counts_as_resolved() {
     script.scene.keyspaces.remove(&id);
     script.scene.dropped.insert(id, id);
     script.reply("a Commit", record(committed()));
-    script.resolve("a", true);
     script.reply("a Finish", record(None));
     assert_eq!(script.outcome(), "ok");
 }
@@ -82,8 +80,7 @@ fn gets_above_the_limit_abort_the_attempt_and_free_all_keys() {
     let mut script = ScriptedProposers::writing();
     let result =
         ActionResult { value: Some(Value::json("1".repeat(TRANSACTION_BYTES_MAX))), ..result() };
-    script.prepare(stepped(StepResult::Prepared { intent: Version(5), result }));
-    script.resolve("a", false);
+    script.prepare(stepped(StepResult::Prepared { intent: Version(5), result, is_busy: false }));
     script.resolve("b", false);
     script.reply("a Abort", record(None));
     assert_eq!(script.outcome(), "limit");

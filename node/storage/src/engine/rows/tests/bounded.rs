@@ -89,6 +89,7 @@ impl World {
             });
             let (dropped, lww, free_space) = Default::default();
             let work = Sweep {
+                doubted_time: None,
                 dropped,
                 expired_by: None,
                 lww,

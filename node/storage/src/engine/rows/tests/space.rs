@@ -78,6 +78,7 @@ fn while_space_is_scarce_a_row_that_is_due_again_keeps_a_small_expired_value() {
     let expired_by = Some(WallTime(10));
     let mut lap = |free_space| {
         let work = Sweep {
+            doubted_time: None,
             dropped: Arc::default(),
             expired_by,
             lww: Arc::clone(&lww),

@@ -49,6 +49,7 @@ impl World {
             may_compact: false,
             pass: None,
             free_space: DiskSpace::Enough,
+            doubted_time: None,
         }
     }
 
@@ -98,6 +99,7 @@ fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
     let mut world = expiring();
     let lww = Arc::clone(&world.lww);
     let work = Sweep {
+        doubted_time: None,
         dropped: Arc::default(),
         expired_by: Some(WallTime(204)),
         lww,
@@ -127,6 +129,7 @@ fn rows_that_a_lap_leaves_out_count_against_the_chunk_of_a_sweep() {
     let mut world = expiring();
     let (dropped, lww, free_space) = Default::default();
     let work = Sweep {
+        doubted_time: None,
         dropped,
         expired_by: Some(WallTime(204)),
         lww,
@@ -265,6 +268,7 @@ fn sweeps_list_all_held_locks_in_chunks_and_no_other_rows() {
 
     let mut world = World::new();
     let work = Sweep {
+        doubted_time: None,
         dropped: Arc::default(),
         expired_by: None,
         lww: Arc::default(),

@@ -26,8 +26,12 @@ fn a_hundred_keys_change_once_and_together_under_a_lower_limit_of_requests() {
             fence: None,
         });
         let idempotency_key = IdempotencyKey { slot, stamp: Stamp::of(now().wall) };
-        let transaction =
-            Transaction { actions: actions.collect(), idempotency_key, is_sent_once: false };
+        let transaction = Transaction {
+            actions: actions.collect(),
+            idempotency_key,
+            is_sent_once: false,
+            turn: None,
+        };
         let response = rig.request(ClientRequest::Transaction(Box::new(transaction)));
         let Ok(ClientResponse::Transacted(outcome)) = response else { panic!("{response:?}") };
         outcome

@@ -102,6 +102,7 @@ impl Scene {
             view: ViewId(0),
             alive: &(1..=3).map(NodeId).collect(),
             suspects: &BTreeSet::new(),
+            slow: &BTreeSet::new(),
             far: &BTreeMap::new(),
             in_other_zones: &BTreeSet::new(),
             replaced: &BTreeMap::new(),
