@@ -9,8 +9,9 @@
 import { ShoalError } from './errors.js';
 import { Call, onAbort, sleep } from './http/call.js';
 import { patchMembers } from './http/documents.js';
+import { Slots } from './http/slots.js';
 import * as transactions from './http/transaction.js';
-import { CHANGED, errorOf, keyspaceOf, newSlot, transportOf } from './http/transport.js';
+import { CHANGED, errorOf, keyspaceOf, transportOf } from './http/transport.js';
 import { Query } from './query/query.js';
 import { memberAt, noteDigits, withDigits } from './values/digits.js';
 import { checkJson, parseExact, stringify } from './values/json.js';
@@ -44,6 +45,7 @@ export class Nodes {
   #transport;
   // By address: the exact value of the last read, if it has long numbers.
   #digits = new Map();
+  #slots = new Slots();
 
   constructor(transport) {
     this.#transport = transport;
@@ -84,12 +86,8 @@ export class Nodes {
     });
     if (actions.every((action) => action.get || action.check))
       return this.#transport.request(requestOf(), call);
-    return this.#transport.decideAs(
-      given ?? `${newSlot()}:${Date.now() * 1000}`,
-      requestOf,
-      call,
-      !!given,
-    );
+    if (given != null) return this.#transport.decideAs(given, requestOf, call, !!given);
+    return this.#slots.use((key) => this.#transport.decideAs(key, requestOf, call));
   };
 
   // One operation is sent as a batch, which has the address in its body, because a URL cannot have
