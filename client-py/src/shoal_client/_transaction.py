@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import inspect
 import random
-import secrets
 import time
 from collections.abc import Callable, Sequence
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ._atomic import with_atomic_paths
@@ -314,38 +313,57 @@ def perform(
     keyspace = yield from _most_confined(
         cluster, [action["at"].split("/")[0] for action in encoded], deadline
     )
-    is_write = not all(action.get("get") or action.get("check") for action in encoded)
-    idempotency_key = callers_key or f"{secrets.token_hex(8)}:{time.time_ns() // 1000}"
+    request = Request("POST", "transaction", first_address=keyspace)
+    members: Json = {"actions": encoded}
 
-    while True:
-        body = encode_json(
-            {"actions": encoded, **({"idempotency_key": idempotency_key} if is_write else {})}
-        )
-        request = Request(
-            "POST",
-            "transaction",
-            body=body,
-            repeat="counts_once" if is_write else "reads",
-            first_address=keyspace,
-        )
-        try:
-            return (
-                yield from cluster.request(
-                    request, deadline, lambda response: each(response["results"], dict)
-                )
-            )
-        except ShoalError as error:
-            if error.code == "unknown" or error.code == "idempotency_key_refused" and callers_key:
-                unknown = UnknownOutcome(error.detail)
-                unknown.problem = {"idempotency_key": idempotency_key}
-                raise unknown from None
-            if error.code != "idempotency_key_refused":
-                error.unmet = [
-                    {**one, "at": actions[one["index"]]["at"]}
-                    for one in error.problem.get("unmet", [])
-                ]
-                raise
-            idempotency_key = error.problem["idempotency_key"]
+    try:
+        if all(action.get("get") or action.get("check") for action in encoded):
+            request = replace(request, body=encode_json(members))
+            return (yield from cluster.request(request, deadline, _results_of))
+
+        commit = _Commit(cluster, replace(request, repeat="counts_once"), members, deadline)
+        if callers_key:
+            return (yield from commit.send(callers_key, may_be_used=True))
+        with cluster.writer.commit_slots.idempotency_key() as idempotency_key:
+            return (yield from commit.send(idempotency_key, may_be_used=False))
+    except ShoalError as error:
+        error.unmet = [
+            {**one, "at": actions[one["index"]]["at"]} for one in error.problem.get("unmet", [])
+        ]
+        raise
+
+
+@dataclass
+class _Commit:
+    """A transaction that writes. `members` are those of its body, without the idempotency key."""
+
+    cluster: Cluster
+    request: Request
+    members: Json
+    deadline: float
+
+    def send(self, idempotency_key: str, *, may_be_used: bool) -> Call[list[Json]]:
+        """Sends it until there is a verdict. A key that an earlier call may have used is never
+        replaced.
+        """
+        while True:
+            body = encode_json({**self.members, "idempotency_key": idempotency_key})
+            request = replace(self.request, body=body)
+            try:
+                return (yield from self.cluster.request(request, self.deadline, _results_of))
+            except ShoalError as error:
+                is_key_refused = error.code == "idempotency_key_refused"
+                if error.code == "unknown" or (is_key_refused and may_be_used):
+                    unknown = UnknownOutcome(error.detail)
+                    unknown.problem = {"idempotency_key": idempotency_key}
+                    raise unknown from None
+                if not is_key_refused:
+                    raise
+                idempotency_key = error.problem["idempotency_key"]
+
+
+def _results_of(response: Json) -> list[Json]:
+    return each(response["results"], dict)
 
 
 def gets_of(addresses: Sequence[Address | str]) -> list[Json]:

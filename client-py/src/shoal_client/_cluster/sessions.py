@@ -18,6 +18,7 @@ from .._data import Written
 from .._errors import PendingWrite, ShoalError, UnknownOutcome
 from .request import Request
 from .retries import Retries
+from .slots import Slots
 
 if TYPE_CHECKING:
     from .cluster import Cluster
@@ -59,6 +60,7 @@ class Writer:
         self._slot = secrets.token_hex(8)
         self._holder_slot = secrets.token_hex(8)
         self._stamp = 0
+        self.commit_slots = Slots()
 
     def write(self, request: Request, deadline: float) -> Call[Written]:
         """Sends a write in the way of its keyspace, until there is a verdict. The caller holds the
