@@ -12,7 +12,10 @@
 // - `guard(request, region, send)`, which makes each attempt, and can send other requests to the
 //   chosen node;
 // - `attemptMs`, the least time for an attempt; `isUrgent`, if it waits for no other call; and a
-//   number of nodes to `skip`.
+//   number of nodes to `skip`;
+// - `mayWait`, if a healthy node can hold it in a queue, and `isUnjudged`, if its time says nothing
+//   about a node;
+// - a `pool` of `poolSize` attempts in flight, if it does not count towards the usual ones.
 // *Routes* have `locate(request, call)`, which resolves to `{ count, choose(failed) }`, and learn
 // from `failed` and `served`. Servers override `attempt` and `deliver` (server/transport.js).
 // Source: docs/design/requests.md#retries.
@@ -46,6 +49,10 @@ export const VERDICTS = [
 const ATTEMPT_PART = 0.3;
 // The node gets this part of an attempt's time, so that its response still arrives.
 const NODE_PART = 0.9;
+// A request that may wait gives the node all of the call's time, except this much for the response.
+const RESPONSE_MS = 100;
+// Its attempt lasts until the deadline if less than this time would be left for another one.
+const LAST_ATTEMPT_MS = 1000;
 // Attempts in flight. Each takes a connection, unless it is in a batch.
 const REQUESTS_MAX = 64;
 const PAUSE_FIRST_MS = 25;
@@ -270,7 +277,7 @@ export class Transport {
   async deliver(delivery, call) {
     const { request, node, headers, ms } = delivery;
     const { method, body } = request;
-    const url = this.urlFor(node, request, ms);
+    const url = this.urlFor(node, request, request.mayWait ? call.leftMs : ms);
 
     call.signal?.throwIfAborted();
     delivery.isSent = ms > 0;
@@ -281,10 +288,12 @@ export class Transport {
   // Returns the URL of a request for which the client waits `ms`.
   urlFor(node, request, ms) {
     const { path } = request;
-    const setsDeadline = !this.#options.failsFast && /^(data|query|batch|transaction)\b/.test(path);
+    const setsDeadline =
+      !this.#options.failsFast && /^(data|query|batch|transaction|turn)\b/.test(path);
+    const nodeMs = Math.max(ms * NODE_PART, request.mayWait ? ms - RESPONSE_MS : 0);
     const takesLevel = /^(data|query|batch|keyspaces\/[^/]+\/collections)\b/.test(path);
     return urlOf(node, request, {
-      timeout_ms: setsDeadline ? Math.max(1, Math.floor(ms * NODE_PART)) : null,
+      timeout_ms: setsDeadline ? Math.max(1, Math.floor(nodeMs)) : null,
       level: takesLevel ? this.#options.level : null,
     });
   }
@@ -301,6 +310,7 @@ export class Transport {
   async #repeat(request, call, state) {
     const { failed, skipped } = state;
     const { failsFast } = this.#options;
+    const { pool = 'requests', poolSize = REQUESTS_MAX } = request;
     const route = await this.routes.locate(request, call);
     state.route = route;
     while (skipped.length < request.skip % route.count) skipped.push(route.choose(skipped));
@@ -310,8 +320,11 @@ export class Transport {
       const attempt = () => this.attempt(request, state, call);
       const { node, result, error } = await (request.isUrgent
         ? attempt()
-        : this.turns.take('requests', call, attempt, REQUESTS_MAX));
-      if (error === undefined) return (this.routes.served(node, [...skipped, ...failed]), result);
+        : this.turns.take(pool, call, attempt, poolSize));
+      if (error === undefined) {
+        if (!request.isUnjudged) this.routes.served(node, [...skipped, ...failed]);
+        return result;
+      }
       if (!(error instanceof ShoalError) || error === call.signal?.reason) throw error;
 
       // A node that enforces a rate quota has not failed. So it is not passed over, and gets the
@@ -325,7 +338,8 @@ export class Transport {
       if (!mayGoOn(error, failed, route) || (request.canFallBack && error.code === 'unavailable'))
         throw error;
       if (failsFast && error.code === 'no_token') throw error;
-      this.routes.failed(node, error, request);
+      // A silent node may have queued the request. It is blamed only if another one serves that.
+      if (!request.mayWait || error.code !== 'timeout') this.routes.failed(node, error, request);
       if (error.problem?.code) state.refusal = error;
       if (failsFast) checkRound(state, route);
 
@@ -349,6 +363,7 @@ export class Transport {
     const { repeat, attemptMs = 0 } = request;
     const headers = await this.headersOf(request, call);
     let ms = Math.min(call.leftMs, Math.max(call.ms * ATTEMPT_PART, attemptMs));
+    if (request.mayWait && call.leftMs <= ms + LAST_ATTEMPT_MS) ms = call.leftMs;
     if (repeat === 'counts_again') {
       await this.#probe(node, call, ms);
       ms = call.leftMs;

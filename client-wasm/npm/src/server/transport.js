@@ -18,6 +18,8 @@ import { nodeFetch } from './transport/node-fetch.js';
 import { isNode, plainFetch } from './transport/runtime.js';
 
 export class ServerTransport extends Transport {
+  // Waiting requests for turns (http/contention.js). Each takes a connection.
+  turnRequestsMax = 64;
   #hedging = new Hedging(this.routes.health);
   #batching = new Batching(this, () => this.routes.endTurn());
 
@@ -58,6 +60,8 @@ export class ServerTransport extends Transport {
   }
 
   async deliver(delivery, call) {
+    if (delivery.request.isUnjudged) return super.deliver(delivery, call);
+
     const { health } = this.routes;
     const sample = health.begin(delivery.node, kindOf(delivery.request));
     try {
