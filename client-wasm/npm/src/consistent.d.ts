@@ -17,8 +17,9 @@ export function lock(db: Shoal, address: Address, options?: LockOptions): Promis
 /**
  * Applies up to 100 actions on different keys, all or none, and returns their results in order. It
  * is repeated for 10 seconds, and counts once. Fails with `refused` if conditions do not hold,
- * which `error.unmet` lists, and with `conflict` if the keys stay busy. After `unknown`, pass the
- * same actions and `error.problem.idempotency_key` within a minute to learn the outcome.
+ * which `error.unmet` lists, and with `conflict` if the keys stay busy while it waits for them.
+ * After `unknown`, pass the same actions and `error.problem.idempotency_key` within a minute to
+ * learn the outcome.
  */
 export function commit(
   db: Shoal,
@@ -37,6 +38,9 @@ export function snapshot<T = unknown>(
  * Otherwise it calls `work` again, so that must have no other effects. If `work` throws, nothing is
  * written. Fails as `commit` does, and with `conflict` after `seconds` (by default 10). `signal`
  * prevents further calls and the commit, but does not end a commit that has begun.
+ *
+ * Transactions that have lost on the same keys take turns, within this client and at the nodes. A
+ * turn lapses after a second, so `work` should be quick.
  */
 export function transaction<R>(
   db: Shoal,

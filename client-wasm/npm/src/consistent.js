@@ -8,6 +8,7 @@
 
 import { ShoalError } from './errors.js';
 import { Call, onAbort, sleep } from './http/call.js';
+import { ATTEMPT_MS, Contention } from './http/contention.js';
 import { patchMembers } from './http/documents.js';
 import { Slots } from './http/slots.js';
 import * as transactions from './http/transaction.js';
@@ -18,8 +19,6 @@ import { checkJson, parseExact, stringify } from './values/json.js';
 import { exactValues } from './values/terms.js';
 
 const CALL_MS = 10_000;
-// An attempt of a transaction may have to wait this long for a coordinator that has died.
-const ATTEMPT_MS = 3000;
 const PAUSE_MS = 100;
 const LOOK_EVERY_MS_MAX = 1000;
 
@@ -33,7 +32,7 @@ export const commit = async (db, actions, options) =>
 export const snapshot = async (db, addresses) =>
   transactions.snapshot(nodesOf(db).transact, addresses);
 export const transaction = async (db, work, options) =>
-  transactions.transaction(nodesOf(db).transact, work, options);
+  transactions.transaction(nodesOf(db).transact, work, new Contention(transportOf(db), options));
 
 function nodesOf(db) {
   if (!clients.has(db)) clients.set(db, new Nodes(transportOf(db)));
@@ -70,15 +69,18 @@ export class Nodes {
   }
 
   // The `send` of http/transaction.js. `options` can have `signal` and `timeoutMs`.
-  transact = async ({ actions, idempotency_key: given }, options) => {
+  transact = async ({ actions, idempotency_key: given, turn, hasTurn }, options) => {
     const call = this.#transport.begin(options);
     for (const action of actions) this.#restoreDigits(action);
     const requestOf = (idempotency_key) => ({
       method: 'POST',
       path: 'transaction',
-      body: stringify({ actions, idempotency_key }),
+      body: stringify({ actions, idempotency_key, turn }),
       keyspaces: [...new Set(actions.map(({ at }) => keyspaceOf(at)))],
       attemptMs: ATTEMPT_MS,
+      mayWait: true,
+      // Commits that wait for this turn at a node may have filled the usual pool.
+      pool: hasTurn ? 'holders' : undefined,
       read: (body) => (
         this.#noteDigits(actions, body.results, exactValues.get(body)?.results),
         body

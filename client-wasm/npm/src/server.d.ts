@@ -224,8 +224,8 @@ export class Client implements AsyncDisposable {
   /**
    * Applies up to 100 actions on different keys of consistent keyspaces, all or none. Fails with
    * `refused` if conditions do not hold, which `error.unmet` lists, and with `conflict` if the keys
-   * stay busy. After an `UnknownOutcome`, pass the same actions and its `problem.idempotency_key`
-   * within a minute to learn the outcome.
+   * stay busy while it waits for them, which takes most of `timeoutMs`. After an `UnknownOutcome`,
+   * pass the same actions and its `problem.idempotency_key` within a minute to learn the outcome.
    */
   commit(
     actions: readonly Action[],
@@ -237,6 +237,9 @@ export class Client implements AsyncDisposable {
    * Calls `work`, commits its writes if no key that it has read has changed, and returns its
    * result. Otherwise it calls `work` again, so that must have no other effects. Fails as `commit`
    * does. `timeoutMs` applies to each request, and ends the repetitions with `conflict`.
+   *
+   * Transactions that have lost on the same keys take turns, within this client and at the nodes. A
+   * turn lapses after a second, so `work` should be quick.
    */
   transaction<R>(work: (tx: Transaction) => R | Promise<R>, options?: CallOptions): Promise<R>;
   /**

@@ -10,6 +10,7 @@ import { ShoalError } from './errors.js';
 import { Files } from './files/remote.js';
 import { checkActions, writeOptions } from './http/arguments.js';
 import { only, sleep } from './http/call.js';
+import { Contention } from './http/contention.js';
 import { encodePatch } from './http/documents.js';
 import { copyOf, perform, transaction } from './http/transaction.js';
 import { CHANGED, Transport, transportOf } from './http/transport.js';
@@ -244,10 +245,8 @@ export class Client extends Queries {
 
   async transaction(work, options) {
     const { ms, signal } = this.#transport.begin(only(options));
-    return transaction(this.#sender(options), (tx) => work(adapted(tx)), {
-      seconds: ms / 1000,
-      signal,
-    });
+    const contention = new Contention(this.#transport, { seconds: ms / 1000, signal });
+    return transaction(this.#sender(options), (tx) => work(adapted(tx)), contention);
   }
 
   async lock(address, options) {

@@ -212,3 +212,41 @@ test('a watch ends with its signal or its client, and so does a lease', async (t
   assert.deepEqual([(await closed).done, onLost.mock.callCount()], [true, 1]);
   await assert.rejects(shoal.get('app/a/b'), { code: 'closed' });
 });
+
+test('a burst of transactions from several clients counts each one', async (t) => {
+  const at = 'core/turns/burst';
+  const clients = [connect(t), connect(t), connect(t)];
+  const increment = async (tx) => tx.put(at, ((await tx.get(at)) ?? 0) + 1);
+  await Promise.all(Array.from({ length: 60 }, (_, n) => clients[n % 3].transaction(increment)));
+  assert.equal((await clients[0].get(at)).value, 60);
+});
+
+test('a node grants a turn, takes it with a commit, and ends it on request', async (t) => {
+  const at = 'core/turns/granted';
+  const accepted = [];
+  const ended = {};
+  ended.promise = new Promise((resolve) => (ended.resolve = resolve));
+  const client = connect(t, {
+    async fetch(url, request) {
+      const response = await fetch(url, request);
+      const body = JSON.parse(request.body ?? '{}');
+      if (response.ok) accepted.push(...['take', 'turn', 'end'].filter((name) => name in body));
+      if (body.end) ended.resolve();
+      return response;
+    },
+  });
+
+  const other = connect(t);
+  for (const writesAgain of [true, false]) {
+    let runsCount = 0;
+    await client.transaction(async (tx) => {
+      await tx.get(at);
+      const isFirst = runsCount++ === 0;
+      if (isFirst) await other.add(at, 1);
+      if (isFirst || writesAgain) tx.put(at, 0);
+    });
+  }
+  assert.deepEqual(accepted.slice(0, 3), ['take', 'turn', 'take']);
+  await ended.promise;
+  assert.equal(accepted[3], 'end');
+});

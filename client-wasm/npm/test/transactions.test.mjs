@@ -11,11 +11,12 @@ const cases = JSON.parse(
 );
 
 // Returns a client whose nodes give these responses, and whose clock stands still. It notes the
-// requests in `sent`.
+// requests in `sent`, except those for turns, which are all granted.
 function start(t, ...responses) {
   const db = { http: { urls: ['http://a', 'http://b'], check() {} }, sent: [] };
   t.mock.method(performance, 'now', () => 0);
   t.mock.method(globalThis, 'fetch', async (url, { body }) => {
+    if (url.pathname === '/v1/turn') return { ok: true, text: () => '{}' };
     db.sent.push({ url, body, ...JSON.parse(body) });
     const response = responses.shift() ?? { code: 'unexpected' };
     return {

@@ -2,7 +2,8 @@
 // neither a replica nor a connection.
 //
 // Shape: `send(body)` posts to `/v1/transaction` until there is a verdict, and resolves to the
-// response or throws a `ShoalError`.
+// response or throws a `ShoalError`. Beside the members of the API, `body` can have `hasTurn`, if
+// its run holds a turn at a node.
 // Invariants: all that one run of a function has read existed at one moment. A run is repeated only
 // if it has changed nothing.
 // Source: docs/guides/transactions.md. Types and their documentation: consistent.d.ts.
@@ -12,11 +13,10 @@ import { Query } from '../query/query.js';
 import { parseWithDigits } from '../values/digits.js';
 import { checkJson, isFields, stringify, textOf } from '../values/json.js';
 import { checkActions } from './arguments.js';
+import { conflict } from './contention.js';
 import { encodePatch, patchMembers, withAtomicPaths } from './documents.js';
 import { checkName } from './urls.js';
 
-const PAUSE_FIRST_MS = 10;
-const PAUSE_MS_MAX = 500;
 const INTEGER_MAX = 2n ** 63n - 1n;
 // What a template string makes of an object, or of a promise that was not awaited.
 const OBJECT_AS_TEXT = /\[object (Object|Promise)]/;
@@ -39,23 +39,26 @@ export async function snapshot(send, addresses) {
   ).map(({ record }) => stateOf(record));
 }
 
-export async function transaction(send, work, { seconds = 10, signal } = {}) {
-  const deadline = performance.now() + seconds * 1000;
-  for (let longest = PAUSE_FIRST_MS; ; longest = Math.min(2 * longest, PAUSE_MS_MAX)) {
-    signal?.throwIfAborted();
-    const run = new Run(send);
-    try {
-      const result = await run.call(work);
-      signal?.throwIfAborted();
-      await run.commit();
-      return result;
-    } catch (error) {
-      if (!run.hasLost) throw error;
-    }
+// Runs `work` until no other writer comes in between. `contention` has the deadline and the signal.
+export async function transaction(send, work, contention) {
+  try {
+    for (;;) {
+      contention.throwIfAborted();
+      const run = new Run(send, contention);
+      try {
+        const result = await run.call(work);
+        contention.throwIfAborted();
+        await run.commit();
+        return result;
+      } catch (error) {
+        if (!run.hasLost) throw error;
+      }
 
-    const pause = Math.random() * longest;
-    if (!(performance.now() + pause < deadline)) throw conflict();
-    await new Promise((done) => setTimeout(done, pause));
+      if (run.outdated) contention.noteLossAtNode([...run.outdated, ...run.readAndWritten]);
+      await contention.beforeRerun();
+    }
+  } finally {
+    contention.end();
   }
 }
 
@@ -63,7 +66,10 @@ export async function transaction(send, work, { seconds = 10, signal } = {}) {
 class Run {
   // Whether another writer came in between. The function may have caught that error.
   hasLost = false;
+  // After a loss at a node: the paths that were no longer as they were read.
+  outdated;
   #send;
+  #contention;
   // By path: the states that were read, with their `at`, and the actions that write.
   #reads = new Map();
   #writes = new Map();
@@ -73,8 +79,13 @@ class Run {
   #readsInFlight = 0;
   #hasReturned = false;
 
-  constructor(send) {
+  constructor(send, contention) {
     this.#send = send;
+    this.#contention = contention;
+  }
+
+  get readAndWritten() {
+    return [...this.#writes.keys()].filter((path) => this.#reads.has(path));
   }
 
   async call(work) {
@@ -114,8 +125,17 @@ class Run {
         if_version: read.version,
       };
     });
-    await this.#perform(writes);
+
+    this.hasLost ||= !this.#contention.claim(this.readAndWritten);
+    await this.#perform(writes, this.#sendCommit);
   }
+
+  #sendRead = (body) => this.#send({ ...body, hasTurn: this.#contention.hasNodeTurn });
+
+  #sendCommit = (body) => {
+    const turn = this.#contention.spendNodeTurn();
+    return this.#send({ ...body, turn, hasTurn: turn !== undefined });
+  };
 
   // Concurrent reads take turns, because each must check all earlier ones.
   #read(addresses) {
@@ -133,7 +153,8 @@ class Run {
     const unread = [...wanted].filter(
       ([path]) => !this.#reads.has(path) && !this.#writes.has(path),
     );
-    const results = await this.#perform(unread.map(([, at]) => ({ at, get: true })));
+    const gets = unread.map(([, at]) => ({ at, get: true }));
+    const results = await this.#perform(gets, this.#sendRead);
     for (const [index, [path, at]] of unread.entries())
       this.#reads.set(path, { at, ...stateOf(results[index].record) });
 
@@ -163,7 +184,7 @@ class Run {
   }
 
   // Sends actions, with a check of each other key that was read.
-  async #perform(actions) {
+  async #perform(actions, send) {
     if (this.hasLost) throw conflict();
     if (actions.length === 0) return [];
     const named = new Set(actions.map(({ at }) => encodeAddress(at)));
@@ -172,12 +193,14 @@ class Run {
       .map(([, { at, version }]) => ({ at, check: true, if_version: version }));
     const all = [...actions, ...checks];
     try {
-      return await perform(this.#send, all);
+      return await perform(send, all);
     } catch (error) {
       // `absent` can also be the refusal of a `where`, which another run would get again.
       const isOutdated = ({ code, index }) =>
         ['changed', 'exists'].includes(code) || (code === 'absent' && all[index].if_version);
-      this.hasLost = error.code === 'conflict' || !!error.unmet?.some(isOutdated);
+      const outdated = error.unmet?.filter(isOutdated) ?? [];
+      this.hasLost = error.code === 'conflict' || outdated.length > 0;
+      if (this.hasLost) this.outdated = outdated.map(({ at }) => encodeAddress(at));
       throw error;
     }
   }
@@ -276,8 +299,3 @@ const isInteger = (value) =>
   Number.isSafeInteger(value) || (typeof value === 'bigint' && BigInt.asIntN(64, value) === value);
 const isRelative = (action) => 'add' in action || 'patch' in action;
 const misuse = (message) => new ShoalError('bad_request', message);
-const conflict = () =>
-  Object.assign(
-    new ShoalError('conflict', 'other requests kept the keys of the transaction busy'),
-    { retryable: true },
-  );
