@@ -15,6 +15,7 @@ from .._errors import ShoalError
 from .._http.dialer import Ca, Dialer
 from .._http.messages import HttpRequest, HttpResponse, TransportError
 from .._http.pin import PinnedCa, parse_cluster_url
+from .._local_turns import LocalTurns
 from .._regions import Regions
 from . import batch
 from .attempt import Attempt, ItemResult
@@ -33,13 +34,15 @@ T = TypeVar("T")
 TIMEOUT_MAX_SECONDS = 24 * 3600
 #: The node gets this part of an attempt's time, so that its response still arrives.
 NODE_PART = 0.9
+#: A request that may wait gives the node all of the call's time, except this much for the response.
+RESPONSE_SECONDS = 0.1
 #: The settings of a keyspace are fetched again after this time, because another one may have taken
 #: its name.
 SETTINGS_SECONDS = 60
 #: A longer context does not fit into the header of a later read.
 CONTEXT_BYTES_MAX = 4096
 #: The paths that take the parameter `timeout_ms`.
-TIMED_PATHS = ("data/", "query/", "batch", "transaction")
+TIMED_PATHS = ("data/", "query/", "batch", "transaction", "turn")
 
 
 class Cluster:
@@ -69,6 +72,7 @@ class Cluster:
         self.locator = Locator(self)
         self.members = Members(self) if self.pin else None
         self.writer = Writer(self)
+        self.local_turns = LocalTurns()
 
     def dialer(self, ca: Ca | None) -> Dialer:
         origins = [node.origin for node in self.balancer.nodes]
@@ -77,6 +81,7 @@ class Cluster:
     def restart(self) -> None:
         """Drops what a forked child must not share with its parent."""
         self.writer.restart()
+        self.local_turns = LocalTurns()
         # Another thread of the parent may have held it.
         self.regions.lock = threading.Lock()
 
@@ -148,7 +153,7 @@ class Cluster:
         target = request.path if request.path.startswith("/") else f"/v1/{request.path}"
         query = attempt.query
         if request.path.startswith(TIMED_PATHS) and not request.is_stream:
-            timeout_ms = max(1, int(attempt.seconds * NODE_PART * 1000))
+            timeout_ms = max(1, int(_node_seconds(attempt) * 1000))
             query = [*query, f"timeout_ms={timeout_ms}"]
         if query:
             target += "?" + "&".join(query)
@@ -183,6 +188,9 @@ class Cluster:
 
         if not isinstance(result, Failure):
             self.balancer.note_success(attempt)
+        elif attempt.request.may_wait and result.error.code == "timeout":
+            # A silent node may have queued the request. It is blamed only if another one serves it.
+            pass
         elif not result.error.problem and result.error.code not in ("config", "limit"):
             # No node has responded at this address.
             node.breaker.note_failure(time.monotonic())
@@ -250,6 +258,15 @@ class Cluster:
             self.balancer.stick(address, attempt.node)
         else:
             self.balancer.unstick(address)
+
+
+def _node_seconds(attempt: Attempt) -> float:
+    """Returns how long the node may take."""
+    if not attempt.request.may_wait:
+        return attempt.seconds * NODE_PART
+    # The client may leave earlier. But a node's `conflict` is final, so it must not come early.
+    left = attempt.deadline - attempt.began
+    return max(left * NODE_PART, left - RESPONSE_SECONDS)
 
 
 def _document_of_response(response: HttpResponse, attempt: Attempt) -> Any:

@@ -41,6 +41,9 @@ class Request:
     needs_new_connection: bool = False
     #: Whether it may share a batch with the requests of other calls.
     may_share: bool = True
+    #: Its attempts in flight count towards the limit of this name. Requests that wait for a turn
+    #: must leave room for those of its holder.
+    pool: Literal["requests", "turns", "holders"] = "requests"
 
     @property
     def address(self) -> str:
@@ -55,6 +58,11 @@ class Request:
     def is_write(self) -> bool:
         """Whether it changes data. An idempotent write is repeated like a read."""
         return self.repeat != "reads" or self.method in ("PUT", "DELETE")
+
+    @property
+    def may_wait(self) -> bool:
+        """Whether a healthy node can hold it in a queue."""
+        return self.path in ("transaction", "turn")
 
     @property
     def is_without_result(self) -> bool:

@@ -33,8 +33,10 @@ ATTEMPT_PART = 0.3
 #: An attempt of a transaction may take at least this long, because it may have to wait for a
 #: coordinator that has died.
 TRANSACTION_SECONDS = 3
-#: Most calls that have attempts in flight, without watches and held locks: two full batches. It
-#: bounds the connections of a client.
+#: It lasts until the deadline if less than this time would be left for another one.
+LAST_ATTEMPT_SECONDS = 1
+#: Most calls of one pool that have attempts in flight, without watches and held locks: two full
+#: batches. It bounds the connections of a client.
 CALLS_MAX = 128
 PAUSE_FIRST_SECONDS = 0.025
 PAUSE_MAX_SECONDS = 1.0
@@ -103,7 +105,7 @@ class Retries(Generic[T]):
         if self.request.lease_seconds:
             return (yield from self._attempt())
 
-        release = yield Lock("requests", self.deadline - time.monotonic(), CALLS_MAX)
+        release = yield Lock(self.request.pool, self.deadline - time.monotonic(), CALLS_MAX)
         if release is None:
             return None
         try:
@@ -189,9 +191,12 @@ class Retries(Generic[T]):
     def _attempt_seconds(self) -> float:
         timeout = self.cluster.timeout
         seconds = ATTEMPT_PART * min(timeout, self.request.lease_seconds or timeout)
-        if self.request.path == "transaction":
+        left = self.deadline - time.monotonic()
+        if self.request.may_wait:
             seconds = max(seconds, TRANSACTION_SECONDS)
-        return min(seconds, self.deadline - time.monotonic())
+            if left <= seconds + LAST_ATTEMPT_SECONDS:
+                return left
+        return min(seconds, left)
 
     def _seconds_left(self) -> float:
         return max(self.deadline - time.monotonic(), PAUSE_FIRST_SECONDS)
@@ -208,7 +213,8 @@ class Retries(Generic[T]):
         return True
 
     def _note_success(self, node: Node) -> None:
-        if not self.failed:
+        # The node that grants a turn is no better than those at which the request has waited.
+        if not self.failed or self.request.path == "turn":
             return
         self.cluster.regions.served(node, self.failed)
         for suspect in self._suspects:
