@@ -38,6 +38,7 @@ from shoal_client import (
     Operation,
     PendingWrite,
     ShoalError,
+    Transaction,
     UnknownOutcome,
     Written,
 )
@@ -190,6 +191,49 @@ class Blocking(unittest.TestCase):
         ):
             connected = re.sub(r'Client\(".*"\)', "Client(urls, **options)", example)
             exec(connected, {"urls": urls, "options": {"token": token, "timeout": TIMEOUT}})
+
+    def test_a_burst_of_transactions_from_several_clients_counts_each_one(self) -> None:
+        key = "core/turns/burst"
+        with ExitStack() as stack, ThreadPoolExecutor(30) as pool:
+            clients = [
+                stack.enter_context(Client(urls, token=token, timeout=TIMEOUT)) for _ in range(3)
+            ]
+
+            def increment(client: Client) -> None:
+                client.transaction(lambda tx: tx.put(key, (tx.get(key) or 0) + 1))
+
+            list(pool.map(increment, clients * 20))
+        self.assertEqual(self.shoal.get(key).value, 60)
+
+    def test_a_node_grants_a_turn_takes_it_with_a_commit_and_ends_it_on_request(self) -> None:
+        key = "core/turns/granted"
+        accepted: list[str] = []
+        real = httpx.HTTPTransport()
+        self.addCleanup(real.close)
+
+        def forward(request: httpx.Request) -> httpx.Response:
+            response = real.handle_request(request)
+            if response.is_success:
+                accepted.extend(re.findall('"(take|turn|end)":', request.content.decode()))
+            return response
+
+        def lose_once(*, writes_again: bool) -> None:
+            runs = itertools.count()
+
+            def function(tx: Transaction) -> None:
+                tx.get(key)
+                is_first = next(runs) == 0
+                if is_first:
+                    self.shoal.add(key, 1)
+                if is_first or writes_again:
+                    tx.put(key, 0)
+
+            client.transaction(function)
+
+        client = through(httpx.MockTransport(forward), Client(urls, token=token, timeout=TIMEOUT))
+        lose_once(writes_again=True)
+        lose_once(writes_again=False)
+        self.assertEqual(accepted, ["take", "turn", "take", "end"])
 
     def test_the_examples_of_transactions_run_although_responses_are_lost(self) -> None:
         losses = itertools.cycle([True, False])

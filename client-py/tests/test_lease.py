@@ -9,7 +9,7 @@ from typing import Any
 from unittest import mock
 
 from shoal_client import Lease
-from shoal_client._calls import Await, Call, Lock, Sleep, Start
+from shoal_client._calls import Await, Call, Lock, Sleep, Start, WaitForTurn
 from shoal_client._cluster.attempt import Attempt
 from shoal_client._cluster.cluster import Cluster
 from shoal_client._http.messages import HttpResponse
@@ -39,7 +39,7 @@ def time_of_loss(seconds: float, timeout: float, delay: Callable[[Attempt], floa
                 step = call.send(result)
             except StopIteration:
                 continue
-            assert not isinstance(step, Await)
+            assert not isinstance(step, Await | WaitForTurn)
             if isinstance(step, Start):
                 resume(step.call, 0)
                 resume(call, 0)

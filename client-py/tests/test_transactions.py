@@ -41,6 +41,8 @@ class Node(httpx.MockTransport):
             return httpx.Response(
                 200, json={"name": "k", "n": 3, "layout": "key", "consistent": True}
             )
+        if request.url.path == "/v1/turn":
+            return httpx.Response(200, json={})
         self.sent.append(json.loads(request.content))
         if "code" in (response := next(self.responses)):
             return httpx.Response(
@@ -115,11 +117,16 @@ class Transactions(unittest.TestCase):
     def test_a_transaction_ends_with_its_function_or_its_time(self) -> None:
         with self.assertRaisesRegex(ShoalError, "has ended"):
             Node().client().transaction(lambda tx: tx).put("k/a", 1)
+
+        def outlast_the_deadline(tx: Transaction) -> None:
+            tx.put("k/a", 1)
+            clock.return_value += 300
+
         with (
             self.assertRaisesRegex(ShoalError, "conflict"),
-            patch("random.uniform", return_value=300),
+            patch("time.monotonic", return_value=0) as clock,
         ):
-            Node({"code": "conflict"}).client().transaction(lambda tx: tx.put("k/a", 1))
+            Node({"code": "conflict"}).client().transaction(outlast_the_deadline)
 
     def test_an_unknown_commit_can_be_repeated_and_keeps_its_idempotency_key(self) -> None:
         too_old = {"code": "idempotency_key_refused", "idempotency_key": "1:2"}

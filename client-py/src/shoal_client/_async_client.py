@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 from weakref import WeakKeyDictionary
 
-from ._calls import Await, Call, Lock, Sleep, Start, Step, Wait
+from ._calls import Await, Call, Lock, Sleep, Start, Step, Wait, WaitForTurn
 from ._cluster.cluster import Cluster
 from ._data import Address, Change
 from ._files import AsyncFiles
@@ -26,6 +26,7 @@ from ._http.awaiting import AsyncTransport
 from ._http.connection import Pool
 from ._http.dialer import Ca
 from ._lease import Lease
+from ._local_turns import TurnTicket
 from ._locks import Locks, Ticket
 from ._methods import Methods
 from ._sender import Sender
@@ -96,16 +97,10 @@ class AsyncClient(Methods):
 
     async def transaction(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
         """The same as `Client.transaction`, for an `async def` function."""
-        return cast(
-            T,
-            await self._run(
-                transact(
-                    lambda: AsyncTransaction(self._cluster, self._run),
-                    function,
-                    self._cluster.deadline(),
-                )
-            ),
+        call = transact(
+            self._cluster, partial(AsyncTransaction, self._cluster, self._run), function
         )
+        return cast(T, await self._run(call))
 
     async def watch(
         self,
@@ -254,7 +249,10 @@ class AsyncClient(Methods):
             ticket.enqueue()
             if not ticket.is_granted:
                 await _wait_for_ticket(ticket, step.seconds)
+                ticket.give_up_waiting()
             return ticket.release if ticket.is_granted else None
+        if isinstance(step, WaitForTurn):
+            return await _wait_for_ticket(step.ticket, step.seconds)
         if isinstance(step, Sleep):
             return await asyncio.sleep(step.seconds)
         if isinstance(step, Await):
@@ -286,8 +284,8 @@ class AsyncClient(Methods):
         task.add_done_callback(background.discard)
 
 
-async def _wait_for_ticket(ticket: Ticket, seconds: float) -> None:
-    """Waits until a ticket is granted. If the time is up first, the ticket leaves its queue."""
+async def _wait_for_ticket(ticket: Ticket | TurnTicket, seconds: float) -> None:
+    """Waits until a ticket is granted, or the time is up."""
     loop = asyncio.get_running_loop()
     woken = loop.create_future()
     thread = threading.get_ident()
@@ -311,7 +309,6 @@ async def _wait_for_ticket(ticket: Ticket, seconds: float) -> None:
         raise
     finally:
         timer.cancel()
-    ticket.give_up_waiting()
 
 
 def _resolve(future: asyncio.Future[None]) -> None:

@@ -15,6 +15,7 @@ from ._errors import ShoalError
 
 if TYPE_CHECKING:
     from ._cluster.attempt import Attempt
+    from ._local_turns import TurnTicket
 
 T = TypeVar("T")
 
@@ -49,6 +50,14 @@ class Lock:
 
 
 @dataclass(slots=True)
+class WaitForTurn:
+    """A step: wait until a ticket is granted or the time is up. The ticket keeps its place."""
+
+    ticket: TurnTicket
+    seconds: float
+
+
+@dataclass(slots=True)
 class Start:
     """A step: begin another call, and do not wait for it."""
 
@@ -62,7 +71,7 @@ class Await:
     awaitable: Awaitable[Any]
 
 
-Step = Wait | Sleep | Lock | Start | Await
+Step = Wait | Sleep | Lock | WaitForTurn | Start | Await
 Call = Generator[Step, Any, T]
 
 

@@ -9,11 +9,12 @@ import threading
 import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar, cast
 from weakref import finalize
 
-from ._calls import Await, Call, Lock, Sleep, Step, Wait
+from ._calls import Await, Call, Lock, Sleep, Step, Wait, WaitForTurn
 from ._cluster.cluster import Cluster
 from ._data import Address, Change
 from ._errors import ShoalError
@@ -22,6 +23,7 @@ from ._http.blocking import BlockingTransport
 from ._http.dialer import Ca
 from ._http.exchange import Exchange
 from ._lease import Lease
+from ._local_turns import TurnTicket
 from ._locks import Locks, Ticket
 from ._methods import Methods
 from ._transaction import Transaction, transact
@@ -84,17 +86,12 @@ class Client(Methods):
         Otherwise it calls `function` again, so that must have no other effects. If `function`
         raises, nothing is written. Raises as `commit` does. The client's `timeout` applies to each
         request, and ends the repetitions with `conflict`.
+
+        Transactions that have lost on the same keys take turns, within this client and at the
+        nodes. A turn lapses after a second, so `function` should be quick.
         """
-        return cast(
-            T,
-            self._run(
-                transact(
-                    lambda: Transaction(self._cluster, self._run),
-                    function,
-                    self._cluster.deadline(),
-                )
-            ),
-        )
+        call = transact(self._cluster, partial(Transaction, self._cluster, self._run), function)
+        return cast(T, self._run(call))
 
     def watch(
         self,
@@ -232,7 +229,10 @@ class Client(Methods):
             ticket.enqueue()
             if not ticket.is_granted:
                 _wait_for_ticket(ticket, step.seconds)
+                ticket.give_up_waiting()
             return ticket.release if ticket.is_granted else None
+        if isinstance(step, WaitForTurn):
+            return _wait_for_ticket(step.ticket, step.seconds)
         if isinstance(step, Sleep):
             return time.sleep(step.seconds)
         if isinstance(step, Await):
@@ -254,14 +254,13 @@ class Client(Methods):
                 attempt.finish(exchange.outcome)
 
 
-def _wait_for_ticket(ticket: Ticket, seconds: float) -> None:
-    """Waits until a ticket is granted. If the time is up first, the ticket leaves its queue."""
+def _wait_for_ticket(ticket: Ticket | TurnTicket, seconds: float) -> None:
+    """Waits until a ticket is granted, or the time is up."""
     woken = SimpleQueue[None]()
     ticket.wake = lambda: woken.put(None)
     if not ticket.is_granted:
         with suppress(Empty):
             woken.get(timeout=max(seconds, 0))
-    ticket.give_up_waiting()
 
 
 def _join_releases(keepers: dict[Lease, threading.Thread]) -> None:

@@ -339,8 +339,8 @@ class Methods(Queries, Groups):
         An action is a dict such as `{"at": "core/stock/lamp", "add": -1, "least": 0}`
         (docs/guides/transactions.md). Its lifetime is given as for `put`. Raises `refused` if
         conditions do not hold, which the error's `unmet` lists, and `conflict` if the keys stay
-        busy. After an `UnknownOutcome`, pass the same actions and its `problem["idempotency_key"]`
-        within a minute to learn the outcome.
+        busy while it waits for them, which takes most of `timeout`. After an `UnknownOutcome`, pass
+        the same actions and its `problem["idempotency_key"]` within a minute to learn the outcome.
         """
         return each((yield from perform(self._cluster, actions, idempotency_key)), ActionResult.of)
 

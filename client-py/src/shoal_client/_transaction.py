@@ -9,17 +9,16 @@ it has changed nothing.
 from __future__ import annotations
 
 import inspect
-import random
-import time
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import Any
 
 from ._atomic import with_atomic_paths
-from ._calls import Await, Call, Sleep, hold
+from ._calls import Await, Call, hold
 from ._cluster.cluster import Cluster
 from ._cluster.request import Request
+from ._contention import Contention, NodeTurn, conflict, most_confined
 from ._data import (
     Address,
     Entry,
@@ -34,9 +33,6 @@ from ._documents import encode_patch
 from ._errors import ShoalError, UnknownOutcome
 from ._expiry import Duration, Instant, expiry
 
-#: The longest pause before a function runs again doubles from the first to the second.
-RERUN_FIRST_SECONDS = 0.01
-RERUN_MAX_SECONDS = 0.5
 INTEGERS = range(-(2**63), 2**63)
 
 #: The members of an action (docs/reference/http.md#transactions), beside `at`.
@@ -72,8 +68,11 @@ class Run:
     call raises `bad_request`.
     """
 
-    def __init__(self, cluster: Cluster, run: Callable[[Call[Any]], Any]) -> None:
+    def __init__(
+        self, cluster: Cluster, run: Callable[[Call[Any]], Any], contention: Contention
+    ) -> None:
         self._cluster, self._run = cluster, run
+        self._contention = contention
         #: By path: the keys that were read, the actions that write, and the keys whose put does not
         #: keep the expiry.
         self._reads: dict[str, tuple[Address | str, Entry]] = {}
@@ -81,6 +80,8 @@ class Run:
         self._renewed: set[str] = set()
         #: Whether another writer came in between. The function may have caught that error.
         self._has_lost = False
+        #: After a loss at a node: the paths that were no longer as they were read.
+        self._outdated: list[str] | None = None
         self._has_returned = False
 
     def put(
@@ -201,10 +202,15 @@ class Run:
                 result = yield Await(result)
         finally:
             self._has_returned = True
-        yield from self._perform(
-            [self._conditional(path, index) for index, path in enumerate(self._writes)]
-        )
+
+        writes = [self._conditional(path, index) for index, path in enumerate(self._writes)]
+        if not self._has_lost:
+            self._has_lost = not self._contention.claim(self._read_and_written())
+        yield from self._perform(writes)
         return result
+
+    def _read_and_written(self) -> list[str]:
+        return [path for path in self._writes if path in self._reads]
 
     def _conditional(self, path: str, index: int) -> Json:
         """Returns the write to a key, on the condition that the key is as it was read."""
@@ -226,7 +232,7 @@ class Run:
     def _perform(self, actions: list[Json]) -> Call[list[Json]]:
         """Sends actions, with a check of each other key that was read."""
         if self._has_lost:
-            raise _conflict()
+            raise conflict()
         if not actions:
             return []
         named = {Address.path_of(action["at"]) for action in actions}
@@ -246,11 +252,13 @@ class Run:
 
         is_commit = self._has_returned
         try:
-            return (yield from perform(self._cluster, actions))
+            return (yield from perform(self._cluster, actions, turn=self._contention.node_turn))
         except ShoalError as error:
             # A read that outlasts the function must not repeat a commit.
             if is_commit or not self._has_returned:
-                self._has_lost = error.code == "conflict" or any(map(is_outdated, error.unmet))
+                outdated = [Address.path_of(one["at"]) for one in error.unmet if is_outdated(one)]
+                self._has_lost = error.code == "conflict" or bool(outdated)
+                self._outdated = outdated if self._has_lost else None
             raise
 
 
@@ -283,37 +291,56 @@ class AsyncTransaction(Run):
 
 
 def transact(
-    begin: Callable[[], Run], function: Callable[[Any], Any], deadline: float
+    cluster: Cluster, begin: Callable[[Contention], Run], function: Callable[[Any], Any]
 ) -> Call[Any]:
     """Runs a function until no other writer comes in between. The deadline cuts no commit short,
     which would make it `unknown`.
     """
-    longest = RERUN_FIRST_SECONDS
-    while True:
-        run = begin()
-        try:
-            return (yield from run._call(function))
-        except Exception:
-            if not run._has_lost:
-                raise
+    contention = Contention(cluster, cluster.deadline())
+    try:
+        result = yield from _run_until_committed(contention, begin, function)
+    except Exception:
+        # A cancelled call cannot send anything, so its turn at a node lapses.
+        yield from contention.end_node_turn()
+        raise
+    yield from contention.end_node_turn()
+    return result
 
-        pause, longest = random.uniform(0, longest), min(2 * longest, RERUN_MAX_SECONDS)
-        if time.monotonic() + pause >= deadline:
-            raise _conflict()
-        yield Sleep(pause)
+
+def _run_until_committed(
+    contention: Contention, begin: Callable[[Contention], Run], function: Callable[[Any], Any]
+) -> Call[Any]:
+    try:
+        while True:
+            run = begin(contention)
+            try:
+                return (yield from run._call(function))
+            except Exception:
+                if not run._has_lost:
+                    raise
+
+            if run._outdated is not None:
+                contention.note_loss_at_node([*run._outdated, *run._read_and_written()])
+            yield from contention.before_rerun()
+    finally:
+        contention.end_local_turn()
 
 
 def perform(
-    cluster: Cluster, actions: Sequence[Json], callers_key: str | None = None
+    cluster: Cluster,
+    actions: Sequence[Json],
+    callers_key: str | None = None,
+    turn: NodeTurn | None = None,
 ) -> Call[list[Json]]:
     """Sends actions until there is a verdict, and returns the results in the form of the JSON API."""
     actions, deadline = list(actions), cluster.deadline()
     if not (encoded := [_encode(action) for action in actions]):
         return []
-    keyspace = yield from _most_confined(
-        cluster, [action["at"].split("/")[0] for action in encoded], deadline
+    keyspace = yield from most_confined(cluster, [action["at"] for action in encoded], deadline)
+    # Commits that wait for this turn at a node may have filled the usual pool.
+    request = Request(
+        "POST", "transaction", first_address=keyspace, pool="holders" if turn else "requests"
     )
-    request = Request("POST", "transaction", first_address=keyspace)
     members: Json = {"actions": encoded}
 
     try:
@@ -321,6 +348,9 @@ def perform(
             request = replace(request, body=encode_json(members))
             return (yield from cluster.request(request, deadline, _results_of))
 
+        if turn:
+            members["turn"] = turn.id
+            turn.is_spent = True
         commit = _Commit(cluster, replace(request, repeat="counts_once"), members, deadline)
         if callers_key:
             return (yield from commit.send(callers_key, may_be_used=True))
@@ -407,21 +437,6 @@ def _encode(action: Json) -> Json:
     return with_atomic_paths(encoded)
 
 
-def _most_confined(cluster: Cluster, keyspaces: list[str], deadline: float) -> Call[str]:
-    """Returns a keyspace whose regions may get the data of all the others."""
-    areas: dict[str, set[str]] = {}
-    for name in dict.fromkeys(keyspaces):
-        yield from cluster.locator.locate(name, deadline)
-        if (settings := cluster.known_settings(name)).get("confined"):
-            areas[name] = set(settings["regions"])
-    smallest = min(areas, key=lambda name: len(areas[name]), default=keyspaces[0])
-    if not all(areas[smallest] <= area for area in areas.values()):
-        raise ShoalError(
-            "wrong_region", f"the keyspaces {', '.join(areas)} are confined to different regions"
-        )
-    return smallest
-
-
 def _sum(read: Entry, action: Json, index: int) -> int:
     """Computes an addition as a node does."""
     by, least, most = (
@@ -461,7 +476,3 @@ def _is_integer(value: Any) -> bool:
 
 def _is_relative(action: Json) -> bool:
     return "add" in action or "patch" in action
-
-
-def _conflict() -> ShoalError:
-    return ShoalError("conflict", "other requests kept the keys of the transaction busy")
