@@ -56,6 +56,10 @@ class Contention:
         with turns.mutex:
             turns.remove_lapsed([*missing, *self._ticket.keys])
             if any(key in turns.queues for key in missing):
+                # A run that has waited for its turn commits. Otherwise each newcomer that wants the
+                # same second key would send it to the end of the queue.
+                if self._contended:
+                    return True
                 self._contended |= dict.fromkeys(keys)
                 return False
             if self._ticket.has_left or not self._ticket.keys:

@@ -301,7 +301,10 @@ class FileKeys:
         """Returns the checked manifest of a file, if it has one."""
         value: Json | None = yield from self.read(_stem(id))
         if value is not None and not (_is_manifest(value) and _info(_stem(id), value).id == id):
-            raise ShoalError("wrong_type", f"the id {id} is wrong, or other content has taken the place of its file")
+            raise ShoalError(
+                "wrong_type",
+                f"the id {id} is wrong, or other content has taken the place of its file",
+            )
         return value
 
     def chunks(self, id: str, start: int, end: int | None) -> Generator[Step | bytes, Any, None]:

@@ -151,7 +151,10 @@ export class FileKeys {
   async find(id) {
     const file = await this.manifest(format.stemOf(id));
     if (file && file.id !== id)
-      throw new ShoalError('wrong_type', `the id ${id} is wrong, or another file has taken its place`);
+      throw new ShoalError(
+        'wrong_type',
+        `the id ${id} is wrong, or another file has taken its place`,
+      );
     return file;
   }
 

@@ -63,6 +63,9 @@ export class Contention {
     // turn from each other for ever, and neither would commit.
     const missing = keys.filter((key) => !this.#ticket?.keys.has(key));
     if (missing.some((key) => this.#local.isBusy(key))) {
+      // A run that has waited for its turn commits. Otherwise each newcomer that wants the same
+      // second key would send it to the end of the queue.
+      if (this.#contended.size > 0) return true;
       for (const key of keys) this.#contended.add(key);
       return false;
     }
