@@ -153,7 +153,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("post", "/v1/query/{*address}", post(queries::run)),
         ("post", BATCH, post(batch::run)),
         ("post", TRANSACTION, post(transaction::run)),
-        ("post", "/v1/turn", post(transaction::turn)),
+        ("post", TURN, post(transaction::turn)),
         ("post", "/v1/sessions", post(sessions::grant)),
         ("get", "/v1/keyspaces", get(keyspaces::list)),
         ("get", "/v1/keyspaces/{name}", get(keyspaces::show)),
@@ -346,6 +346,7 @@ const GROUPS: &str = "/v1/groups";
 const USERS: &str = "/v1/users";
 const BATCH: &str = "/v1/batch";
 const TRANSACTION: &str = "/v1/transaction";
+const TURN: &str = "/v1/turn";
 /// Written by hand. A test compares it with `table`.
 const DESCRIPTION: &str = include_str!("api/openapi.json");
 /// The same API, described for people. Tests check that it names every operation and parameter.

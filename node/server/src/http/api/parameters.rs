@@ -231,7 +231,7 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::{BATCH, DATA, DESCRIPTION, GROUPS, MANUAL, QUERY, TRANSACTION, USERS};
+    use super::super::{BATCH, DATA, DESCRIPTION, GROUPS, MANUAL, QUERY, TRANSACTION, TURN, USERS};
     use super::*;
 
     /// Returns the names of the parameters that a request accepts.
@@ -239,7 +239,7 @@ mod tests {
         let defaults = match method {
             _ if path.ends_with("}/collections") => json!(CollectionsParameters::default()),
             _ if path.starts_with(QUERY) => json!(QueryParameters::default()),
-            _ if path == TRANSACTION || path == "/v1/turn" => {
+            _ if path == TRANSACTION || path == TURN => {
                 json!(TransactionParameters::default())
             }
             "get" if path == USERS => json!(UsersParameters::default()),
