@@ -21,6 +21,7 @@ class Regions(unittest.TestCase):
         self.unavailable: set[str] = set()
         self.settings: dict[str, object] = {"regions": ["us", "eu"]}
         self.refusals: list[str] = []
+        self.is_empty = False
         self.sent: list[httpx.Request] = []
         client = through(httpx.MockTransport(self.respond), Client(urls, **options))
         start_at_node(client, 0)
@@ -97,6 +98,9 @@ class Regions(unittest.TestCase):
                 json={"code": "unavailable", "detail": ""},
                 headers={"Content-Type": "application/problem+json"},
             )
+        if self.is_empty and request.method == "GET" and not request.url.path.endswith("/"):
+            headers["Content-Type"] = "application/problem+json"
+            return httpx.Response(404, json={"code": "not_found", "detail": ""}, headers=headers)
         record = {
             "key": "k",
             "type": "register",
@@ -153,12 +157,12 @@ class Regions(unittest.TestCase):
     def test_files_and_listings_of_collections_show_own_writes_after_a_move(self) -> None:
         client = self.connect()
         files = client.files("app/photos")
+        self.is_empty = True
         files.delete("0" * 96)
         self.down, self.refusals = {"eu1", "eu2"}, ["stale"]
         with self.assertRaisesRegex(ShoalError, "stale"):
             client.collections("app")
-        with self.assertRaisesRegex(ShoalError, "wrong_type"):
-            files.info("0" * 96)
+        self.assertIsNone(files.info("0" * 96))
         self.assertEqual(self.sent[-1].headers["Shoal-Context"], "DELETE")
 
     def test_a_write_that_cannot_be_fetched_fails_one_query(self) -> None:

@@ -1,4 +1,8 @@
 //! Times as whole milliseconds since 1970 in UTC, which is what `Date.now()` gives in JavaScript.
+#![allow(
+    clippy::disallowed_types,
+    reason = "it converts the times of applications, and reads no clock"
+)]
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

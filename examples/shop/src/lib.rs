@@ -5,6 +5,11 @@
 //! | carts | `app`, which merges | A customer must be able to add an item at any time. |
 //! | products, orders, customers | `core`, which is consistent | Stock and addresses are unique. |
 //! | photos | `files` | Queries of documents should never read them. |
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "an application has a clock"
+)]
 
 mod carts;
 mod customers;
