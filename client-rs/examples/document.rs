@@ -24,7 +24,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // Readers see both changes or neither. Concurrent votes all count.
     let milk = todos.document("1")?;
-    milk.patch(Patch::new().put("done", &true).add("votes", 1)).await?;
+    milk.patch(Patch::new().put("done", true).add("votes", 1)).await?;
     println!("{:?}", milk.get::<Todo>().await?);
 
     // An index changes the cost of a query, never its rows.

@@ -275,7 +275,7 @@ impl<T> Proposer<T> {
         };
         match waiter.turn_step() {
             None => self.push(place, partition, waiter),
-            Some((id, step)) => self.on_turn_step(at, &place, id, step, waiter),
+            Some(step) => self.on_turn_step(at, &place, step, waiter),
         }
     }
 
@@ -284,8 +284,7 @@ impl<T> Proposer<T> {
         &mut self,
         at: &mut Moment<'_, T>,
         place: &Place,
-        id: IdempotencyKey,
-        step: TurnStep,
+        (id, step): (IdempotencyKey, TurnStep),
         waiter: Waiter<T>,
     ) {
         let now = at.cluster.now.instant;

@@ -232,6 +232,11 @@ def transactions(shoal):
     )[1]["results"]
     expect((order["record"]["values"], note), ([{"json": [1]}], {"version": None}))
 
+    # A turn can be taken and ended without a commit.
+    turn = {"id": "00000000000000a1"}
+    succeed(shoal, "POST", "/v1/turn?timeout_ms=60000", {**turn, "take": ["core/shop/sold"]})
+    succeed(shoal, "POST", "/v1/turn", {**turn, "end": ["core/shop/sold"]})
+
     # The body may be larger than that of other requests.
     succeed(
         shoal,
