@@ -91,6 +91,9 @@ test('files and listings of collections show the own writes in another region', 
   const world = start(t);
   const files = world.shoal.files('k/a');
   const id = '0'.repeat(96);
+  // A deletion first reads the manifest.
+  const responses = [{ code: 'not_found' }];
+  world.eu1 = world.eu2 = (path) => (path === 'data' ? responses.pop() : undefined);
   await files.delete(id);
   Object.assign(world, {
     eu1: refuse,
