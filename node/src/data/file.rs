@@ -21,7 +21,7 @@ use crate::terminal::output::{Output, plural};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Store a new file, and print its id.
-    Put(PutArgs),
+    Put(UploadArgs),
     /// Print the content of a file, or write it to --output.
     Get {
         #[command(flatten)]
@@ -46,7 +46,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct PutArgs {
+pub(crate) struct UploadArgs {
     #[command(flatten)]
     collection: FileCollection,
     /// The file to read; `-` for standard input.
@@ -143,7 +143,7 @@ pub(crate) async fn run(
     }
 }
 
-async fn put(args: &PutArgs, files: &Files) -> Result<FileInfo, Failure> {
+async fn put(args: &UploadArgs, files: &Files) -> Result<FileInfo, Failure> {
     let path = &args.path;
     let (source, own_name): (Box<dyn Read + Send>, _) = if path == Path::new("-") {
         (Box::new(io::stdin()), None)

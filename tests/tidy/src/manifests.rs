@@ -31,6 +31,9 @@ const SUITE: &str = "tests/suite/Cargo.toml";
 /// The test programs that only scripts/test runs, because they are slow or need outside tools.
 const LANDING_ONLY: &[&str] = &[
     "client-wasm/tests/engine.rs",
+    "examples/shop/src/lib.rs",
+    "examples/shop/src/main.rs",
+    "examples/shop/tests/shop.rs",
     "tests/e2e/tests/e2e/main.rs",
     "tests/sim/tests/mutants/main.rs",
 ];

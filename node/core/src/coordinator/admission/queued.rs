@@ -20,7 +20,7 @@ use crate::quorum::op::Op;
 pub(crate) struct QueuedWork<T> {
     pub(crate) calls: Backlog<PendingCall<T>>,
     steps: Backlog<PendingStep>,
-    turns: Backlog<Turn>,
+    alternations: Backlog<Alternation>,
     /// When expired requests are removed next.
     sweep_at: Option<Instant>,
 }
@@ -49,14 +49,19 @@ enum PendingStep {
 
 /// What gets the rest of a quantum while a tenant has operations that yield.
 #[derive(Debug)]
-enum Turn {
+enum Alternation {
     Calls,
     Yielded(OpId),
 }
 
 impl<T> QueuedWork<T> {
     pub(crate) const fn new() -> Self {
-        Self { calls: Backlog::new(), steps: Backlog::new(), turns: Backlog::new(), sweep_at: None }
+        Self {
+            calls: Backlog::new(),
+            steps: Backlog::new(),
+            alternations: Backlog::new(),
+            sweep_at: None,
+        }
     }
 
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
@@ -111,10 +116,10 @@ impl<T: Copy> Coordinator<T> {
                 self.queued.steps.interpose(tenant, PendingStep::Start);
             }
         }
-        while let Some(turn) = self.queued.turns.pop(tenant, &mut self.quantum) {
-            match turn {
-                Turn::Calls => self.start_queued(cluster, tenant, out),
-                Turn::Yielded(op) => self.wake_fairly(cluster, op, QUANTUM_BYTES, out),
+        while let Some(next) = self.queued.alternations.pop(tenant, &mut self.quantum) {
+            match next {
+                Alternation::Calls => self.start_queued(cluster, tenant, out),
+                Alternation::Yielded(op) => self.wake_fairly(cluster, op, QUANTUM_BYTES, out),
             }
         }
         self.start_queued(cluster, tenant, out);
@@ -137,7 +142,7 @@ impl<T: Copy> Coordinator<T> {
             .calls
             .tenants()
             .chain(self.queued.steps.tenants())
-            .chain(self.queued.turns.tenants())
+            .chain(self.queued.alternations.tenants())
     }
 
     pub(super) fn queue_call(&mut self, now: Instant, reply: ReplySlot<T>, call: Call) {
@@ -173,8 +178,8 @@ impl<T: Copy> Coordinator<T> {
             self.quantum.spend(tenant, bytes);
             self.step(cluster, op, out, Op::woken);
         } else if matches!(&entry.op, Op::Scan(scan) if scan.is_yielding()) {
-            self.queued.turns.push(tenant, Turn::Calls, &mut self.quantum);
-            self.queued.turns.push(tenant, Turn::Yielded(op), &mut self.quantum);
+            self.queued.alternations.push(tenant, Alternation::Calls, &mut self.quantum);
+            self.queued.alternations.push(tenant, Alternation::Yielded(op), &mut self.quantum);
         } else {
             self.queued.steps.push(tenant, PendingStep::Wake { op, bytes }, &mut self.quantum);
         }
